@@ -1034,16 +1034,20 @@ class GossipReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ANSWER_FIELD_NUMBER: _builtins.int
+    LAYER_FORMAT_FIELD_NUMBER: _builtins.int
+    layer_format: _builtins.int
+    """the newest that the node can read; 0 means 3"""
     @_builtins.property
     def answer(self) -> _containers.RepeatedCompositeFieldContainer[Global___GossipAnswer]: ...
     def __init__(
         self,
         *,
         answer: _abc.Iterable[Global___GossipAnswer] | None = ...,
+        layer_format: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "layer_format", b"layer_format"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

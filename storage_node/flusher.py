@@ -82,6 +82,11 @@ class Flusher:
         self._flushed_at[segment] = self._host.clock.monotonic()
         self._host.memory_freed.set()
 
+    def on_start(self) -> None:
+        """The node's start counts as a flush. So compaction leaves the time after a start to readers with empty caches."""
+        for segment in self._host.segments.values():
+            self._flushed_at[segment] = self._host.clock.monotonic()
+
     def since_flush_s(self, segment: SegmentStore) -> float:
         return self._host.clock.monotonic() - self._flushed_at.get(segment, -inf)
 

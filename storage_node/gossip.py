@@ -3,6 +3,7 @@
 Four times a second, and less often while this brings nothing, a node asks one random peer about the segments that both
 have. The request tells the node's SCLs. The answer brings log above them, a newer timeline, a newer membership or a higher
 VDL. It brings no log for segments that a writer streams log to. While answers help, the node asks again at once.
+Each answer also says which layers the peer can read (peer_formats.py).
 
 If the peer's log begins above our SCL, the peer's layers are copied (copying.py). Layers are also copied to fill a
 replacement and to replace damaged layers. Copies run beside the gossip, from several peers at a time.
@@ -19,6 +20,7 @@ from runtime.events import get_logger
 from runtime.storage_messages import membership_message, membership_of
 from runtime.transport import Transport
 from storage_node.copying import Copier, pick_source
+from storage_node.layers.layer_file import LAYER_FORMAT
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
@@ -86,8 +88,10 @@ class Gossip:
                 await self._exchange_with(*self._choose(peers))
 
     def _choose(self, peers: list[tuple[str, str]]) -> tuple[str, str]:
-        """Usually choose a peer that has answered before: asking a lost zone costs time, and somebody may wait for log."""
+        """Usually choose a peer that has answered before: asking a lost zone costs time, and somebody may wait for log.
+        Peers whose formats are not known come first."""
         answering = [peer for peer in peers if peer not in self._silent]
+        answering = [peer for peer in answering if not self._host.formats.has_heard(peer[0])] or answering
         return self._dice.choice(answering if answering and self._dice.random() > _SILENT_SHARE else peers)
 
     def _is_worth_it(self) -> bool:
@@ -165,7 +169,7 @@ class Gossip:
             shared = [s for s in self._host.segments.values() if (node, address) in _nodes_of(s)]
             self._dice.shuffle(shared)
             try:
-                gained = await self._ask(address, shared[:_ASKS_MAX])
+                gained = await self._ask(node, address, shared[:_ASKS_MAX])
                 self._silent.discard((node, address))
                 if not gained:
                     return
@@ -177,7 +181,7 @@ class Gossip:
                 events.error("gossip.disk_failed", source=address, reason=str(error))
                 return
 
-    async def _ask(self, address: str, segments: list[SegmentStore]) -> bool:
+    async def _ask(self, node: str, address: str, segments: list[SegmentStore]) -> bool:
         """Ask the peer once, and take its answer. True if the peer has more log that we need."""
         asks = [
             pb.GossipAsk(
@@ -192,9 +196,11 @@ class Gossip:
             for segment in segments
             if segment.failed is None and not segment.place.removed and not self._waits_for_layers(segment)
         ]
-        if not asks:
+        if not asks and self._host.formats.has_heard(node):
             return False
         reply = await self._call(address, pb.GossipRequest(ask=asks))
+        self._gained |= not self._host.formats.has_heard(node)
+        self._host.formats.hear(node, reply.layer_format)
         wanted = {(ask.volume, ask.group) for ask in asks if not ask.no_frames}
         gained = lacks = False
         for answer in reply.answer:
@@ -234,7 +240,7 @@ class Gossip:
     def answer(self, asks: "list[pb.GossipAsk]") -> pb.GossipReply:
         """Answer a peer. The first segments get log, as much as fits into the reply. For the others, the peer only learns
         our SCLs."""
-        reply = pb.GossipReply()
+        reply = pb.GossipReply(layer_format=LAYER_FORMAT)
         room = GOSSIP_REPLY_BYTES_MAX
         for ask in asks:
             segment = self._host.segments.get((VolumeId(ask.volume), GroupId(ask.group)))

@@ -97,6 +97,7 @@ class StorageNode:
             await self.host.disk.replace(path, name)
 
     def start(self) -> None:
+        self.flusher.on_start()
         work = [self._housekeeping(), self.compactor.run(), self.gossip.run(), self.gossip.run_copies()]
         for each in [*work, self.scrub.run()]:
             task = asyncio.ensure_future(each)

@@ -16,6 +16,7 @@ from runtime.uninterrupted import runs_to_its_end
 from storage_node.hot_log import HotLog, SegmentKey
 from storage_node.layers.coverage import Identity
 from storage_node.layers.layer_map import LayerMap
+from storage_node.peer_formats import PeerFormats
 from storage_node.segment.condition import SegmentHealth, health_after, is_out_of_room
 from storage_node.segment_store import SegmentStore
 from volume.errors import SegmentFailed, UnknownSegment, VolumeError
@@ -39,6 +40,7 @@ class SegmentHost:
         self.clock = clock
         self.segments: dict[SegmentKey, SegmentStore] = {}
         self.log = HotLog(disk, id)
+        self.formats = PeerFormats()
         self.batches = 0
         self.pages_read = 0
         self.lacks_room = False
