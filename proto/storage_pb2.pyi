@@ -182,6 +182,7 @@ class ReadPagesRequest(_message.Message):
     PAGE_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
     TIMELINE_EPOCH_FIELD_NUMBER: _builtins.int
+    TAKES_BLOCKS_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     epoch: _builtins.int
     """0: sent by a view, which reads a moment that no writer can change any more"""
@@ -193,6 +194,8 @@ class ReadPagesRequest(_message.Message):
     """the reply carries the same"""
     timeline_epoch: _builtins.int
     """the segment's timeline must be of this epoch at least"""
+    takes_blocks: _builtins.bool
+    """the reader can unpack blocks (volume/page_block.py)"""
     @_builtins.property
     def page(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
@@ -206,10 +209,11 @@ class ReadPagesRequest(_message.Message):
         page: _abc.Iterable[_builtins.int] | None = ...,
         id: _builtins.int = ...,
         timeline_epoch: _builtins.int = ...,
+        takes_blocks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "group", b"group", "id", b"id", "page", b"page", "read_lsn", b"read_lsn", "required_scl", b"required_scl", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "group", b"group", "id", b"id", "page", b"page", "read_lsn", b"read_lsn", "required_scl", b"required_scl", "takes_blocks", b"takes_blocks", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -226,6 +230,9 @@ class ReadPagesReply(_message.Message):
     IMAGE_CRC_FIELD_NUMBER: _builtins.int
     RECORDS_SIZE_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    BLOCK_FIELD_NUMBER: _builtins.int
+    BLOCK_CRC_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     error: _builtins.str
     """"ClassName: message", with a class of volume/errors.py; then the rest is empty"""
@@ -243,6 +250,18 @@ class ReadPagesReply(_message.Message):
     def image_crc(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def records_size(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def page(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Without blocks, the fields above describe each page of the request. With blocks, they describe only these pages.
+        The other pages are in the blocks, and so is the image of a page that has only records above.
+        """
+
+    @_builtins.property
+    def block(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """oldest first: the last one that has a page counts"""
+
+    @_builtins.property
+    def block_crc(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -253,10 +272,13 @@ class ReadPagesReply(_message.Message):
         image_crc: _abc.Iterable[_builtins.int] | None = ...,
         records_size: _abc.Iterable[_builtins.int] | None = ...,
         parts: _builtins.bytes = ...,
+        page: _abc.Iterable[_builtins.int] | None = ...,
+        block: _abc.Iterable[_builtins.bytes] | None = ...,
+        block_crc: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "id", b"id", "image_crc", b"image_crc", "image_size", b"image_size", "page_lsn", b"page_lsn", "parts", b"parts", "records_size", b"records_size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block", b"block", "block_crc", b"block_crc", "error", b"error", "id", b"id", "image_crc", b"image_crc", "image_size", b"image_size", "page", b"page", "page_lsn", b"page_lsn", "parts", b"parts", "records_size", b"records_size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,7 +8,10 @@
                         u32 crc of sparse, u32 crc of the header, u64 file size, u32 crc of the footer before it,
                         u32 magic
 
-    entry: u32 page, u32 crc of the blob, u64 offset, u64 lsn (the page's last), u32 size, u32 zero
+    entry: u32 page, u32 crc of the blob, u64 offset, u64 lsn (the page's last), u32 size, u32 mask
+
+In an image of format 4, a blob is a block of pages (volume/page_block.py). Its entry names the block's first page, and the
+mask tells which pages the block has. In other layers, the mask is zero.
 
 A reader keeps only the sparse array (four bytes for each 127 pages) and the index block that it used last, because scans
 ask for neighbouring pages. Every blob and every index block is checked whenever it is read.
@@ -17,7 +20,7 @@ ask for neighbouring pages. Every blob and every index block is checked whenever
 import struct
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -25,17 +28,24 @@ from runtime.disk import File, Readable
 from volume.errors import CorruptPage, UnknownFormat
 from volume.ids import Lsn, PageNumber
 from volume.page import PACKED_ZEROS, checksum, extend_checksum
+from volume.page_block import PLACES, head_of
 from volume.redo_record import NO_COMMIT
 
+PAGES_FORMAT: Final = 3
+"""A blob for each page. Every release reads it."""
+
+BLOCKS_FORMAT: Final = 4
+"""An image with a blob for each block."""
+
 LAYER_FORMAT: Final = 3
-"""2: records with changes packed as an XOR."""
+"""The newest format that this release reads."""
 
 KIND_DELTA: Final = 1
 KIND_IMAGE: Final = 2
 _HEADER_MAGIC: Final = b"SXLAYER1"
 _FOOTER_MAGIC: Final = int.from_bytes(b"SXLE", "little")
 _HEADER: Final = struct.Struct("<8sHHIQQ")
-_ENTRY: Final = struct.Struct("<IIQQI4x")
+_ENTRY: Final = struct.Struct("<IIQQII")
 _BLOCK_END: Final = struct.Struct("<II")
 _COUNT: Final = struct.Struct("<I")
 _FOOTER: Final = struct.Struct("<QIIIIIIQII")
@@ -48,6 +58,9 @@ _GAP_BYTES: Final = 16 * 1024
 _READ_BYTES: Final = 1 << 20
 """At most about this much is read at once."""
 
+_HOLE_PAGES: Final = 512
+"""A reader remembers the ranges of at least this many pages in which it has found the layer to have none."""
+
 assert _HEADER.size == 32
 assert _ENTRY.size == 32
 assert _FOOTER.size == 48
@@ -59,6 +72,7 @@ class IndexEntry(NamedTuple):
     offset: int
     lsn: Lsn
     size: int
+    mask: int
 
 
 _entry: Final[Callable[[Iterable[int]], IndexEntry]] = partial(tuple.__new__, IndexEntry)
@@ -74,10 +88,13 @@ class _Block(NamedTuple):
 class LayerWriter:
     """Writes a layer from front to back. Pages must come in ascending order."""
 
-    def __init__(self, file: File, name: str, kind: int, lsn_from: Lsn, lsn_to: Lsn) -> None:
+    def __init__(
+        self, file: File, name: str, kind: int, lsn_from: Lsn, lsn_to: Lsn, format: int = PAGES_FORMAT
+    ) -> None:
         self.file = file
+        self.format = format
         self.name = name
-        header = _HEADER.pack(_HEADER_MAGIC, LAYER_FORMAT, kind, 0, lsn_from, lsn_to)
+        header = _HEADER.pack(_HEADER_MAGIC, format, kind, 0, lsn_from, lsn_to)
         self._header_crc = checksum(header)
         self._parts: list[bytes | bytearray] = [header]
         """Bytes that are not written yet. A single growing buffer would be copied again and again."""
@@ -96,18 +113,30 @@ class LayerWriter:
         """The last commit that ends in this layer. It is not stored in the file."""
 
     def add(self, page: PageNumber, lsn: Lsn, blob: bytes) -> None:
+        assert self.format != BLOCKS_FORMAT
+        self._add(page, lsn, blob, 0)
+        self.pages += 1
+        self.emptied += blob.endswith(PACKED_ZEROS)
+
+    def add_block(self, block: bytes) -> None:
+        assert self.format == BLOCKS_FORMAT
+        head = head_of(block)
+        mask = head.mask
+        self._add(head.first, max(head.lsns), block, mask)
+        self.pages += mask.bit_count()
+        self.emptied += head.emptied
+
+    def _add(self, page: PageNumber, lsn: Lsn, blob: bytes, mask: int) -> None:
         assert page > self._last_page
         self._last_page = page
         if not self._entries:
             self._sparse.append(page)
         offset = self._written + self._waiting_bytes
-        self._entries += _ENTRY.pack(page, checksum(blob), offset, lsn, len(blob))
+        self._entries += _ENTRY.pack(page, checksum(blob), offset, lsn, len(blob), mask)
         if len(self._entries) == _ENTRIES_MAX * _ENTRY.size:
             self._close_block()
         self._parts.append(blob)
         self._waiting_bytes += len(blob)
-        self.pages += 1
-        self.emptied += blob.endswith(PACKED_ZEROS)
         if self._waiting_bytes >= _WRITE_BYTES:
             self._flush()
 
@@ -151,11 +180,13 @@ class LayerReader:
         if file.size < _HEADER.size + _FOOTER.size:
             raise CorruptPage(f"open layer {name}: {file.size} bytes are no layer")
         header = self._read(0, _HEADER.size)
-        magic, version, self.kind, _, self.lsn_from, self.lsn_to = _HEADER.unpack(header)
+        magic, self.format, self.kind, _, self.lsn_from, self.lsn_to = _HEADER.unpack(header)
         if magic != _HEADER_MAGIC:
             raise CorruptPage(f"open layer {name}: not a layer")
-        if version != LAYER_FORMAT:
-            raise UnknownFormat(f"open layer {name}: format {version}, this release knows {LAYER_FORMAT}")
+        if not PAGES_FORMAT <= self.format <= LAYER_FORMAT:
+            raise UnknownFormat(
+                f"open layer {name}: format {self.format}, this release knows {PAGES_FORMAT} to {LAYER_FORMAT}"
+            )
         footer = self._read(file.size - _FOOTER.size, _FOOTER.size)
         fields = _FOOTER.unpack(footer)
         if fields[9] != _FOOTER_MAGIC or checksum(footer[:-8]) != fields[8] or fields[7] != file.size:
@@ -169,11 +200,30 @@ class LayerReader:
         self._sparse = array("I", sparse)
         self._last_number = -1
         self._last_block = _Block(b"", array("I"))
+        self._holes = array("Q", [0, self.first_page, self.last_page + 1, 1 << 32])
+        """Known ranges without entries, ascending: of each its first page, and the page after it."""
+
+    def may_have(self, first: PageNumber, last: PageNumber) -> bool:
+        """False if the index is known to have no entry in this range. After a load, most of hundreds of deltas have none."""
+        at = bisect_right(self._holes, first)
+        return not at & 1 or last >= self._holes[at]
+
+    def _note_hole(self, first: PageNumber, after: int) -> None:
+        if after - first >= _HOLE_PAGES and self.may_have(first, first):
+            at = bisect_right(self._holes, first)
+            self._holes[at:at] = array("Q", [first, after])
 
     def read_all(self, pages: Sequence[PageNumber]) -> list[tuple[IndexEntry, bytes]]:
         """The entries and blobs of those pages that are in the layer. `pages` must ascend."""
+        return self._with_blobs(self._find_all(pages))
+
+    def read_blocks(self, masks: Mapping[int, int]) -> list[tuple[IndexEntry, bytes]]:
+        """The entries and blobs of the blocks that have any of these pages. `masks`: by first page, ascending."""
+        entries = self._find_all(list(masks))
+        return self._with_blobs([entry for entry in entries if entry.mask & masks[entry.page]])
+
+    def _with_blobs(self, entries: Sequence[IndexEntry]) -> list[tuple[IndexEntry, bytes]]:
         found = []
-        entries = self._find_all(pages)
         at = 0
         while at < len(entries):
             after, data = self._read_from(entries, at)
@@ -187,8 +237,8 @@ class LayerReader:
             at = after
         return found
 
-    def _find_all(self, pages: Sequence[PageNumber]) -> list[IndexEntry]:
-        found = list[IndexEntry]()
+    def _find_all(self, pages: Sequence[int]) -> list[IndexEntry]:
+        found: list[IndexEntry] = []
         at, end = bisect_left(pages, self.first_page), bisect_right(pages, self.last_page)
         while at < end:
             number = bisect_right(self._sparse, pages[at]) - 1
@@ -202,7 +252,13 @@ class LayerReader:
                 while at < after and place < count and here[place] == pages[at]:  # neighbours
                     place += 1
                     at += 1
-                found += map(_entry, _ENTRY.iter_unpack(entries[first * _ENTRY.size : place * _ENTRY.size]))
+                if place > first:
+                    found += map(
+                        _entry, _ENTRY.iter_unpack(entries[first * _ENTRY.size : place * _ENTRY.size])
+                    )
+                else:
+                    following = here[place] if place < count else self._sparse[number + 1]
+                    self._note_hole(PageNumber(here[place - 1] + 1), following)
                 at = after if place == count else bisect_left(pages, here[place], at, after)
         return found
 
@@ -230,6 +286,10 @@ class LayerReader:
 
     def pages(self) -> Iterator[PageNumber]:
         """All pages of the layer, ascending."""
+        if self.format == BLOCKS_FORMAT:
+            for entry in self.entries():
+                yield from (PageNumber(entry.page + place) for place in PLACES[entry.mask])
+            return
         for number in range(self._blocks):
             yield from map(PageNumber, self._block(number).pages)
 

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from runtime.disk import TOO_MANY_FILES, Disk, File
 from storage_node.layers.coverage import LayerInfo, seen_at, unbroken_starts
 from storage_node.layers.delta_writing import write_records
-from storage_node.layers.layer_file import KIND_DELTA, KIND_IMAGE, LayerReader, LayerWriter
+from storage_node.layers.layer_file import KIND_DELTA, KIND_IMAGE, PAGES_FORMAT, LayerReader, LayerWriter
 from storage_node.layers.page_search import PageSearch
 from storage_node.segment.chain import KeyRun, key_runs
 from storage_node.segment.page_changes import PageChanges
@@ -166,10 +166,12 @@ class LayerMap:
             await self.add(writer)
 
     @contextmanager
-    def new_layer(self, kind: int, lsn_from: Lsn, lsn_to: Lsn) -> Iterator[LayerWriter]:
+    def new_layer(
+        self, kind: int, lsn_from: Lsn, lsn_to: Lsn, format: int = PAGES_FORMAT
+    ) -> Iterator[LayerWriter]:
         """A writer for a new layer. At the end, the file is removed unless `add` has taken the layer into the map."""
         name = self.new_name(_KIND_NAMES[kind], lsn_from, lsn_to)
-        writer = LayerWriter(self.create(name), name, kind, lsn_from, lsn_to)
+        writer = LayerWriter(self.create(name), name, kind, lsn_from, lsn_to, format)
         try:
             yield writer
         finally:

@@ -41,7 +41,7 @@ class PageSearch:
             if layer.kind == KIND_DELTA:
                 self._take_changes(layer, found)
             else:
-                self._images |= {page: PageParts(lsn, blob, crc) for (page, crc, _, lsn, _), blob in found}
+                self._images |= {page: PageParts(lsn, blob, crc) for (page, crc, _, lsn, _, _), blob in found}
                 self._settle({entry.page for entry, _ in found})
 
     def _settle(self, pages: set[PageNumber]) -> None:

@@ -1,0 +1,97 @@
+"""A block: up to four neighbouring pages, packed together. Image layers store blocks, and nodes send them as they are.
+
+    offset  size  meaning
+    ------  ----  ----------------------------------------------------------------------------
+         0     4  the block's first page: 1, 5, 9 and so on
+         4     1  how many of its pages are empty
+         5    32  for each of the four pages, the LSN of its last change; 0 if the block lacks it
+        37     n  the pages that the block has, one after the other, packed with lz4
+
+Integers are little-endian. Larger blocks would gain little for scans, and cost much more for reads by key.
+"""
+
+import struct
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+import lz4.block
+
+from volume.errors import CorruptPage
+from volume.ids import LSN_ZERO, Lsn, PageNumber
+from volume.limits import PAGE_SIZE_BYTES
+from volume.page import ZERO_PAGE
+
+BLOCK_PAGES: Final = 4
+_HEAD: Final = struct.Struct(f"<IB{BLOCK_PAGES}Q")
+
+PLACES: Final = tuple(
+    tuple(place for place in range(BLOCK_PAGES) if mask >> place & 1) for mask in range(1 << BLOCK_PAGES)
+)
+"""A mask has a bit for each page of a block. By mask: the distances of its pages from the block's first page."""
+
+DatedPage = tuple[Lsn, bytes]
+"""The LSN of a page's last change, and its content."""
+
+
+class BlockHead(NamedTuple):
+    first: PageNumber
+    emptied: int
+    lsns: list[Lsn]
+
+    @property
+    def mask(self) -> int:
+        return sum(1 << place for place, lsn in enumerate(self.lsns) if lsn)
+
+
+def head_of(block: bytes) -> BlockHead:
+    first, emptied, *lsns = _HEAD.unpack_from(block)
+    return BlockHead(first, emptied, lsns)
+
+
+def block_of(page: PageNumber) -> PageNumber:
+    """The first page of the page's block."""
+    return PageNumber(page - (page - 1) % BLOCK_PAGES)
+
+
+def masks_of(pages: Iterable[int]) -> dict[int, int]:
+    """The masks of these pages, by the first page of their block."""
+    masks: dict[int, int] = {}
+    for page in pages:
+        place = (page - 1) % BLOCK_PAGES
+        masks[page - place] = masks.get(page - place, 0) | 1 << place
+    return masks
+
+
+def pack_block(pages: Mapping[PageNumber, DatedPage]) -> bytes:
+    """`pages` must belong to one block, and each must have been written."""
+    first = block_of(min(pages))
+    lsns, contents = [LSN_ZERO] * BLOCK_PAGES, []
+    for page, (lsn, content) in sorted(pages.items()):
+        assert lsn
+        lsns[page - first] = lsn
+        contents.append(content)
+    packed: bytes = lz4.block.compress(b"".join(contents), store_size=False)
+    return _HEAD.pack(first, contents.count(ZERO_PAGE), *lsns) + packed
+
+
+def unpack_blocks(blocks: Iterable[bytes]) -> dict[PageNumber, DatedPage]:
+    """All pages of the blocks. If several blocks have a page, the last one counts.
+
+    Raises CorruptPage if the bytes are no blocks. Only a checksum can tell whether they are the right ones.
+    """
+    found = {}
+    for block in blocks:
+        try:
+            page, _, *lsns = _HEAD.unpack_from(block)
+            content = lz4.block.decompress(memoryview(block)[_HEAD.size :], BLOCK_PAGES * PAGE_SIZE_BYTES)
+        except (struct.error, lz4.block.LZ4BlockError) as error:
+            raise CorruptPage(f"unpack a block: {error}") from None
+        at = 0
+        for lsn in lsns:
+            if lsn:
+                found[page] = lsn, content[at : at + PAGE_SIZE_BYTES]
+                at += PAGE_SIZE_BYTES
+            page += 1
+        if at != len(content):
+            raise CorruptPage(f"unpack a block: {len(content)} bytes instead of {at}")
+    return found
