@@ -108,7 +108,7 @@ chaos: $(VENV)/plot-ready ## faults of all kinds in network namespaces, as root:
 failovers: $(VENV)/dev-ready ## lose the writer 200 times under load, as root; repeat it to continue: make failovers ARGS="--rounds 12"
 	@$(BIN)/python -m tests.chaos.failover_loop $(ARGS)
 
-bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 8 minutes: make bench ARGS="--quick --only TPC-B"
+bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minutes: make bench ARGS="--quick --only TPC-B"
 	@$(BIN)/python -m bench.run $(ARGS)
 
 bench-recovery: $(VENV)/dev-ready ## measure the time from kill -9 of the writer to the next commit

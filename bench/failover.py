@@ -22,7 +22,7 @@ from bench.errors import BenchFailed
 from bench.load import SETUP, copy_rows
 from bench.processes import until_idle
 from bench.script import parser_of, report, say
-from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
+from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.as_json import json_object
 from control_plane.decisions.model import Appointment
@@ -249,7 +249,7 @@ def measure_new_readers(side: SixfoldSide, table: TextTable, sizes: Sequence[int
 
 def measure(folder: Path, port: int, failovers: int, sizes: Sequence[int], table: TextTable) -> None:
     with sixfold_side(folder / "sixfold", port, "512MB") as side:
-        side.make_up(REPOSITORY / ".venv")
+        side.up(readers=1)
         with side.connect() as connection:
             connection.execute(SETUP)
             connection.execute("CREATE TABLE bench_commit (id bigserial PRIMARY KEY, v bigint NOT NULL)")

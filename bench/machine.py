@@ -2,6 +2,7 @@
 
 import os
 import platform
+import sysconfig
 from datetime import datetime
 from pathlib import Path
 
@@ -18,9 +19,17 @@ def description() -> str:
         f"- date: {datetime.now().astimezone():%Y-%m-%d %H:%M %Z}\n"
         f"- machine: {os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()};"
         f" load average before: {os.getloadavg()[0]:.1f}\n"
-        f"- Sixfold: {_revision()}, Python {platform.python_version()}\n"
+        f"- Sixfold: {_revision()}, {_python()}\n"
         f"- {run([PROGRAMS / 'postgres', '--version']).strip()}\n"
     )
+
+
+def _python() -> str:
+    """An interpreter that was built without optimisations needs 15 to 20 % more processor time."""
+    built = (
+        "with" if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "") else "without"
+    )
+    return f"Python {platform.python_version()} built {built} `--enable-optimizations`"
 
 
 def _revision() -> str:

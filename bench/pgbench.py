@@ -7,7 +7,7 @@ from typing import Final
 
 from bench.commands import run
 from bench.errors import BenchFailed
-from bench.processes import cpu_seconds
+from bench.processes import cpu_seconds, until_idle
 from bench.side import PROGRAMS, Side
 
 SCALE: Final = 10
@@ -26,17 +26,19 @@ _FAILED: Final = re.compile(r"^number of failed transactions: ([1-9]\d*)", re.MU
 class Workload:
     name: str
     clients: int
+    goal: float
+    """The ratio to PostgreSQL that Sixfold aims at."""
     options: tuple[str, ...] = ()
 
 
-TPCB_16: Final = Workload("TPC-B, 16 clients", 16)
+TPCB_16: Final = Workload("TPC-B, 16 clients", 16, 1.6)
 WORKLOADS: Final = (
-    Workload("TPC-B, 1 client", 1),
+    Workload("TPC-B, 1 client", 1, 1.4),
     TPCB_16,
-    Workload("TPC-B, 64 clients", 64),
-    Workload("TPC-B -N, 1 client", 1, ("-N",)),
-    Workload("TPC-B -N, 16 clients", 16, ("-N",)),
-    Workload("selects -S, 8 clients", 8, ("-S",)),
+    Workload("TPC-B, 64 clients", 64, 1.6),
+    Workload("TPC-B -N, 1 client", 1, 1.5, ("-N",)),
+    Workload("TPC-B -N, 16 clients", 16, 1.7, ("-N",)),
+    Workload("selects -S, 8 clients", 8, 1.0, ("-S",)),
 )
 
 
@@ -59,6 +61,7 @@ def measure(side: Side, workload: Workload, seconds: int) -> Reported:
     words += ["-c", str(workload.clients), "-j", str(min(workload.clients, THREADS_MAX)), side.dsn]
     before = cpu_seconds(side.pids())
     text = run(words, timeout_s=seconds + LATE_S_MAX)
+    until_idle(side.pids(), longest_s=3, look_s=0.2)  # copies that are behind still work for this run
     cpu_s = cpu_seconds(side.pids()) - before
     if failed := _FAILED.search(text):
         raise BenchFailed(f"pgbench: {failed[1]} transactions failed")

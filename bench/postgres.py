@@ -28,7 +28,7 @@ LOOK_EVERY_S: Final = 0.1
 
 INITDB: Final = (
     *("--username", USER, "--encoding=UTF8", "--locale=C", "--lc-ctype=C.UTF-8"),
-    *("--locale-provider=builtin", "--builtin-locale=C.UTF-8"),
+    *("--locale-provider=icu", "--icu-locale=und"),
     *("--auth=trust", "--data-checksums", "--no-sync", "--no-instructions"),
 )
 """As an instance of Sixfold makes its database."""

@@ -55,13 +55,13 @@ def _trees(roots: Iterable[int]) -> dict[int, list[str]]:
     return {pid: stats.get(pid, []) for pid in found}
 
 
-def until_idle(roots: Sequence[int], longest_s: float = SETTLE_S_MAX) -> None:
+def until_idle(roots: Sequence[int], longest_s: float = SETTLE_S_MAX, look_s: float = SETTLE_LOOK_S) -> None:
     """Wait for the end of what earlier work has left to do in the background, but not for ever."""
     deadline, cores = time.monotonic() + longest_s, 1.0
     while cores > BUSY_CORES and time.monotonic() < deadline:
         before = cpu_seconds(roots)
-        time.sleep(SETTLE_LOOK_S)
-        cores = (cpu_seconds(roots) - before) / SETTLE_LOOK_S
+        time.sleep(look_s)
+        cores = (cpu_seconds(roots) - before) / look_s
 
 
 def _stat(process: Path) -> list[str]:

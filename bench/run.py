@@ -1,29 +1,34 @@
 """Sixfold beside PostgreSQL with six streaming standbys: the same work for both, in one run.
 
-    make bench                              everything, in less than 8 minutes
+    make bench                              everything, in about 10 minutes
     make bench ARGS="--quick --only TPC-B"  to see that it works
+    make bench ARGS="--before ../older"     also measures the Sixfold of another checkout
 
-Both databases have the same programs, shared_buffers and connections (TCP on loopback), and a commit of either waits
-for four of six copies. Both run all the time, and one at a time is given work. Rounds take turns, so that a machine
-that is slow for a while is slow for both. A ratio above 1 means that Sixfold does better.
+Sixfold runs as `make up` starts it, with one reader. All databases have the same programs, shared_buffers and
+connections (TCP on loopback), and a commit waits for four of six copies. All run all the time, and one at a time is given
+work. They take turns in each round, so that a machine that is slow for a while is slow for all. Each round gives a ratio;
+above 1 means that Sixfold does better.
 """
 
 import argparse
+import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
 import psycopg
 
 from bench import pgbench
 from bench.errors import BenchFailed
-from bench.load import SETUP, copy_rows
+from bench.load import SETUP, TABLE, copy_rows
 from bench.postgres import postgres_side
 from bench.processes import cpu_seconds, until_idle
+from bench.rounds import spread, verdict
 from bench.script import parser_of, report, say
 from bench.side import Side
 from bench.sixfold_side import sixfold_side
@@ -34,68 +39,52 @@ POSTGRES_PORT_STEP: Final = 100
 """A Sixfold cluster takes some forty ports from its first on."""
 
 
+COPY_GOAL: Final = 1.5
+
+
+class Sample(NamedTuple):
+    """What one database did in one round."""
+
+    value: float
+    cpu_ms: float = 0.0
+
+
 @dataclass(frozen=True, slots=True)
-class Figures:
-    """One line of the report: what the work took on Sixfold and on PostgreSQL."""
+class Work:
+    """One line of the report."""
 
-    ratio: float
-    ours: str
-    theirs: str
-    our_cpu: str = ""
-    their_cpu: str = ""
+    name: str
+    unit: str
+    sample: Callable[[Side], Sample]
+    rounds: int = 1
+    goal: float | None = None
+    less_is_better: bool = False
 
-
-@dataclass(frozen=True, slots=True)
-class Pair:
-    """Both databases while they run."""
-
-    ours: Side
-    theirs: Side
-
-    def transactions(self, workload: pgbench.Workload, seconds: int, rounds: int) -> Figures:
-        runs = [
-            [pgbench.measure(side, workload, seconds) for side in (self.ours, self.theirs)]
-            for _ in range(rounds)
-        ]
-        (our_tps, their_tps), (our_cpu, their_cpu) = (
-            [median(getattr(run[side], figure) for run in runs) for side in (0, 1)]
-            for figure in ("tps", "cpu_ms")
-        )
-        return Figures(
-            our_tps / their_tps,
-            f"{our_tps:,.0f} tps",
-            f"{their_tps:,.0f} tps",
-            f"{our_cpu:.2f} ms",
-            f"{their_cpu:.2f} ms",
-        )
-
-    def redo(self, full_page_writes: str, seconds: int) -> Figures:
-        """Bytes that one copy receives for a transaction, from one checkpoint to the next."""
-        ours, theirs = (_redo_bytes(side, full_page_writes, seconds) for side in (self.ours, self.theirs))
-        return Figures(theirs / ours, f"{ours:,.0f} bytes", f"{theirs:,.0f} bytes")
-
-    def copy(self, size_bytes: int) -> Figures:
-        # PostgreSQL first: its standbys are soon at rest, but Sixfold's nodes compact what they got.
-        their_s, their_cpu = self._copy(self.theirs, size_bytes)
-        our_s, our_cpu = self._copy(self.ours, size_bytes)
-        return Figures(
-            their_s / our_s, f"{our_s:.1f} s", f"{their_s:.1f} s", f"{our_cpu:.0f} s", f"{their_cpu:.0f} s"
-        )
-
-    def _copy(self, side: Side, size_bytes: int) -> tuple[float, float]:
-        """Seconds, and CPU seconds."""
-        with psycopg.connect(side.dsn, autocommit=True) as connection:
-            connection.execute(SETUP)
-            self._settle()
-            before = cpu_seconds(side.pids())
-            seconds = copy_rows(connection, size_bytes)
-            return seconds, cpu_seconds(side.pids()) - before
-
-    def _settle(self) -> None:
-        until_idle([*self.ours.pids(), *self.theirs.pids()])
+    def ratios(self, ours: Sequence[Sample], theirs: Sequence[Sample]) -> list[float]:
+        pairs = zip(theirs, ours, strict=True) if self.less_is_better else zip(ours, theirs, strict=True)
+        return [above.value / below.value for above, below in pairs]
 
 
-def _redo_bytes(side: Side, full_page_writes: str, seconds: int) -> float:
+def _transactions(workload: pgbench.Workload, seconds: int, side: Side) -> Sample:
+    reported = pgbench.measure(side, workload, seconds)
+    return Sample(reported.tps, reported.cpu_ms)
+
+
+def _copy(size_bytes: int, side: Side) -> Sample:
+    """Megabytes a second, and the processor time for one of them."""
+    with psycopg.connect(side.dsn, autocommit=True) as connection:
+        connection.execute(SETUP)
+        before = cpu_seconds(side.pids())
+        seconds = copy_rows(connection, size_bytes)
+        cpu_s = cpu_seconds(side.pids()) - before
+        connection.execute(f"DROP TABLE {TABLE}")
+    until_idle(side.pids())
+    os.sync()  # the next database must not wait for this one's data
+    return Sample(size_bytes / 1e6 / seconds, 1e9 * cpu_s / size_bytes)
+
+
+def _redo(full_page_writes: str, seconds: int, side: Side) -> Sample:
+    """Bytes that one copy receives for a transaction, from one checkpoint to the next."""
     with psycopg.connect(side.dsn, autocommit=True) as connection:
         connection.execute(f"ALTER SYSTEM SET full_page_writes = {full_page_writes}")
         connection.execute("SELECT pg_reload_conf()")
@@ -109,51 +98,67 @@ def _redo_bytes(side: Side, full_page_writes: str, seconds: int) -> float:
         found = (side.log_bytes() - before) / transactions
         connection.execute("ALTER SYSTEM RESET full_page_writes")
         connection.execute("SELECT pg_reload_conf()")
-        return found
+        return Sample(found)
 
 
-def works(pair: Pair, settings: argparse.Namespace) -> Iterator[tuple[str, Callable[[], Figures]]]:
-    """What there is to measure, by its name in the report."""
-    for workload in pgbench.WORKLOADS:
-        yield workload.name, partial(pair.transactions, workload, settings.seconds, settings.rounds)
+def works(settings: argparse.Namespace) -> Iterator[Work]:
+    for each in pgbench.WORKLOADS:
+        yield Work(
+            each.name, "tps", partial(_transactions, each, settings.seconds), settings.rounds, each.goal
+        )
     for value in ("off", "on"):
-        yield f"redo of a TPC-B, full_page_writes={value}", partial(pair.redo, value, settings.seconds)
-    yield f"COPY of {settings.size / 1e6:,.0f} MB", partial(pair.copy, settings.size)
+        name = f"redo of a TPC-B, full_page_writes={value}"
+        yield Work(name, "bytes", partial(_redo, value, settings.seconds), less_is_better=True)
+    name = f"COPY of {settings.size / 1e6:,.0f} MB"
+    yield Work(name, "MB/s", partial(_copy, settings.size), settings.copies, COPY_GOAL)
 
 
 def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
     port, buffers = settings.base_port, settings.shared_buffers
-    say("PostgreSQL and its standbys start")
-    with (
-        postgres_side(folder / "postgres", port + POSTGRES_PORT_STEP, buffers) as theirs,
-        sixfold_side(folder / "sixfold", port, buffers) as ours,
-    ):
-        say("Sixfold starts")
-        ours.up()
-        for side in (ours, theirs):
+    with ExitStack() as stack:
+        say("the databases start")
+        theirs = stack.enter_context(postgres_side(folder / "postgres", port + POSTGRES_PORT_STEP, buffers))
+        ours = [stack.enter_context(sixfold_side(folder / "sixfold", port, buffers))]
+        if settings.before:
+            before = sixfold_side(
+                folder / "before", port + 2 * POSTGRES_PORT_STEP, buffers, settings.before.resolve()
+            )
+            ours.append(stack.enter_context(before))
+        for each in ours:
+            each.up(settings.readers)
+        sides: list[Side] = [theirs, *ours]
+        for side in sides:
             say(f"filling pgbench's tables: {side.name}")
             pgbench.fill(side)
-        for name, work in works(Pair(ours, theirs), settings):
-            if re.search(settings.only, name):
-                table.add(name, *_cells(name, work))
-    if not settings.quick:
-        for name in ("first", "second"):
-            say(f"make up, the {name} time")
-            with sixfold_side(folder / name, port, buffers) as side:
-                took_s = side.make_up(folder / "venv")
-            table.add(f"`make up`, the {name} time", "", f"{took_s:.1f} s", "", "", "")
+        os.sync()
+        until_idle([pid for side in sides for pid in side.pids()])
+        for work in works(settings):
+            if re.search(settings.only, work.name):
+                _add_lines(table, work, sides)
     if any("failed" in row for row in table.rows):
         raise BenchFailed("some work failed; its lines above say why")
 
 
-def _cells(name: str, work: Callable[[], Figures]) -> tuple[str, ...]:
+def _add_lines(table: TextTable, work: Work, sides: Sequence[Side]) -> None:
+    """`sides`: PostgreSQL, Sixfold, and perhaps an older Sixfold."""
+    samples: dict[Side, list[Sample]] = {side: [] for side in sides}
     try:
-        found = work()
+        for number in range(work.rounds):
+            first = number % len(sides)
+            for side in (*sides[first:], *sides[:first]):
+                samples[side].append(work.sample(side))
     except (BenchFailed, psycopg.Error) as error:
-        say(f"{name}: {error}")
-        return "failed", "", "", "", ""
-    say(f"{name}: {found.ratio:.2f} ({found.ours}, {found.theirs})")
-    return f"{found.ratio:.2f}", found.ours, found.theirs, found.our_cpu, found.their_cpu
+        say(f"{work.name}: {error}")
+        table.add(work.name, "failed", "", "", "", "", "")
+        return
+    theirs, *versions = samples.values()
+    for (name, goal), ours in zip(((work.name, work.goal), ("... before", None)), versions, strict=False):
+        ratios = work.ratios(ours, theirs)
+        values = [f"{median(each.value for each in side):,.0f} {work.unit}" for side in (ours, theirs)]
+        cpus = [median(each.cpu_ms for each in side) for side in (ours, theirs)]
+        judged = verdict(ratios, goal) if goal else ""
+        table.add(name, spread(ratios), judged, *values, *(f"{cpu:.3g} ms" if cpu else "" for cpu in cpus))
+        say("   ".join(table.rows[-1]))
 
 
 def main() -> int:
@@ -161,15 +166,20 @@ def main() -> int:
     parser.add_argument("--only", metavar="REGEX", default="", help="lines of the report whose name matches")
     parser.add_argument("--size", type=parse_size, default="1GB", help="of the COPY (default %(default)s)")
     parser.add_argument("--seconds", type=int, default=3, help="of each run of pgbench (default %(default)s)")
-    parser.add_argument("--rounds", type=int, default=3, help="of each workload (default %(default)s)")
-    parser.add_argument("--shared-buffers", default="512MB", help="of each server (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="of each workload (default %(default)s)")
+    parser.add_argument("--copies", type=int, default=2, help="rounds of the COPY (default %(default)s)")
+    parser.add_argument("--readers", type=int, default=1, help="of Sixfold (default %(default)s)")
     parser.add_argument(
-        "--quick", action="store_true", help="a round of 2 s each, COPY of 50 MB, no `make up`"
+        "--before", type=Path, metavar="FOLDER", help="a checkout of another version of Sixfold"
     )
+    parser.add_argument("--shared-buffers", default="512MB", help="of each server (default %(default)s)")
+    parser.add_argument("--quick", action="store_true", help="a round of 2 s each, COPY of 50 MB")
     settings = parser.parse_args()
     if settings.quick:
-        settings.seconds, settings.rounds, settings.size = 2, 1, 50 << 20
-    table = TextTable(("work", "ratio", "Sixfold", "PostgreSQL", "CPU: Sixfold", "CPU: PostgreSQL"))
+        settings.seconds, settings.rounds, settings.copies, settings.size = 2, 1, 1, 50 << 20
+    table = TextTable(
+        ("work", "ratio (range)", "goal", "Sixfold", "PostgreSQL", "CPU: Sixfold", "CPU: PostgreSQL")
+    )
     return report(
         "Sixfold beside PostgreSQL", table, settings.dir, lambda folder: measure(settings, table, folder)
     )

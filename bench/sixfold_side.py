@@ -29,27 +29,20 @@ LOOK_EVERY_S: Final = 0.02
 
 
 class SixfoldSide:
-    name = "Sixfold"
-
-    def __init__(self, folder: Path, base_port: int, shared_buffers: str) -> None:
+    def __init__(self, folder: Path, base_port: int, shared_buffers: str, code: Path = REPOSITORY) -> None:
+        self.name = "Sixfold" if code == REPOSITORY else "before"
+        self._code = code
         self.folder = ClusterFolder(folder)
         self.dsn = dsn_of(base_port, Login().user, Login().database)
         self._options = ("--base-port", str(base_port), "--set", f"shared_buffers={shared_buffers}")
 
-    def up(self) -> None:
-        """Start a writer without readers."""
-        self.command("up", "--detach", *self._options)
-
-    def make_up(self, venv: Path) -> float:
-        """`make up` with this virtual environment, which is made if it is not there. Returns the seconds that it took."""
-        began_s = time.monotonic()
-        options = " ".join(("--dir", str(self.folder.path), *self._options))
-        run(["make", "up", f"VENV={venv}", f"ARGS={options}"], cwd=REPOSITORY)
-        return time.monotonic() - began_s
+    def up(self, readers: int = 0) -> None:
+        self.command("up", "--detach", f"--readers={readers}", *self._options)
 
     def command(self, *words: str) -> None:
         """One `sixfold` command on this cluster."""
-        run([sys.executable, "-m", "sixfold", *words, "--dir", str(self.folder.path)], cwd=REPOSITORY)
+        python = ("env", f"PYTHONPATH={self._code}", sys.executable)
+        run([*python, "-m", "sixfold", *words, "--dir", str(self.folder.path)], cwd=self._code)
 
     def down(self) -> None:
         if self.folder.exists():
@@ -93,9 +86,11 @@ def _metric(address: str, name: str) -> float:
 
 
 @contextmanager
-def sixfold_side(folder: Path, base_port: int, shared_buffers: str) -> Iterator[SixfoldSide]:
+def sixfold_side(
+    folder: Path, base_port: int, shared_buffers: str, code: Path = REPOSITORY
+) -> Iterator[SixfoldSide]:
     """A cluster that the caller starts. It is stopped when the block is left."""
-    side = SixfoldSide(folder, base_port, shared_buffers)
+    side = SixfoldSide(folder, base_port, shared_buffers, code)
     try:
         yield side
     finally:
