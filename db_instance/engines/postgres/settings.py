@@ -95,6 +95,8 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "max_wal_size": "256MB",
     "min_wal_size": "128MB",
     "checkpoint_timeout": "1min",
+    # A bitmap scan asks storage for many pages at once.
+    "effective_io_concurrency": "64",
     # Recovery reads pages over the network, so it asks for many at once.
     "maintenance_io_concurrency": "256",
     "wal_decode_buffer_size": "8MB",
