@@ -3,19 +3,24 @@
 The kernel reads 128 KiB ahead, and waits for storage each time. We read as far ahead as the program has already read in
 sequence, up to 4 MiB in several requests, which different nodes answer at the same time. All files together use a quarter
 of the page cache, so that the pages are still there when the program needs them.
-Several programs may read one file together, so a read that is only near the last one also counts as in sequence.
+A scan begins with three reads that follow each other closely: reads by key rarely do that by chance. After that, a read
+that is only near the last one also counts as in sequence, because several programs may scan one file together.
 """
 
 from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from volume.limits import PAGE_SIZE_BYTES, READ_PAGES_MAX
+from volume.limits import KIB, PAGE_SIZE_BYTES, READ_PAGES_MAX
 
 PART_BYTES: Final = READ_PAGES_MAX * PAGE_SIZE_BYTES
 """The most that a storage node sends in one answer."""
 
 AHEAD_BYTES_MAX: Final = 4 * PART_BYTES
+
+_CLOSE_BYTES: Final = 128 * KIB
+_CLOSE_READS: Final = 2
+"""A scan has begun when this many reads in a row were close to the end of the read before."""
 
 _STREAMS_MAX: Final = 64
 """How many files may be read ahead at the same time."""
@@ -35,6 +40,10 @@ class _Stream:
     """We have asked storage for everything up to here."""
     last_read_at: int
     """The value of `ReadAhead._total` when a program last read from this file in sequence."""
+    close_reads: int = 0
+
+    def is_continued_at(self, offset: int) -> bool:
+        return abs(offset - self.read) <= (_CLOSE_BYTES if self.close_reads < _CLOSE_READS else PART_BYTES)
 
 
 class ReadAhead:
@@ -50,9 +59,13 @@ class ReadAhead:
         """A program reads a part of a file; `missed`: the part was not in memory. Returns the part to fetch now."""
         stream = self._streams.get(node)
         end = offset + size
-        if stream is None or abs(offset - stream.read) > PART_BYTES:
+        if stream is None or not stream.is_continued_at(offset):
             if missed:
                 self._begin(node, end)
+            return None
+        stream.close_reads += 1
+        if stream.close_reads < _CLOSE_READS:
+            stream.began = stream.read = stream.fetched = end
             return None
         stream.read = max(stream.read, end)
         self._total += size

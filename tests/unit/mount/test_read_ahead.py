@@ -9,15 +9,15 @@ FILE = 7
 CACHE_BYTES = 64 * MIB
 
 
-def test_a_file_that_is_read_in_order_misses_once() -> None:
+def test_a_file_that_is_read_in_order_misses_only_at_first() -> None:
     """What comes next was asked for long before: the further a program has read, the longer."""
     ahead, fetched, requests = ReadAhead(CACHE_BYTES), 0, 0
     for offset in range(0, 64 * MIB, 128 * KIB):
         part = ahead.on_read(FILE, offset, 128 * KIB, missed=offset >= fetched)
         if part is not None:
-            assert offset == 128 * KIB or part.offset == fetched
+            assert offset == 256 * KIB or part.offset == fetched
             fetched, requests = part.offset + part.size, requests + 1
-        if offset:
+        if offset >= 256 * KIB:
             assert fetched - offset >= min(AHEAD_BYTES_MAX, max(PART_BYTES, offset)) - PART_BYTES // 2
     assert requests <= 64 + AHEAD_BYTES_MAX // PART_BYTES
 
@@ -52,4 +52,11 @@ def test_what_is_in_memory_costs_nothing() -> None:
 def test_a_part_is_read_ahead_however_small_the_cache_is() -> None:
     ahead = ReadAhead(0)
     assert ahead.on_read(FILE, 0, 8 * KIB, missed=True) is None
-    assert ahead.on_read(FILE, 8 * KIB, 8 * KIB, missed=True) == (16 * KIB, PART_BYTES)
+    assert ahead.on_read(FILE, 8 * KIB, 8 * KIB, missed=True) is None
+    assert ahead.on_read(FILE, 16 * KIB, 8 * KIB, missed=True) == (24 * KIB, PART_BYTES)
+
+
+def test_reads_by_key_in_a_small_table_are_no_scan() -> None:
+    ahead, dice = ReadAhead(CACHE_BYTES), random.Random(1)
+    places = dice.sample(range(0, 100 * MIB, 8 * KIB), 2000)
+    assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in places)
