@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-from runtime.kernel_sync import KernelSync
+from runtime.kernel_sync import KernelSync, OnSynced
 
 UNFINISHED: Final = ".new"
 """Ends the name of a file that `replace` has not finished yet. A crash may leave such a file behind."""
@@ -46,6 +46,10 @@ class File(Readable, Protocol):
 
     async def sync(self) -> None:
         """Return when everything that was appended before this call is durable."""
+        ...
+
+    def begin_sync(self, done: OnSynced) -> None:
+        """Sync without a task. The event loop calls `done` later."""
         ...
 
     def sync_at_once(self) -> bool:
@@ -115,29 +119,37 @@ class _Syncs:
         os.fdatasync(fd)
         self._note(started)
 
-    async def sync(self, fd: int, unsynced: int) -> None:
+    def begin(self, fd: int, unsynced: int, done: OnSynced) -> None:
         started = time.perf_counter()
-        await (self._by_the_kernel(fd) or self._by_a_thread(fd))
-        if unsynced <= _QUICK_SYNC_BYTES:  # a large sync does not tell how long a small one takes
-            self._note(started)
 
-    def _by_the_kernel(self, fd: int) -> "asyncio.Future[None] | None":
-        """Begin a sync without a thread. Returns None if the kernel refuses."""
+        def on_synced(error: BaseException | None) -> None:
+            if unsynced <= _QUICK_SYNC_BYTES:  # a large sync does not tell how long a small one takes
+                self._note(started)
+            done(error)
+
+        if not self._by_the_kernel(fd, on_synced):
+            tell_end(asyncio.get_running_loop().run_in_executor(self._executor, os.fdatasync, fd), on_synced)
+
+    def _by_the_kernel(self, fd: int, done: OnSynced) -> bool:
+        """Begin a sync without a thread. Returns False if the kernel refuses."""
         if not self._kernel_can:
-            return None
+            return False
         try:
             if self._kernel is None:
                 self._kernel = KernelSync(asyncio.get_running_loop())
-            return self._kernel.fdatasync(fd)
+            self._kernel.fdatasync(fd, done)
         except OSError as error:
             self._kernel_can = error.errno == errno.EAGAIN
-            return None
-
-    def _by_a_thread(self, fd: int) -> "asyncio.Future[None]":
-        return asyncio.get_running_loop().run_in_executor(self._executor, os.fdatasync, fd)
+            return False
+        return True
 
     def _note(self, started: float) -> None:
         self._mean_s += _SMOOTHING * (time.perf_counter() - started - self._mean_s)
+
+
+def tell_end(sync: "asyncio.Future[None]", done: OnSynced) -> None:
+    """Call `done` when the sync ends. A sync that was cancelled has failed."""
+    sync.add_done_callback(lambda _: done(asyncio.CancelledError() if sync.cancelled() else sync.exception()))
 
 
 class RealFile:
@@ -163,8 +175,14 @@ class RealFile:
         return os.pread(self._fd, size, offset)
 
     async def sync(self) -> None:
+        ended = asyncio.Queue[BaseException | None]()
+        self.begin_sync(ended.put_nowait)
+        if (error := await ended.get()) is not None:
+            raise error
+
+    def begin_sync(self, done: OnSynced) -> None:
         unsynced, self._unsynced = self._unsynced, 0
-        await self._syncs.sync(self._fd, unsynced)
+        self._syncs.begin(self._fd, unsynced, done)
 
     def sync_at_once(self) -> bool:
         if not self._syncs.is_quick or self._unsynced > _QUICK_SYNC_BYTES:

@@ -30,6 +30,9 @@ _UNDER_WAY_MAX: Final = 64
 _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 """The numbers of the system calls io_setup, io_destroy, io_getevents and io_submit, which the C library lacks."""
 
+OnSynced = Callable[[BaseException | None], None]
+"""Hears that a sync has ended, and its error if it has failed. It must not raise."""
+
 
 class KernelSync:
     """The syncs of one event loop. Raises OSError if the kernel cannot do this, or a container forbids it."""
@@ -37,7 +40,6 @@ class KernelSync:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         if sys.platform != "linux" or platform.machine() not in _CALLS:
             raise OSError(errno.ENOSYS, "no io_submit that is known here")
-        self._loop = loop
         setup, destroy, self._getevents, self._submit = _CALLS[platform.machine()]
         self._syscall = ctypes.CDLL(None, use_errno=True).syscall
         self._syscall.restype = ctypes.c_long
@@ -47,7 +49,7 @@ class KernelSync:
         self._iocb = ctypes.create_string_buffer(_IOCB.size)
         self._iocbs = (ctypes.c_void_p * 1)(ctypes.addressof(self._iocb))
         self._events = ctypes.create_string_buffer(_UNDER_WAY_MAX * _EVENT.size)
-        self._waiting: dict[int, asyncio.Future[None]] = {}
+        self._waiting: dict[int, OnSynced] = {}
         self._count = 0
         weakref.finalize(self, _release, self._syscall, destroy, self._context, self._eventfd)
         loop.add_reader(self._eventfd, self._on_done)
@@ -58,8 +60,8 @@ class KernelSync:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         return found
 
-    def fdatasync(self, fd: int) -> "asyncio.Future[None]":
-        """Begin to sync everything that was written to the file so far. If the sync fails, the future raises OSError.
+    def fdatasync(self, fd: int, done: OnSynced) -> None:
+        """Begin to sync everything that was written to the file so far.
 
         If the kernel refuses to begin, this function raises OSError. That says nothing about the file.
         """
@@ -69,21 +71,14 @@ class KernelSync:
         fields = (self._count, 0, 0, _FDATASYNC, 0, fd, 0, 0, 0, 0, _TELL_EVENTFD, self._eventfd)
         _IOCB.pack_into(self._iocb, 0, *fields)
         self._call(self._submit, self._context, 1, self._iocbs)
-        done = self._waiting[self._count] = self._loop.create_future()
-        return done
+        self._waiting[self._count] = done
 
     def _on_done(self) -> None:
         os.eventfd_read(self._eventfd)
         count = self._call(self._getevents, self._context, 0, _UNDER_WAY_MAX, self._events, None)
         for at in range(count):
             number, _, result, _ = _EVENT.unpack_from(self._events, at * _EVENT.size)
-            done = self._waiting.pop(number)
-            if done.done():
-                continue  # the caller was cancelled
-            if result:
-                done.set_exception(OSError(-result, os.strerror(-result)))
-            else:
-                done.set_result(None)
+            self._waiting.pop(number)(OSError(-result, os.strerror(-result)) if result else None)
 
 
 def _release(syscall: Callable[..., int], destroy: int, context: ctypes.c_ulong, eventfd: int) -> None:

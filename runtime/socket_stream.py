@@ -29,7 +29,7 @@ from google.protobuf.message import DecodeError
 from runtime.addresses import host_and_port
 from runtime.clock import until_tick
 from runtime.events import get_logger
-from runtime.transport import StreamHandler
+from runtime.transport import StreamHandler, Taker
 from volume.errors import (
     InvalidRequest,
     PeerUnavailable,
@@ -75,6 +75,9 @@ _COPY_BYTES_MAX: Final = 64 * 1024
 _BUFFER_BYTES: Final = 64 * 1024
 """The size of the read buffer. A larger message is read into memory of its own."""
 
+_spare: Final[deque[bytearray]] = deque(maxlen=2)
+"""Memory that held large messages. Using it again saves clearing it, and its page faults. `_check_peer` frees it."""
+
 
 class SocketStream(asyncio.BufferedProtocol):
     """One end of a stream (runtime.transport.Stream). It is also the protocol object that asyncio calls."""
@@ -94,6 +97,7 @@ class SocketStream(asyncio.BufferedProtocol):
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
         self._receiver: asyncio.Future[None] | None = None
+        self._taker: Taker | None = None
         self._room: asyncio.Future[None] | None = self._loop.create_future()
         """While this is not None, `send` waits for it: for the connection, or until the socket has sent enough."""
         self._reading = True
@@ -123,21 +127,31 @@ class SocketStream(asyncio.BufferedProtocol):
         return self._room is None and self._broken is None
 
     def send_at_once(self, message: bytes) -> None:
-        assert self.has_room
+        assert self._room is None and self._broken is None
         assert len(message) <= MESSAGE_BYTES_MAX
         self._write(_MESSAGE, message)
 
-    async def receive(self) -> bytes | None:
+    async def receive(self, take: Taker | None = None) -> bytes | None:
+        if take is not None:
+            self._offer(take)
         while not self._arrived:
             if self._ended:
                 return None
             if self._broken is not None:
                 raise self._broken
-            self._receiver = self._loop.create_future()
+            self._receiver, self._taker = self._loop.create_future(), take
             try:
                 await self._receiver
             finally:
-                self._receiver = None
+                self._receiver = self._taker = None
+        return self._pop()
+
+    def _offer(self, take: Taker) -> None:
+        arrived = self._arrived
+        while arrived and take(arrived[0], len(arrived) > 1):
+            self._pop()
+
+    def _pop(self) -> bytes:
         message = self._arrived.popleft()
         self._arrived_bytes -= len(message)
         if not self._reading and self._arrived_bytes <= _UNREAD_BYTES_MAX and self._socket is not None:
@@ -167,7 +181,7 @@ class SocketStream(asyncio.BufferedProtocol):
     def get_buffer(self, sizehint: int) -> memoryview:
         if self._large is not None:
             return self._large[self._large_filled :]
-        return self._buffer[self._filled :]
+        return self._buffer[self._filled :] if self._filled else self._buffer
 
     def buffer_updated(self, size: int) -> None:
         self._heard = self._loop.time()
@@ -175,6 +189,7 @@ class SocketStream(asyncio.BufferedProtocol):
             self._large_filled += size
             if self._large_filled < len(self._large):
                 return
+            _spare.append(cast(bytearray, self._large.obj))
             message, self._large = bytes(self._large), None
             self._on_packet(_MESSAGE, message)
         else:
@@ -184,9 +199,16 @@ class SocketStream(asyncio.BufferedProtocol):
             except VolumeError as error:
                 self.fail(error)
                 return
-            if self._large is None:
+            if rest == end:
+                self._filled = 0
+            elif self._large is None:
                 self._buffer[: end - rest] = self._buffer[rest:end]
                 self._filled = end - rest
+        if self._taker is not None and self._receiver is not None and not self._receiver.done():
+            try:
+                self._offer(self._taker)
+            except Exception as error:
+                self._receiver.set_exception(error)
         if self._arrived:
             self._wake()
             if self._reading and self._arrived_bytes > _UNREAD_BYTES_MAX and self._socket is not None:
@@ -206,12 +228,13 @@ class SocketStream(asyncio.BufferedProtocol):
                 if is_large:
                     self._begin_large(length, buffer[begin:end])
                 return at
-            self._on_packet(kind, bytes(buffer[begin : begin + length]))
+            self._on_packet(kind, buffer[begin : begin + length].tobytes())
             at = begin + length
         return at
 
     def _begin_large(self, length: int, begin: memoryview) -> None:
-        self._large = memoryview(bytearray(length))
+        memory = _spare.pop() if _spare else bytearray()
+        self._large = memoryview(memory if len(memory) >= length else bytearray(length))[:length]
         self._large[: len(begin)] = begin
         self._large_filled = len(begin)
         self._filled = 0
@@ -255,6 +278,7 @@ class SocketStream(asyncio.BufferedProtocol):
 
     def _check_peer(self) -> None:
         """Break the stream if the other end is silent. Send a ping if we have sent nothing, so that the other end hears us."""
+        _spare.clear()
         if self._broken is not None:
             return
         silent = self._loop.time() - self._heard

@@ -4,6 +4,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
+Taker = Callable[[bytes, bool], bool]
+"""Handles a message without waiting, and returns True. Or it refuses the message, which may then be offered again.
+The second argument says whether the next message has arrived already."""
+
 
 class Stream(Protocol):
     """One end of an ordered, reliable stream of messages, until it breaks."""
@@ -19,8 +23,12 @@ class Stream(Protocol):
         """Send without waiting; only while `has_room`."""
         ...
 
-    async def receive(self) -> bytes | None:
-        """The next message; None after the peer has ended the stream. Raises VolumeError if the stream broke."""
+    async def receive(self, take: Taker | None = None) -> bytes | None:
+        """The next message; None after the peer has ended the stream. Raises VolumeError if the stream broke.
+
+        With `take`, returns the first message that `take` refuses, and raises what `take` raises. The other messages wake no
+        task: `take` runs in the socket's callback.
+        """
         ...
 
     def cancel(self) -> None: ...

@@ -1,14 +1,21 @@
-"""Takes the log that one writer streams to this node, and tells the writer how far each segment is."""
+"""Takes the log that one writer streams to this node, and tells the writer how far each segment is.
+
+Ordinary log needs no task: the socket's callback takes it, and the end of its sync sends the answer. Tasks handle the rest:
+beats, memberships, failed segments, full memory, and a writer that does not read.
+"""
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 
 from proto import storage_pb2 as pb
+from runtime.log_messages import encode_ack, read_log
 from runtime.storage_messages import membership_message
 from runtime.transport import Stream
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
-from volume.frame import split_frames
+from volume.errors import VolumeError
+from volume.frame import FrameHeader, split_frames
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 
 
@@ -25,17 +32,21 @@ class ConnectedWriter:
         """Segments whose changes the writer does not know yet."""
         self._has_news = asyncio.Event()
         self._unsettled: dict[GroupId, SegmentStore] = {}
-        """Segments that have taken log which is not synced yet."""
-        self._must_settle = asyncio.Event()
+        """Segments that have taken log for which no sync was ordered yet."""
+        self._missing: set[GroupId] = set()
+        """Groups that this node does not have, although the writer has sent their log."""
+        self._awaits_sync = False
+        self._serves = True
 
     async def serve(self, first: pb.AppendRequest) -> None:
         """Serve the stream until it ends. `first` is its first message."""
         self._node.gossip.now()  # this node may lack log that the writer sent while it could not reach the node
         unwatch = self._host.watch(self._on_moved)
-        tasks = [asyncio.create_task(each) for each in (self._read(first), self._settle(), self._write())]
+        tasks = [asyncio.create_task(each) for each in (self._read(first), self._write())]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
+            self._serves = False
             unwatch()
             if self._node.leases.writers.get(self._volume) is self:
                 del self._node.leases.writers[self._volume]
@@ -48,8 +59,19 @@ class ConnectedWriter:
 
     async def _read(self, first: pb.AppendRequest) -> None:
         await self._take(first)
-        while (data := await self._stream.receive()) is not None:
+        while (data := await self._stream.receive(self._take_at_once)) is not None:
+            self._settle()  # the log before this message must not wait for it
             await self._take(pb.AppendRequest.FromString(data))
+
+    def _take_at_once(self, message: bytes, more_follow: bool) -> bool:
+        log = read_log(message)
+        if log is None or not self._node.flusher.admits(len(message)):
+            return False
+        frames, vdl, read_floor = log
+        self._on_taken(frames, self._node.take(self._volume, self._epoch, frames, vdl, read_floor))
+        if not more_follow:
+            self._settle()
+        return True
 
     async def _take(self, request: pb.AppendRequest) -> None:
         for told in request.membership:
@@ -57,14 +79,17 @@ class ConnectedWriter:
         beat = request.beat if request.beat and self._confirm_lease() else 0
         frames = split_frames(request.frames)
         vdl, read_floor = Lsn(request.vdl), Lsn(request.read_floor)
-        touched = await self._node.append(self._volume, self._epoch, frames, vdl, read_floor)
-        by_group = {segment.id.group: segment for segment in touched}
-        if touched and not self._unsettled and self._host.settle_at_once(touched):
-            self._changed |= by_group
-        elif touched:
-            self._unsettled |= by_group
-            self._must_settle.set()
-        await self._acknowledge(beat, {header.group for header, _ in frames} - by_group.keys())
+        self._on_taken(frames, await self._node.append(self._volume, self._epoch, frames, vdl, read_floor))
+        self._settle()
+        await self._acknowledge(beat)
+
+    def _on_taken(self, frames: list[tuple[FrameHeader, bytes]], touched: list[SegmentStore]) -> None:
+        for segment in touched:
+            self._unsettled[segment.id.group] = segment
+        for header, _ in frames:
+            if header.group not in self._unsettled:
+                self._missing.add(header.group)
+                self._has_news.set()
 
     def _learn(self, group: GroupId, membership_epoch: int) -> None:
         """The writer knows this membership now. So log that waited for this can be acknowledged."""
@@ -85,15 +110,39 @@ class ConnectedWriter:
             return False
         return True
 
-    async def _settle(self) -> None:
-        """Sync log that could not be synced at once. Log that arrives during a sync waits for the next one."""
-        while True:
-            await self._must_settle.wait()
-            self._must_settle.clear()
-            segments, self._unsettled = self._unsettled, {}
-            await self._host.settle(segments.values())
-            self._changed |= segments
-            self._has_news.set()
+    def _settle(self) -> None:
+        """Sync the log that was taken, then answer. Log that arrives during a sync shares the next sync and its answer."""
+        if self._awaits_sync or not self._unsettled:
+            return
+        segments, self._unsettled = self._unsettled.values(), {}
+        if self._host.settle_at_once(segments):
+            self._answer(segments)
+        else:
+            self._awaits_sync = True
+            self._host.settle_later(segments, partial(self._on_synced, segments))
+
+    def _on_synced(self, segments: Iterable[SegmentStore]) -> None:
+        self._awaits_sync = False
+        if self._serves:
+            self._answer(segments)
+            self._settle()
+
+    def _answer(self, segments: Iterable[SegmentStore]) -> None:
+        for segment in segments:
+            if self._stream.has_room and self._is_ordinary(segment):
+                self._stream.send_at_once(encode_ack(segment.id.group, segment.chain.durable_scl))
+                self._node.acks_sent += 1
+            else:
+                self._on_moved(segment)
+
+    def _is_ordinary(self, segment: SegmentStore) -> bool:
+        """May the writer hear the segment's SCL, and is there nothing else to tell?"""
+        try:
+            segment.chain.check_writer(self._epoch)
+        except VolumeError:
+            return False
+        is_member = segment.failed is None and not segment.place.removed
+        return is_member and self._knows_members(segment) and not self._host.lacks_room
 
     def _on_moved(self, segment: SegmentStore) -> None:
         if segment.volume == self._volume:
@@ -105,11 +154,11 @@ class ConnectedWriter:
             await self._has_news.wait()
             await self._acknowledge()
 
-    async def _acknowledge(self, beat: int = 0, missing: Iterable[GroupId] = ()) -> None:
-        """Tell the writer what has changed. `missing`: groups that this node does not have. Raises StaleEpoch if there is a
-        newer writer."""
+    async def _acknowledge(self, beat: int = 0) -> None:
+        """Tell the writer what has changed. Raises StaleEpoch if there is a newer writer."""
         self._has_news.clear()
         changed, self._changed = self._changed, {}
+        missing, self._missing = self._missing, set()
         if not (changed or beat or missing):
             return
         reply = pb.AppendReply(beat=beat, failed_group=missing, lacks_room=self._host.lacks_room)

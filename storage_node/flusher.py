@@ -50,14 +50,18 @@ class Flusher:
             segment.memory.size_bytes for segment in self._host.segments.values() if segment.failed is None
         )
 
+    def admits(self, size: int) -> bool:
+        """Is there room in memory for this much log? If not, call `wait_for_memory`."""
+        self._bytes_since_look += size
+        if self._bytes_since_look >= _LOOK_EVERY_BYTES and self.hot_bytes <= HOT_BYTES_MAX:
+            self._bytes_since_look = 0
+        return self._bytes_since_look < _LOOK_EVERY_BYTES
+
     async def wait_for_memory(self, frames: list[tuple[FrameHeader, bytes]]) -> None:
         """Return once there is room in memory for these frames. Raises VolumeBusy if that takes too long."""
-        self._bytes_since_look += sum([len(frame) for _, frame in frames])
-        if self._bytes_since_look < _LOOK_EVERY_BYTES:
+        if self.admits(sum(len(frame) for _, frame in frames)):
             return
         self._bytes_since_look = 0
-        if self.hot_bytes <= HOT_BYTES_MAX:
-            return
         try:
             async with asyncio.timeout(_MEMORY_WAIT_S):
                 while self.hot_bytes > HOT_BYTES_MAX:

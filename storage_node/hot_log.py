@@ -19,13 +19,14 @@ A file is removed once all its frames are in layers.
 import asyncio
 import errno
 import struct
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
-from runtime.disk import TOO_MANY_FILES, Disk, File, UncachedFile
+from runtime.disk import TOO_MANY_FILES, Disk, File, UncachedFile, tell_end
 from runtime.events import get_logger
-from runtime.uninterrupted import runs_to_its_end
 from volume.errors import CorruptRecord, UnknownFormat
 from volume.frame import HEADER_SIZE, MAGIC_BYTES, FrameHeader, check_against, check_frame, read_header
 from volume.ids import GroupId, Lsn, VolumeId
@@ -68,7 +69,9 @@ class HotLog:
         self._dirty: list[File] = []
         self._in_sync: list[File] = []
         """The files that are being synced."""
-        self._syncing = asyncio.Lock()
+        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
+        """Functions that wait for a sync, each with the `bytes_appended` that the sync must cover."""
+        self._sync_task: asyncio.Task[None] | None = None
         self.failed: OSError | None = None
         self.syncs = 0
         self.sync_s = 0.0
@@ -163,7 +166,7 @@ class HotLog:
         """Sync all appended frames before returning, if the disk is quick. False if that was not done. Raises OSError."""
         if self.failed is not None:
             raise self.failed
-        if self._syncing.locked() or self._new_names or len(self._dirty) > 1:
+        if self._in_sync or self._new_names or len(self._dirty) > 1:
             return False
         if not self._dirty:
             return True
@@ -189,35 +192,61 @@ class HotLog:
         """How long a sync takes now; 0 if there was none in the last seconds."""
         return self.sync_s if asyncio.get_running_loop().time() - self._synced_at < _RECENT_S else 0.0
 
-    @runs_to_its_end
     async def synced(self) -> None:
-        """Return once all frames appended so far are on disk. Many callers share one sync. Raises OSError."""
-        wanted = self.bytes_appended
-        async with self._syncing:
-            if self.failed is None and self._bytes_synced < wanted:
-                await self._sync()
-            if self.failed is not None:
-                raise self.failed
+        """Return once all frames appended so far are on disk. Raises OSError."""
+        ended = asyncio.Event()
+        self.after_sync(ended.set)
+        await ended.wait()
+        if self.failed is not None:
+            raise self.failed
 
-    async def _sync(self) -> None:
-        began, size = asyncio.get_running_loop().time(), self.bytes_appended
+    def after_sync(self, call: Callable[[], None]) -> None:
+        """Call this function once all frames appended so far are on disk, or the log has `failed`. It must not raise.
+
+        One sync runs at a time. All frames that arrive meanwhile share the next one.
+        """
+        self._waiting.append((self.bytes_appended, call))
+        self._serve_waiting()
+
+    def _serve_waiting(self) -> None:
+        waiting = self._waiting
+        while waiting and (
+            waiting[0][0] <= self._bytes_synced
+            or self.failed is not None
+            or not (self._dirty or self._in_sync)
+        ):
+            waiting.popleft()[1]()
+        if waiting and not self._in_sync:
+            self._begin_sync()
+
+    def _begin_sync(self) -> None:
+        done = partial(self._on_synced, asyncio.get_running_loop().time(), self.bytes_appended)
         self._in_sync, self._dirty = self._dirty, []
         new_names, self._new_names = self._new_names, False
         try:
-            for file in self._in_sync:
-                await file.sync()
-            if new_names:
-                await self._disk.sync_folder("hot")
-        except BaseException as error:
+            if len(self._in_sync) == 1 and not new_names:
+                self._in_sync[0].begin_sync(done)
+            else:
+                self._sync_task = asyncio.create_task(self._sync_files(new_names))
+                tell_end(self._sync_task, done)
+        except Exception as error:
+            done(error)
+
+    async def _sync_files(self, new_names: bool) -> None:
+        for file in self._in_sync:
+            await file.sync()
+        if new_names:
+            await self._disk.sync_folder("hot")
+
+    def _on_synced(self, began: float, size: int, error: BaseException | None) -> None:
+        self._in_sync = []
+        if error is None:
+            self._note_sync(began, size)
+        else:
             # Nobody knows what a failed fsync has written, and a second fsync may report success. So the log stops here.
             why = f"not synced: {type(error).__name__}: {error}"
             self.failed = error if isinstance(error, OSError) else OSError(errno.EIO, why)
-            if not isinstance(error, Exception):
-                raise
-        else:
-            self._note_sync(began, size)
-        finally:
-            self._in_sync = []
+        self._serve_waiting()
 
     # Reading back
 

@@ -195,8 +195,19 @@ class StorageNode:
         vdl: Lsn,
         read_floor: Lsn,
     ) -> list[SegmentStore]:
-        """Take a writer's frames. Returns the segments that got some. The caller makes the frames durable with `settle`."""
+        """Wait for room in memory, then `take` the frames."""
         await self.flusher.wait_for_memory(frames)
+        return self.take(volume, epoch, frames, vdl, read_floor)
+
+    def take(
+        self,
+        volume: VolumeId,
+        epoch: Epoch,
+        frames: list[tuple[FrameHeader, bytes]],
+        vdl: Lsn,
+        read_floor: Lsn,
+    ) -> list[SegmentStore]:
+        """Take a writer's frames. Returns the segments that got some. The caller makes the frames durable with `settle`."""
         touched: dict[SegmentKey, SegmentStore] = {}
         for header, frame in frames:
             segment = self.host.segments.get((volume, header.group))

@@ -12,7 +12,6 @@ from typing import Final
 
 from runtime.clock import Clock
 from runtime.disk import Disk
-from runtime.uninterrupted import runs_to_its_end
 from storage_node.hot_log import HotLog, SegmentKey
 from storage_node.layers.coverage import Identity
 from storage_node.layers.layer_map import LayerMap
@@ -126,7 +125,9 @@ class SegmentHost:
         """Sync the frames that these segments have taken, and update their durable SCLs. This also happens if the caller is
         cancelled meanwhile, because nobody else would update them."""
         if not self.settle_at_once(segments):
-            await self._settle_slowly(list(segments))
+            self.settle_later(segments, lambda: None)
+            with suppress(OSError):  # the segments have failed
+                await self.log.synced()
 
     def settle_at_once(self, segments: Iterable[SegmentStore]) -> bool:
         """Do the same as `settle` without waiting, if the disk is quick enough. False if it is not."""
@@ -140,16 +141,19 @@ class SegmentHost:
             segment.on_synced(segment.chain.scl)
         return True
 
-    @runs_to_its_end
-    async def _settle_slowly(self, segments: list[SegmentStore]) -> None:
+    def settle_later(self, segments: Iterable[SegmentStore], done: Callable[[], None]) -> None:
+        """Sync in the background. Calls `done` when the segments' durable SCLs are updated, or the segments have failed."""
         reached = [(segment, segment.chain.scl) for segment in segments]
-        try:
-            await self.log.synced()
-        except OSError as error:
-            self.fail_all(error)
-            return
-        for segment, scl in reached:
-            segment.on_synced(scl)
+
+        def on_synced() -> None:
+            if self.log.failed is not None:
+                self.fail_all(self.log.failed)
+            else:
+                for segment, scl in reached:
+                    segment.on_synced(scl)
+            done()
+
+        self.log.after_sync(on_synced)
 
     def fail_all(self, error: OSError) -> None:
         """The hot log cannot be written, and all segments need it."""

@@ -34,6 +34,27 @@ def acknowledged_before_the_sync() -> None:
     SegmentHost.settle_at_once = settle_at_once  # type: ignore[method-assign]
 
 
+def log_joins_a_sync_that_has_begun() -> None:
+    """The callback of a sync also acknowledges the log that has arrived during the sync."""
+    from storage_node.connected_writer import ConnectedWriter
+
+    on_synced = ConnectedWriter._on_synced
+
+    def too_much(self: Any, segments: Any) -> None:
+        for segment in segments:
+            segment.on_synced(segment.chain.scl)
+        on_synced(self, segments)
+
+    ConnectedWriter._on_synced = too_much  # type: ignore[method-assign]
+
+
+def callback_answers_any_writer() -> None:
+    """The callback sends the SCL to a writer with an old epoch or an old membership."""
+    from storage_node.connected_writer import ConnectedWriter
+
+    ConnectedWriter._is_ordinary = lambda self, segment: True  # type: ignore[method-assign]
+
+
 def promise_not_persisted() -> None:
     from storage_node.segment_store import SegmentStore
 
@@ -442,6 +463,8 @@ def half_a_rename() -> None:
 BUGS: Final[tuple[Callable[[], None], ...]] = (
     quorum_of_three,
     acknowledged_before_the_sync,
+    log_joins_a_sync_that_has_begun,
+    callback_answers_any_writer,
     promise_not_persisted,
     promise_after_the_report,
     promises_of_two,

@@ -152,6 +152,7 @@ async def start_node(
     name: str, az: str, disk: SimDisk, host: Host, process: Process, clock: SimClock, dice: random.Random
 ) -> StorageNode:
     """As storage_node/__main__.py does it."""
+    disk.faults.quick = dice.choice((0.0, 0.0, 0.5))
 
     async def serve() -> StorageNode:
         node = StorageNode(name, az, disk, host, clock, dice)

@@ -14,7 +14,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from runtime.disk import File
+from runtime.disk import File, tell_end
+from runtime.kernel_sync import OnSynced
 
 SECTOR_BYTES: Final = 512
 
@@ -25,6 +26,8 @@ class DiskFaults:
 
     sync_s: tuple[float, float] = (0.0002, 0.002)
     slow_factor: float = 1.0
+    quick: float = 0.0
+    """Chance that a sync is done at once, unless the disk is slowed down."""
     full: bool = False
     broken: bool = False
     """Every write and sync meets EIO."""
@@ -79,8 +82,11 @@ class SimFile:
     async def sync(self) -> None:
         await self._disk.sync_inode(self._path, self._inode)
 
+    def begin_sync(self, done: OnSynced) -> None:
+        tell_end(asyncio.ensure_future(self.sync()), done)
+
     def sync_at_once(self) -> bool:
-        return False
+        return self._disk.sync_at_once(self._path, self._inode)
 
     def truncate(self, size: int) -> None:
         self._disk.check(self._path, writes=True)
@@ -196,7 +202,19 @@ class SimDisk:
             await self._wait_for_sync(path)
         finally:
             inode.syncing = [other for other in inode.syncing if other is not covered]
-        before, inode.synced = inode.synced, max(inode.synced, covered[0])
+        self._promise(path, inode, covered[0], cuts)
+
+    def sync_at_once(self, path: str, inode: _Inode) -> bool:
+        faults = self.faults
+        if not faults.quick or faults.slow_factor > 1 or self._dice.random() >= faults.quick:
+            return False
+        self.check(path, writes=True)
+        self.syncs += 1
+        self._promise(path, inode, len(inode.data), inode.cuts)
+        return True
+
+    def _promise(self, path: str, inode: _Inode, size: int, cuts: int) -> None:
+        before, inode.synced = inode.synced, max(inode.synced, size)
         if inode.cuts == cuts:
             inode.before_cut = None
         if inode.synced > before:

@@ -9,10 +9,11 @@ A cut between two hosts swallows what is sent; streams that stay cut for longer 
 import asyncio
 import random
 from collections import deque
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import Any, Final
 
-from runtime.transport import Handlers, Server, Stream
+from runtime.transport import Handlers, Server, Stream, Taker
 from tests.simulation.process import Process
 from volume.errors import (
     DeadlineExceeded,
@@ -254,6 +255,8 @@ class _End:
         """With the time at which each arrives, if nothing is cut. An error is the status that ends the stream."""
         self._changed = asyncio.Event()
         self._pumping = False
+        self._receiver: tuple[asyncio.Future[None], Taker | None, Context] | None = None
+        """While `receive` waits. The context names its process, which takes nothing while it is paused or dead."""
         self.other: _End
         self.broken: VolumeError | None = None
 
@@ -281,12 +284,16 @@ class _End:
         else:
             self.other.expect(message)
 
-    async def receive(self) -> bytes | None:
+    async def receive(self, take: Taker | None = None) -> bytes | None:
+        self._offer(take)
         while not self._arrived:
             if self.broken is not None:
                 raise self.broken
-            self._changed.clear()
-            await self._changed.wait()
+            self._receiver = asyncio.get_running_loop().create_future(), take, copy_context()
+            try:
+                await self._receiver[0]
+            finally:
+                self._receiver = None
         message = self._arrived.popleft()
         if message is None:
             self._arrived.append(None)
@@ -295,6 +302,32 @@ class _End:
 
     def cancel(self) -> None:
         self._connection.fail("cancelled")
+
+    def _offer(self, take: Taker | None) -> None:
+        arrived = self._arrived
+        while take and arrived and arrived[0] is not None and take(arrived[0], len(arrived) > 1):
+            arrived.popleft()
+            self.other._changed.set()
+
+    def _tell_receiver(self) -> None:
+        if self._receiver is None:
+            return
+        waiting, take, context = self._receiver
+        if take is None:
+            self._on_readable(waiting, take)
+        else:
+            asyncio.get_running_loop().call_later(0, self._on_readable, waiting, take, context=context)
+
+    def _on_readable(self, waiting: "asyncio.Future[None]", take: Taker | None) -> None:
+        if waiting.done():
+            return
+        try:
+            self._offer(take)
+        except Exception as error:
+            waiting.set_exception(error)
+            return
+        if self._arrived or self.broken is not None:
+            waiting.set_result(None)
 
     # The way here
 
@@ -331,6 +364,7 @@ class _End:
             else:
                 self._arrived.append(message)
                 self._changed.set()
+                self._tell_receiver()
         if self._coming:
             self._pumping = True
             loop.call_at(self._coming[0][0], self._pump)
@@ -339,6 +373,7 @@ class _End:
         if self.broken is None:
             self.broken = reason
             self._coming.clear()
+            self._tell_receiver()
             self._changed.set()
 
 

@@ -71,7 +71,7 @@ class DurableFrontier:
         if scl <= seen.get(node, scl):
             return False  # it is known, or its node is no member any more
         seen[node] = scl
-        return self._recount(group)
+        return scl > self.pgcl[group] and self._recount(group)
 
     def on_joined(self, group: GroupId, node: str, scl: Lsn) -> bool:
         """A segment begins to take our log, and tells its SCL. Returns True if this moved the VDL.

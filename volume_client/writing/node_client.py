@@ -12,6 +12,7 @@ from typing import Final
 from clients.storage import decode_reply
 from proto import storage_pb2
 from runtime.events import get_logger
+from runtime.log_messages import read_ack
 from runtime.storage_messages import membership_of
 from runtime.transport import Stream
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership, VolumeError
@@ -107,11 +108,13 @@ class NodeClient:
         """Send the batch after all earlier ones."""
         if not self.connected:
             return  # when the node connects, it gets all frames that no write quorum has
+        stream = self._idle_stream
+        is_told = self._memberships_told == self._log.frontier.changes_heard
+        if stream is not None and is_told and stream.has_room and self._queue.passes(batch):
+            stream.send_at_once(batch.message or self._message([batch]))
+            return
         if dropped := self._queue.offer(batch):
             events.info("node.skipped_batches", node=self.node, batches=dropped)
-        stream = self._idle_stream
-        if stream is not None and stream.has_room and (message := self._next_message()) is not None:
-            stream.send_at_once(message)  # `_send` would do the same a little later
         if self._queue.waiting_bytes:
             self._wake.set()
 
@@ -262,7 +265,7 @@ class NodeClient:
     # Receiving
 
     async def _receive(self, stream: Stream) -> None:
-        while (data := await stream.receive()) is not None:
+        while (data := await stream.receive(self._take_at_once)) is not None:
             reply = decode_reply(storage_pb2.AppendReply, data, self.address)
             self.lacks_room = reply.lacks_room
             if reply.beat and GroupId(0) in self._queue.groups:
@@ -275,6 +278,15 @@ class NodeClient:
                 raise InvalidRequest(f"read acknowledgement of {self.node}: groups and SCLs do not pair up")
             for group, scl in zip(reply.group, reply.scl, strict=True):
                 self._on_ack(GroupId(group), Lsn(scl))
+
+    def _take_at_once(self, message: bytes, more_follow: bool) -> bool:
+        """An ordinary acknowledgement needs no task."""
+        ack = read_ack(message)
+        if ack is None:
+            return False
+        self.lacks_room = False
+        self._on_ack(*ack)
+        return True
 
     def _on_newer(self, told: storage_pb2.Membership) -> None:
         members = membership_of(told.epoch, told.member, f"read members of pg{told.group} from {self.node}")

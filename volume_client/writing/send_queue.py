@@ -57,6 +57,15 @@ class SendQueue:
         for frame in self._sent.pop(group, ()):
             self._sent_bytes -= len(frame.data)
 
+    def passes(self, batch: Batch) -> bool:
+        """May the whole batch be sent now, without waiting in the queue? If so, it counts as sent."""
+        if self._waiting or self._sent_bytes >= _WINDOW_BYTES or not self.groups >= batch.groups:
+            return False
+        for frame in batch.frames:
+            self._sent[frame.group].append(frame)
+        self._sent_bytes += batch.size_bytes
+        return True
+
     def offer(self, batch: Batch) -> int:
         """Add the batch at the end. Returns how many batches were dropped because a write quorum has them."""
         if not self.groups >= batch.groups:

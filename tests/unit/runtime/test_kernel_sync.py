@@ -19,12 +19,19 @@ async def kernel() -> KernelSync:
         pytest.skip(f"the kernel does not do it here: {error}")
 
 
+async def _sync(kernel: KernelSync, fd: int) -> None:
+    ended = asyncio.get_running_loop().create_future()
+    kernel.fdatasync(fd, ended.set_result)
+    if error := await ended:
+        raise error
+
+
 async def test_many_at_once_end(kernel: KernelSync, tmp_path: Path) -> None:
     for turn in range(3):
         files = [os.open(tmp_path / str(count), os.O_RDWR | os.O_CREAT) for count in range(20)]
         for fd in files:
             os.write(fd, b"log")
-        await asyncio.gather(*(kernel.fdatasync(fd) for fd in files))
+        await asyncio.gather(*(_sync(kernel, fd) for fd in files))
         for fd in files:
             os.close(fd)
         assert not kernel._waiting, turn
@@ -33,11 +40,11 @@ async def test_many_at_once_end(kernel: KernelSync, tmp_path: Path) -> None:
 async def test_a_sync_that_cannot_begin_says_so(kernel: KernelSync) -> None:
     reading, writing = os.pipe()
     with pytest.raises(OSError, match="Invalid argument"):
-        await kernel.fdatasync(writing)
+        await _sync(kernel, writing)
     os.close(reading)
     os.close(writing)
     with pytest.raises(OSError, match="Bad file descriptor"):
-        await kernel.fdatasync(writing)
+        await _sync(kernel, writing)
 
 
 async def test_a_sync_that_fails_says_so(
@@ -55,7 +62,7 @@ async def test_a_sync_that_fails_says_so(
     monkeypatch.setattr(kernel, "_call", of_a_bad_disk)
     fd = os.open(tmp_path / "log", os.O_RDWR | os.O_CREAT)
     with pytest.raises(OSError, match="Input/output error"):
-        await kernel.fdatasync(fd)
+        await _sync(kernel, fd)
     os.close(fd)
 
 
