@@ -21,6 +21,7 @@ from clients.storage import STORAGE, StorageClient
 from proto import storage_pb2
 from runtime.socket_transport import SocketTransport
 from runtime.transport import Handlers, Stream
+from storage_node.layers.layer_file import LAYER_FORMAT
 from volume.errors import PeerUnavailable
 from volume.frame import seal_frame
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
@@ -184,7 +185,7 @@ class Writer:
 
 
 async def _has_no_news(_request: bytes) -> bytes:
-    return storage_pb2.GossipReply().SerializeToString()
+    return storage_pb2.GossipReply(layer_format=LAYER_FORMAT).SerializeToString()
 
 
 _ROW: Final = struct.Struct("<IIIIHHHBBIii84sQ")

@@ -1,11 +1,15 @@
-"""Translates those messages of proto/storage.proto that several services read: memberships of groups, tails of segments."""
+"""Translates those messages of proto/storage.proto that several services read: memberships, tails of segments, pages."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict
+from itertools import chain
+from typing import cast
 
 from proto import storage_pb2 as pb
 from volume.errors import InvalidRequest
-from volume.ids import GroupId, Lsn, VolumeId
+from volume.ids import GroupId, Lsn, PageNumber, VolumeId
+from volume.packed_pages import PackedPages
+from volume.page_parts import PageParts
 from volume.quorum_set import Member, QuorumSet, problem_with
 from volume.recovery import SegmentTail
 from volume.timeline import Timeline
@@ -27,6 +31,49 @@ def membership_message(volume: VolumeId, group: GroupId, membership: QuorumSet) 
         epoch=membership.epoch,
         member=[pb.Member(**asdict(each)) for each in membership.members],
     )
+
+
+def pages_message(id: int, found: PackedPages, asked: Sequence[PageNumber]) -> pb.ReadPagesReply:
+    blocks, block_crcs, singles = found
+    if not singles:
+        return pb.ReadPagesReply(id=id, block=blocks, block_crc=block_crcs)
+    described = list(singles.values()) if blocks else [singles[page] for page in asked]
+    lsns, images, image_crcs, records = zip(*described, strict=True)
+    return pb.ReadPagesReply(
+        id=id,
+        block=blocks,
+        block_crc=block_crcs,
+        page=singles.keys() if blocks else None,
+        page_lsn=lsns,
+        image_size=map(len, images),
+        image_crc=image_crcs,
+        records_size=map(len, records),
+        parts=b"".join(chain.from_iterable(zip(images, records, strict=True))),
+    )
+
+
+def pages_of(told: pb.ReadPagesReply, asked: Sequence[PageNumber]) -> PackedPages:
+    """Raises InvalidRequest if the message contradicts itself or the request."""
+    blocks = told.block[:]
+    described = cast("list[PageNumber]", told.page[:]) if blocks else asked
+    return PackedPages(blocks, told.block_crc[:], _singles_of(told, described) if described else {})
+
+
+def _singles_of(told: pb.ReadPagesReply, pages: Sequence[PageNumber]) -> dict[PageNumber, PageParts]:
+    singles = {}
+    data, at = told.parts, 0
+    columns = told.page_lsn[:], told.image_size[:], told.image_crc[:], told.records_size[:]
+    try:
+        for page, lsn, image_size, image_crc, records_size in zip(pages, *columns, strict=True):
+            records_at = at + image_size
+            end = records_at + records_size
+            singles[page] = PageParts(Lsn(lsn), data[at:records_at], image_crc, data[records_at:end])
+            at = end
+    except ValueError:
+        raise InvalidRequest(
+            f"read {len(pages)} pages from {pages[0]}: the answer has another number of them"
+        ) from None
+    return singles
 
 
 def tail_of(group: GroupId, slot: int, told: pb.PromiseReply) -> SegmentTail:

@@ -11,7 +11,7 @@ from typing import Final
 from runtime.events import get_logger
 from storage_node.flusher import Flusher
 from storage_node.layers.compaction import Plan, write_image
-from storage_node.layers.layer_file import KIND_IMAGE, LayerWriter
+from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
 from volume.limits import MIB, RESERVE_BYTES
@@ -125,9 +125,18 @@ class Compactor:
         if self._host.spare_bytes < sum(info.size_bytes for info in wanted.inputs):
             return  # the remaining space is for the log
         timeline = segment.chain.timeline
-        with segment.layers.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to) as writer:
-            if await self._write(writer, segment, wanted) and segment.chain.timeline is timeline:
+        format = self._image_format(segment)
+        with segment.layers.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
+            if (
+                await self._write(writer, segment, wanted)
+                and segment.chain.timeline is timeline
+                and format <= self._image_format(segment)
+            ):
                 await segment.finish(wanted, writer)
+
+    def _image_format(self, segment: SegmentStore) -> int:
+        """The best format that all members can read. A member may join while an image is written."""
+        return min(BLOCKS_FORMAT, self._host.formats.readable_in(segment.place))
 
     def _can_wait(self, segment: SegmentStore, images: Plan) -> bool:
         return (

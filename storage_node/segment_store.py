@@ -33,7 +33,7 @@ from volume.errors import CorruptPage, LsnCollected, NotYetComplete, SegmentFail
 from volume.frame import FrameHeader, read_header
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, SegmentId, VolumeId
 from volume.limits import GOSSIP_REPLY_BYTES_MAX
-from volume.page_parts import PageParts
+from volume.packed_pages import PackedPages
 from volume.quorum_set import Member, QuorumSet
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
@@ -286,8 +286,10 @@ class SegmentStore:
                 f"read in the timeline of epoch {epoch}: {self.id} has that of {self.chain.timeline.epoch}"
             )
 
-    def read_pages(self, pages: Sequence[PageNumber], read_lsn: Lsn, required_scl: Lsn) -> list[PageParts]:
-        """The image and the records of each page. Raises NotYetComplete, LsnCollected, CorruptPage."""
+    def read_pages(
+        self, pages: Sequence[PageNumber], read_lsn: Lsn, required_scl: Lsn, *, in_blocks: bool = True
+    ) -> PackedPages:
+        """The images and the records of the pages. Raises NotYetComplete, LsnCollected, CorruptPage."""
         if (scl := self.chain.durable_scl) < required_scl:
             raise NotYetComplete(f"read {self.id}: it is complete to {scl} of {required_scl}")
         if not self.layers.retains(read_lsn):
@@ -298,11 +300,11 @@ class SegmentStore:
         missing = [page for page in pages if page not in found] if found else pages
         search = self.layers.search(missing, read_lsn, self.chain.timeline, newer)
         self.layer_lookups += len(missing) * len(self.layers.seen_at(read_lsn, self.chain.timeline))
-        for page in missing:
-            parts = found[page] = search.parts(page)
-            if page in newer and not parts.records:
-                self.memory.hot_pages.remember(page, parts)
-        return [found[page] for page in pages]
+        blocks, crcs, singles = search.packed() if in_blocks else search.packed_singly(missing)
+        for page in newer:
+            if page in singles and not singles[page].records:
+                self.memory.hot_pages.remember(page, singles[page])
+        return PackedPages(blocks, crcs, {**singles, **found})
 
     # Log going out
 

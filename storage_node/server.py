@@ -3,11 +3,11 @@
 import asyncio
 import math
 from dataclasses import asdict
-from typing import Final
+from typing import Final, cast
 
 from clients.storage import STORAGE
 from proto import storage_pb2 as pb
-from runtime.storage_messages import membership_of
+from runtime.storage_messages import membership_of, pages_message
 from runtime.transport import Handlers, Stream
 from runtime.uninterrupted import uninterrupted
 from storage_node.connected_writer import ConnectedWriter
@@ -56,24 +56,18 @@ class StorageService:
                 await asyncio.sleep(0)
 
     def _read(self, request: pb.ReadPagesRequest) -> pb.ReadPagesReply:
-        if not 0 < len(request.page) <= READ_PAGES_MAX or min(request.page) == 0:
-            raise InvalidRequest(f"read {len(request.page)} pages: 1 to {READ_PAGES_MAX}, numbered from 1")
+        pages = cast("list[PageNumber]", request.page[:])
+        if not 0 < len(pages) <= READ_PAGES_MAX or 0 in pages:
+            raise InvalidRequest(f"read {len(pages)} pages: 1 to {READ_PAGES_MAX}, numbered from 1")
         segment = self._segment(request.volume, request.group)
         if request.epoch:
             segment.chain.check_promised(Epoch(request.epoch), "read")
         segment.check_timeline(Epoch(request.timeline_epoch))
         lsn, required = Lsn(request.read_lsn), Lsn(request.required_scl)
         with segment.noticing_damage():
-            found = segment.read_pages([PageNumber(page) for page in request.page], lsn, required)
-        self._host.pages_read += len(found)
-        return pb.ReadPagesReply(
-            id=request.id,
-            page_lsn=[parts.lsn for parts in found],
-            image_size=[len(parts.image) for parts in found],
-            image_crc=[parts.image_crc for parts in found],
-            records_size=[len(parts.records) for parts in found],
-            parts=b"".join(each for parts in found for each in (parts.image, parts.records)),
-        )
+            found = segment.read_pages(pages, lsn, required, in_blocks=request.takes_blocks)
+        self._host.pages_read += len(pages)
+        return pages_message(request.id, found, pages)
 
     async def promise(self, request: pb.PromiseRequest) -> pb.PromiseReply:
         segment = self._member_segment(request)

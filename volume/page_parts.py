@@ -17,7 +17,7 @@ class PageParts(NamedTuple):
     lsn: Lsn
     """The LSN of the page's last change; 0 if the page was never written."""
     image: bytes = b""
-    """An earlier state of the page, packed (page.py); empty if the records need nothing before them."""
+    """An earlier state of the page, packed (page.py); empty if the records need nothing before them, or a block."""
     image_crc: int = 0
     """The checksum of the packed image."""
     records: bytes = b""
@@ -38,17 +38,20 @@ def as_image(page: PageNumber, parts: PageParts) -> PageParts:
     return PageParts(parts.lsn, image, checksum(image))
 
 
+def are_long(records: bytes) -> bool:
+    """Should the node apply these records of a page, instead of sending them?"""
+    return len(records) > _RECORDS_BYTES_MAX
+
+
 def shortened(page: PageNumber, parts: PageParts) -> PageParts:
     """The page as an image without records if its records are long. Raises CorruptPage."""
-    if len(parts.records) <= _RECORDS_BYTES_MAX:
-        return parts
-    return as_image(page, parts)
+    return as_image(page, parts) if are_long(parts.records) else parts
 
 
-def assemble(page: PageNumber, parts: PageParts) -> bytes:
-    """The page's content. Raises CorruptPage."""
+def assemble(page: PageNumber, parts: PageParts, in_block: bytes = ZERO_PAGE) -> bytes:
+    """The page's content. `in_block`: its earlier state, if a block has that. Raises CorruptPage."""
     _, image, crc, records = parts
-    content = ZERO_PAGE
+    content = in_block
     if image:
         if checksum(image) != crc:
             raise CorruptPage(f"read page {page}: the checksum of its image differs")

@@ -15,10 +15,13 @@ from itertools import groupby, islice
 from typing import Final
 
 from storage_node.layers.coverage import NEWEST, Kept, LayerInfo, base_of, seen_at, unneeded
-from storage_node.layers.layer_file import LayerWriter
+from storage_node.layers.layer_file import BLOCKS_FORMAT, LayerWriter
 from storage_node.layers.layer_map import LayerMap
-from volume.ids import LSN_ZERO, Lsn
-from volume.page import PACKED_ZEROS
+from storage_node.layers.page_search import PageSearch
+from volume.ids import LSN_ZERO, Lsn, PageNumber
+from volume.packed_pages import PackedPages
+from volume.page import PACKED_ZEROS, ZERO_PAGE
+from volume.page_block import DatedPage, block_of, head_of, masks_of, pack_block
 from volume.page_parts import as_image
 from volume.timeline import Timeline
 
@@ -26,7 +29,7 @@ DELTAS_MAX: Final = 4
 _SLOW_DELTAS: Final = 4 * DELTAS_MAX
 _IMAGES_MAX: Final = 4
 _GROWTH: Final = 2
-_PAGES_A_STEP: Final = 32
+_BLOCKS_A_STEP: Final = 8
 
 _EMPTIED: Final = 5
 """If more than one page in this many has become empty, older layers are rewritten: at most three bytes are written for each
@@ -115,17 +118,51 @@ def write_image(writer: LayerWriter, layers: LayerMap, wanted: Plan, timeline: T
     among = wanted.inputs if wanted.kind == "merge" else None
     inputs = (layers.reader(info.name).pages() for info in wanted.inputs)
     pages = (page for page, _ in groupby(heapq.merge(*inputs)))
-    while portion := list(islice(pages, _PAGES_A_STEP)):
-        found = layers.search(portion, wanted.lsn_to, timeline, among=among)
-        for page in portion:
-            parts = as_image(page, found.parts(page))
-            if parts.image and not _leaves_out(parts.image, writer, wanted):
-                writer.add(page, parts.lsn, parts.image)
+    blocks = (list(block) for _, block in groupby(pages, block_of))
+    write = _write_blocks if writer.format == BLOCKS_FORMAT else _write_pages
+    while portion := [page for block in islice(blocks, _BLOCKS_A_STEP) for page in block]:
+        write(writer, portion, layers.search(portion, wanted.lsn_to, timeline, among=among), wanted)
         yield
     writer.finish()
     writer.commit = max(layers.last_commit(info, timeline) for info in wanted.inputs)
 
 
-def _leaves_out(image: bytes, writer: LayerWriter, wanted: Plan) -> bool:
-    """Can an empty page be omitted? Only if no older layer could have the page, and the layer has another page already."""
-    return image == PACKED_ZEROS and wanted.lsn_from == LSN_ZERO and writer.pages > 0
+def _write_pages(writer: LayerWriter, pages: list[PageNumber], found: PageSearch, wanted: Plan) -> None:
+    for page in pages:
+        parts = as_image(page, found.parts(page))
+        if parts.image and not (parts.image == PACKED_ZEROS and _omits_empty(wanted) and writer.pages):
+            writer.add(page, parts.lsn, parts.image)
+
+
+def _write_blocks(writer: LayerWriter, pages: list[PageNumber], found: PageSearch, wanted: Plan) -> None:
+    packed = found.packed()
+    unchanged = _unchanged_blocks(packed, pages)
+    others = [page for page in pages if block_of(page) not in unchanged]
+    contents = dict(zip(others, packed.unpack(others), strict=True)) if others else {}
+    for first, block in groupby(pages, block_of):
+        if first in unchanged:
+            writer.add_block(unchanged[first])
+            continue
+        kept: dict[PageNumber, DatedPage] = {}
+        for page in block:
+            lsn, content = contents[page]
+            if lsn and not (content == ZERO_PAGE and _omits_empty(wanted) and (writer.pages or kept)):
+                kept[page] = lsn, content
+        if kept:
+            writer.add_block(pack_block(kept))
+
+
+def _unchanged_blocks(packed: PackedPages, pages: list[PageNumber]) -> dict[PageNumber, bytes]:
+    """By first page: the blocks that have exactly the wanted pages, all up to date and none empty. They are only copied."""
+    masks, changed = masks_of(pages), masks_of(packed.singles)
+    newest = {head.first: (head, block) for block in packed.blocks for head in [head_of(block)]}
+    return {
+        first: block
+        for first, (head, block) in newest.items()
+        if head.mask == masks[first] and first not in changed and not head.emptied
+    }
+
+
+def _omits_empty(wanted: Plan) -> bool:
+    """May the image omit empty pages? Only if no older layer could have them. A layer still needs at least one page."""
+    return wanted.lsn_from == LSN_ZERO

@@ -37,7 +37,7 @@ PAGES_FORMAT: Final = 3
 BLOCKS_FORMAT: Final = 4
 """An image with a blob for each block."""
 
-LAYER_FORMAT: Final = 3
+LAYER_FORMAT: Final = 4
 """The newest format that this release reads."""
 
 KIND_DELTA: Final = 1

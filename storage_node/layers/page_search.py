@@ -4,15 +4,22 @@ All pages are searched for together. Each layer is asked once, for the pages tha
 pages are read from its file in one piece.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property, partial
+from typing import Final
 
-from storage_node.layers.layer_file import KIND_DELTA, IndexEntry, LayerReader
-from storage_node.segment.page_changes import PageChanges, changes_where, page_changes
-from volume.ids import Lsn, PageNumber
-from volume.page_parts import NEVER_WRITTEN, PageParts, shortened
-from volume.redo_record import encoded_size
+from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_DELTA, IndexEntry, LayerReader
+from storage_node.segment.page_changes import PageChanges, changes_where
+from volume.ids import LSN_ZERO, Lsn, PageNumber
+from volume.packed_pages import PackedPages
+from volume.page import checksum, pack_page
+from volume.page_block import PLACES, block_of, head_of, masks_of, unpack_blocks
+from volume.page_parts import NEVER_WRITTEN, PageParts, are_long, shortened
+from volume.redo_record import FLAG_WHOLE_PAGE, HEADER
 from volume.timeline import Timeline
+
+_changes: Final[Callable[[tuple[Lsn, Lsn, bool, bytes]], PageChanges]] = partial(tuple.__new__, PageChanges)
+"""A faster PageChanges._make."""
 
 
 class PageSearch:
@@ -23,6 +30,8 @@ class PageSearch:
         """The pages that are not complete yet, ascending."""
         self._images: dict[PageNumber, PageParts] = {}
         self._changes: dict[PageNumber, list[PageChanges]] = {}
+        """Newest first."""
+        self._blocks: list[tuple[IndexEntry, bytes]] = []
         """Newest first."""
 
     def begin_with(self, newer: Mapping[PageNumber, PageChanges]) -> None:
@@ -35,14 +44,31 @@ class PageSearch:
         for layer in layers:
             if not self._wanted:
                 return
-            found = layer.read_all(self._wanted)
-            if not found:
-                continue
-            if layer.kind == KIND_DELTA:
-                self._take_changes(layer, found)
-            else:
-                self._images |= {page: PageParts(lsn, blob, crc) for (page, crc, _, lsn, _, _), blob in found}
-                self._settle({entry.page for entry, _ in found})
+            if layer.format == BLOCKS_FORMAT:
+                self._take_blocks(layer)
+            elif layer.may_have(self._wanted[0], self._wanted[-1]) and (
+                found := layer.read_all(self._wanted)
+            ):
+                if layer.kind == KIND_DELTA:
+                    self._take_changes(layer, found)
+                else:
+                    self._take_images(found)
+
+    def _take_images(self, found: Sequence[tuple[IndexEntry, bytes]]) -> None:
+        self._images |= {page: PageParts(lsn, blob, crc) for (page, crc, _, lsn, _, _), blob in found}
+        self._settle({entry.page for entry, _ in found})
+
+    def _take_blocks(self, layer: LayerReader) -> None:
+        if not layer.may_have(block_of(self._wanted[0]), self._wanted[-1]):
+            return
+        masks = masks_of(self._wanted)
+        if found := layer.read_blocks(masks):
+            self._blocks += found
+            for entry, _ in found:
+                masks[entry.page] &= ~entry.mask
+            self._wanted = [
+                PageNumber(first + place) for first, mask in masks.items() for place in PLACES[mask]
+            ]
 
     def _settle(self, pages: set[PageNumber]) -> None:
         if pages:
@@ -63,10 +89,11 @@ class PageSearch:
     def _changes_in(self, blob: bytes, last: Lsn, all_count: bool) -> PageChanges | None:
         """The counted records of a page in a delta layer. `last`: the LSN of the last record. If the last record comes
         first, it is the only one, or it holds the whole page."""
-        changes = page_changes(blob, last)
-        if changes.first_lsn == last:
-            size = encoded_size(blob)
-            if self._counts(last):
+        first, _, previous, _, _, flags, size = HEADER.unpack_from(blob)
+        changes = _changes((first, last, previous == LSN_ZERO or flags & FLAG_WHOLE_PAGE != 0, blob))
+        if first == last:
+            size += HEADER.size
+            if all_count or self._counts(last):
                 return changes if size == len(blob) else changes._replace(data=blob[:size])
             return changes_where(blob[size:], self._counts)
         if all_count or self._all_count(changes.first_lsn, last):
@@ -79,16 +106,63 @@ class PageSearch:
     def _all_count(self, first: Lsn, last: Lsn) -> bool:
         return last <= self._read_lsn and self._timeline.counts_all(first, last)
 
+    def packed(self) -> PackedPages:
+        """The result for all pages, with blocks as the layers have them. Raises CorruptPage."""
+        singles = dict.fromkeys(self._wanted, NEVER_WRITTEN) | self._images
+        for page, changes in self._changes.items():
+            image = self._images.get(page) or self._in_block(page, changes[-1])
+            parts = _with_changes(image, changes)
+            if are_long(parts.records):
+                singles[page] = self.parts(page)
+            elif parts.records:
+                singles[page] = parts
+        blocks = self._blocks[::-1]
+        return PackedPages([block for _, block in blocks], [entry.crc for entry, _ in blocks], singles)
+
+    def packed_singly(self, pages: Iterable[PageNumber]) -> PackedPages:
+        """The result for a reader that knows no blocks. Raises CorruptPage."""
+        return PackedPages([], [], {page: self.parts(page) for page in pages})
+
+    def _in_block(self, page: PageNumber, oldest: PageChanges) -> PageParts:
+        """The LSN of the state to which a page's changes apply, without the image."""
+        if oldest.need_nothing_before or (block := self._block_by_page.get(page)) is None:
+            return NEVER_WRITTEN
+        head = head_of(block)
+        return PageParts(head.lsns[page - head.first])
+
+    @cached_property
+    def _block_by_page(self) -> dict[int, bytes]:
+        """The newest block that has each page. Only for use after the search."""
+        return {
+            entry.page + place: block
+            for entry, block in reversed(self._blocks)
+            for place in PLACES[entry.mask]
+        }
+
     def parts(self, page: PageNumber) -> PageParts:
-        """The result for one of the pages. Raises CorruptPage."""
-        image = self._images.get(page, NEVER_WRITTEN)
-        if page not in self._changes:
-            return image
-        newest_first = _each_once(self._changes[page], image.lsn)
-        if not newest_first:
-            return image
+        """The result for one of the pages, without blocks. Raises CorruptPage."""
+        changes = self._changes.get(page)
+        if changes is None:
+            return self._image(page)
+        image = NEVER_WRITTEN if changes[-1].need_nothing_before else self._image(page)
+        return shortened(page, _with_changes(image, changes))
+
+    def _image(self, page: PageNumber) -> PageParts:
+        if page in self._images or page not in self._block_by_page:
+            return self._images.get(page, NEVER_WRITTEN)
+        lsn, content = unpack_blocks([self._block_by_page[page]])[page]
+        image = pack_page(content)
+        return PageParts(lsn, image, checksum(image))
+
+
+def _with_changes(image: PageParts, newest_first: Sequence[PageChanges]) -> PageParts:
+    if len(newest_first) == 1 and newest_first[0].first_lsn > image.lsn:
+        records = newest_first[0].data
+    elif newest_first := _each_once(newest_first, image.lsn):
         records = b"".join([changes.data for changes in reversed(newest_first)])
-        return shortened(page, image._replace(lsn=newest_first[0].last_lsn, records=records))
+    else:
+        return image
+    return PageParts(newest_first[0].last_lsn, image.image, image.image_crc, records)
 
 
 def _each_once(newest_first: Sequence[PageChanges], image_lsn: Lsn) -> list[PageChanges]:

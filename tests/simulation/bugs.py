@@ -150,10 +150,11 @@ def checksums_not_checked() -> None:
 def layers_not_checked() -> None:
     """Neither on the node nor by the reader."""
     import storage_node.layers.layer_file as layer_file
+    import volume.packed_pages as packed_pages
     import volume.page_parts as page_parts
 
     checksum = page_parts.checksum
-    layer_file.checksum = page_parts.checksum = lambda data: _LikeAny(checksum(data))
+    layer_file.checksum = packed_pages.checksum = page_parts.checksum = lambda data: _LikeAny(checksum(data))
     _believe_any_page()
 
 
@@ -234,7 +235,7 @@ def reads_of_segments_that_are_behind() -> None:
     from storage_node.segment_store import SegmentStore
 
     read = SegmentStore.read_pages
-    SegmentStore.read_pages = lambda self, pages, lsn, required: read(self, pages, lsn, 0)  # type: ignore[method-assign, arg-type]
+    SegmentStore.read_pages = lambda self, pages, lsn, required, **how: read(self, pages, lsn, 0, **how)  # type: ignore[method-assign, arg-type]
 
 
 def stale_membership_accepted() -> None:
@@ -436,9 +437,30 @@ def pages_emptied_that_a_file_has_again() -> None:
 def empty_pages_missing_in_newer_images() -> None:
     """A reader finds what the page held before, in an older one."""
     import storage_node.layers.compaction as compaction
-    from volume.page import PACKED_ZEROS
 
-    compaction._leaves_out = lambda image, writer, wanted: image == PACKED_ZEROS and writer.pages > 0
+    compaction._omits_empty = lambda wanted: True
+
+
+def older_block_wins() -> None:
+    import volume.packed_pages as packed_pages
+
+    unpack = packed_pages.unpack_blocks
+    packed_pages.unpack_blocks = lambda blocks: unpack(reversed(blocks))
+
+
+def changed_block_copied() -> None:
+    """Compaction overlooks the records above a block."""
+    import storage_node.layers.compaction as compaction
+
+    unchanged = compaction._unchanged_blocks
+    compaction._unchanged_blocks = lambda packed, pages: unchanged(packed._replace(singles={}), pages)
+
+
+def hole_of_a_layer_too_long() -> None:
+    from storage_node.layers.layer_file import LayerReader
+
+    note = LayerReader._note_hole
+    LayerReader._note_hole = lambda self, first, after: note(self, first, after + 1)  # type: ignore[method-assign]
 
 
 def clean_stop_forgets_what_looks_half_written() -> None:
@@ -497,6 +519,9 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     freed_page_reused_too_early,
     pages_emptied_that_a_file_has_again,
     empty_pages_missing_in_newer_images,
+    older_block_wins,
+    changed_block_copied,
+    hole_of_a_layer_too_long,
     half_a_rename,
     clean_stop_forgets_what_looks_half_written,
     unlogged_acknowledged_by_scl,

@@ -80,11 +80,12 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
     storage_node.layers.coverage: {"SPARSE_DELTAS": 3},
     storage_node.hot_log: {"_FILE_BYTES": 30_000},
-    storage_node.layers.compaction: {"_PAGES_A_STEP": 2},
+    storage_node.layers.compaction: {"_BLOCKS_A_STEP": 1},
     storage_node.layers.delta_writing: {"_LONG_CHAIN": 6, "_PAGES_A_PORTION": 4, "_RECORDS_A_PORTION": 4},
     storage_node.layers.layer_file: {
         "_BLOCK_BYTES": 200,
         "_ENTRIES_MAX": 6,
+        "_HOLE_PAGES": 4,
         "_GAP_BYTES": 300,
         "_READ_BYTES": 2_000,
     },

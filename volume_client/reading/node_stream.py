@@ -5,26 +5,30 @@ ask another node.
 """
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from clients.storage import StorageClient, decode_reply
 from proto import storage_pb2 as pb
+from runtime.storage_messages import pages_of
 from runtime.transport import Stream, Transport
 from volume.errors import (
     DeadlineExceeded,
-    InvalidRequest,
     PeerUnavailable,
     VolumeBusy,
     VolumeError,
     error_from_text,
 )
-from volume.ids import Epoch, Lsn, PageNumber, VolumeId
+from volume.ids import Epoch, VolumeId
 from volume.limits import CALL_TIMEOUT_S
-from volume.page_parts import PageParts, assemble
+from volume.page_block import DatedPage
 from volume_client.page_cache import Version
 from volume_client.reading.read_plan import GroupRead
 
 _UNDER_WAY_MAX: Final = 10_000
+_version: Final[Callable[[DatedPage], Version]] = partial(tuple.__new__, Version)
+"""A faster Version._make."""
 
 
 class _Waiting(NamedTuple):
@@ -63,6 +67,7 @@ class NodeStream:
             read_lsn=wanted.read_lsn,
             required_scl=wanted.required,
             page=wanted.pages,
+            takes_blocks=True,
         )
         loop = asyncio.get_running_loop()
         waiting = self._waiting[request.id] = _Waiting(loop.create_future(), loop.time() + CALL_TIMEOUT_S)
@@ -77,7 +82,7 @@ class NodeStream:
             waiting.answer.cancel()
         if reply.error:
             raise error_from_text(reply.error)
-        return _unpack_pages(reply, wanted.pages)
+        return list(map(_version, pages_of(reply, wanted.pages).unpack(wanted.pages)))
 
     def _give_up(self) -> None:
         """Fail the requests whose deadline has passed. Come back at the next deadline."""
@@ -119,22 +124,3 @@ class NodeStream:
         if self._receiver is not None:
             self._receiver.cancel()
             await asyncio.gather(self._receiver, return_exceptions=True)
-
-
-def _unpack_pages(reply: pb.ReadPagesReply, pages: list[PageNumber]) -> list[Version]:
-    """Raises CorruptPage, and InvalidRequest if the answer has another number of pages than the request."""
-    found = []
-    data, at = reply.parts, 0
-    columns = reply.page_lsn, reply.image_size, reply.image_crc, reply.records_size
-    try:
-        for page, lsn, image_size, image_crc, records_size in zip(pages, *columns, strict=True):
-            records_at = at + image_size
-            end = records_at + records_size
-            parts = PageParts(Lsn(lsn), data[at:records_at], image_crc, data[records_at:end])
-            found.append(Version(parts.lsn, assemble(page, parts)))
-            at = end
-    except ValueError:
-        raise InvalidRequest(
-            f"read {len(pages)} pages from {pages[0]}: the answer has another number of them"
-        ) from None
-    return found

@@ -4,15 +4,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from storage_node.layers.compaction import Plan, write_image
-from storage_node.layers.layer_file import KIND_IMAGE, LayerWriter
+from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.layers.layer_map import LayerMap
 from volume.timeline import Timeline
 
 
 @contextmanager
-def image_of(layers: LayerMap, wanted: Plan, timeline: Timeline) -> Iterator[LayerWriter]:
+def image_of(
+    layers: LayerMap, wanted: Plan, timeline: Timeline, format: int = BLOCKS_FORMAT
+) -> Iterator[LayerWriter]:
     """Finished, but not in the map yet."""
-    with layers.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to) as writer:
+    with layers.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
         for _ in write_image(writer, layers, wanted, timeline):
             pass
         yield writer

@@ -1,0 +1,101 @@
+"""Blocks of pages in image layers and in answers, also between releases."""
+
+import asyncio
+
+import pytest
+
+from proto import storage_pb2 as pb
+from runtime.storage_messages import pages_message, pages_of
+from storage_node.layers.compaction import DELTAS_MAX
+from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
+from tests.simulation.virtual_loop import run
+from tests.unit.storage_node.log_model import GROUP, VOLUME
+from tests.unit.storage_node.test_server import Wired, Writer
+from volume.errors import CorruptPage
+from volume.ids import Lsn, PageNumber
+from volume.packed_pages import PackedPages
+from volume.page import checksum
+from volume.page_block import pack_block
+from volume.page_parts import PageParts, assemble
+
+_ASKED = [PageNumber(page) for page in (6, 2, 3, 2, 4, 9, 40)]
+_TWO = PageNumber(2)
+_BLOCK = pack_block({_TWO: (Lsn(7), b"page" * 1024)})
+
+
+async def _compacted(new_peers: str) -> Wired:
+    """A node with an image, and a record of page 3 above it. The other peers run release 0.1.0."""
+    wired = Wired()
+    await wired.start()
+    for peer in new_peers:
+        wired.node.host.formats.hear(peer, BLOCKS_FORMAT)
+    writer = Writer(wired)
+    for _ in range(DELTAS_MAX):
+        await writer.tell(pages=(1, 2, 3, 5, 6, 9))
+        await writer.hear()
+        await wired.segment.flush()
+    wired.segment.hear_peer(wired.log.lsn)
+    await asyncio.sleep(60)  # simulated: compaction waits for more deltas
+    await wired.node.compactor.compact(wired.segment)
+    await writer.tell(pages=(3,))
+    await writer.hear()
+    writer.close()
+    return wired
+
+
+async def _answer(wired: Wired, *, takes_blocks: bool) -> pb.ReadPagesReply:
+    stream = wired.client.open_stream("n:1", "/sixfold.storage.Storage/ReadPages")
+    request = pb.ReadPagesRequest(volume=VOLUME, group=GROUP, read_lsn=wired.log.lsn, page=_ASKED, takes_blocks=takes_blocks)
+    await stream.send(request.SerializeToString())
+    reply = pb.ReadPagesReply.FromString(await stream.receive() or b"")
+    stream.cancel()
+    return reply
+
+
+@pytest.mark.parametrize(("new_peers", "format", "blocks"), [("bcdef", BLOCKS_FORMAT, 3), ("bcde", PAGES_FORMAT, 0)])
+def test_images_have_blocks_only_if_all_members_can_read_them(new_peers: str, format: int, blocks: int) -> None:
+    async def main() -> None:
+        wired = await _compacted(new_peers)
+        image = wired.segment.layers.layers[0]
+        reader = wired.segment.layers.reader(image.name)
+        assert (image.kind, reader.format, image.page_count) == ("image", format, 6)
+        assert list(reader.pages()) == [1, 2, 3, 5, 6, 9]
+        reply = await _answer(wired, takes_blocks=True)
+        assert len(reply.block) == blocks
+        assert pages_of(reply, _ASKED).unpack(_ASKED) == [wired.log.page_at(page, wired.log.lsn) for page in _ASKED]
+
+    run(main())
+
+
+def test_an_older_instance_gets_single_pages_in_the_order_of_its_request() -> None:
+    async def main() -> None:
+        wired = await _compacted("bcdef")
+        reply = await _answer(wired, takes_blocks=False)
+        assert not reply.block and not reply.page
+        rest = reply.parts
+        columns = reply.page_lsn, reply.image_size, reply.image_crc, reply.records_size
+        for page, lsn, image, crc, records in zip(_ASKED, *columns, strict=True):
+            parts = PageParts(lsn, rest[:image], crc, rest[image : image + records])
+            rest = rest[image + records :]
+            assert (lsn, assemble(page, parts)) == wired.log.page_at(page, wired.log.lsn)
+
+    run(main())
+
+
+def test_the_reader_notices_any_damaged_byte_of_a_block() -> None:
+    for at in range(len(_BLOCK)):
+        damaged = _BLOCK[:at] + bytes([_BLOCK[at] ^ 1]) + _BLOCK[at + 1 :]
+        reply = pages_message(1, PackedPages([damaged], [checksum(_BLOCK)], {}), [_TWO])
+        with pytest.raises(CorruptPage):
+            pages_of(reply, [_TWO]).unpack([_TWO])
+
+
+def test_a_block_that_is_cut_off_is_refused_even_with_its_checksum() -> None:
+    for size in range(len(_BLOCK)):
+        with pytest.raises(CorruptPage):
+            PackedPages([_BLOCK[:size]], [checksum(_BLOCK[:size])], {}).unpack([_TWO])
+
+
+def test_a_page_that_the_answer_lacks_is_not_taken_for_empty() -> None:
+    with pytest.raises(CorruptPage, match="page 3: no block has it"):
+        PackedPages([_BLOCK], [checksum(_BLOCK)], {}).unpack([PageNumber(3)])
