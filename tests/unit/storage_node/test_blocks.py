@@ -45,15 +45,21 @@ async def _compacted(new_peers: str) -> Wired:
 
 async def _answer(wired: Wired, *, takes_blocks: bool) -> pb.ReadPagesReply:
     stream = wired.client.open_stream("n:1", "/sixfold.storage.Storage/ReadPages")
-    request = pb.ReadPagesRequest(volume=VOLUME, group=GROUP, read_lsn=wired.log.lsn, page=_ASKED, takes_blocks=takes_blocks)
+    request = pb.ReadPagesRequest(
+        volume=VOLUME, group=GROUP, read_lsn=wired.log.lsn, page=_ASKED, takes_blocks=takes_blocks
+    )
     await stream.send(request.SerializeToString())
     reply = pb.ReadPagesReply.FromString(await stream.receive() or b"")
     stream.cancel()
     return reply
 
 
-@pytest.mark.parametrize(("new_peers", "format", "blocks"), [("bcdef", BLOCKS_FORMAT, 3), ("bcde", PAGES_FORMAT, 0)])
-def test_images_have_blocks_only_if_all_members_can_read_them(new_peers: str, format: int, blocks: int) -> None:
+@pytest.mark.parametrize(
+    ("new_peers", "format", "blocks"), [("bcdef", BLOCKS_FORMAT, 3), ("bcde", PAGES_FORMAT, 0)]
+)
+def test_images_have_blocks_only_if_all_members_can_read_them(
+    new_peers: str, format: int, blocks: int
+) -> None:
     async def main() -> None:
         wired = await _compacted(new_peers)
         image = wired.segment.layers.layers[0]
@@ -62,7 +68,9 @@ def test_images_have_blocks_only_if_all_members_can_read_them(new_peers: str, fo
         assert list(reader.pages()) == [1, 2, 3, 5, 6, 9]
         reply = await _answer(wired, takes_blocks=True)
         assert len(reply.block) == blocks
-        assert pages_of(reply, _ASKED).unpack(_ASKED) == [wired.log.page_at(page, wired.log.lsn) for page in _ASKED]
+        assert pages_of(reply, _ASKED).unpack(_ASKED) == [
+            wired.log.page_at(page, wired.log.lsn) for page in _ASKED
+        ]
 
     run(main())
 

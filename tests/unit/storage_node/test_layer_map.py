@@ -5,6 +5,7 @@ import errno
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from itertools import cycle
 
 import pytest
 from hypothesis import given, settings
@@ -13,6 +14,7 @@ from hypothesis import strategies as st
 from storage_node.layers import coverage, delta_writing
 from storage_node.layers.compaction import DELTAS_MAX, Plan, plan
 from storage_node.layers.coverage import Kept, LayerInfo
+from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.layers.layer_map import LayerMap
 from storage_node.segment.page_changes import changes_up_to
 from tests.simulation.sim_disk import SimDisk
@@ -41,6 +43,8 @@ class Layered:
         self.vdl = LSN_ZERO
         """Keep out of the case of test_an_image_that_ends_at_an_annulled_lsn_is_no_loss."""
         self.pins: frozenset[Lsn] = frozenset()
+        self.formats = cycle([BLOCKS_FORMAT, BLOCKS_FORMAT, PAGES_FORMAT])
+        """A member of an older release comes and goes."""
 
     def _counts(self, wanted: Plan) -> bool:
         return self.log.timeline.counts(wanted.lsn_to)
@@ -88,7 +92,7 @@ class Layered:
             return None
         assert wanted.kind != "images" or self.log.timeline.counts(wanted.lsn_to)
         if wanted.kind != "drop":
-            with image_of(self.map, wanted, self.log.timeline) as image:
+            with image_of(self.map, wanted, self.log.timeline, next(self.formats)) as image:
                 await self.map.add(image)
         if wanted.kind == "drop":
             names = [info.name for info in wanted.inputs]
@@ -107,6 +111,15 @@ class Layered:
         )
         return parts.lsn, assemble(PageNumber(page), parts)
 
+    def read_together(self, lsn: int) -> list[tuple[Lsn, bytes]]:
+        pages = list(map(PageNumber, PAGES))
+        newer = {
+            page: some
+            for page, records in self._by_page().items()
+            if (some := changes_up_to(records, Lsn(lsn)))
+        }
+        return self.map.search(pages, Lsn(lsn), self.log.timeline, newer).packed().unpack(pages)
+
     def _by_page(self) -> dict[PageNumber, list[bytes]]:
         found: dict[PageNumber, list[bytes]] = {}
         for record in self.memory:
@@ -117,8 +130,9 @@ class Layered:
         """Every page at every LSN that a reader may ask for."""
         for lsn in (*self.map.kept_points, *range(self.map.retained_from, self.log.lsn + 1)):
             if self.log.timeline.counts(Lsn(lsn)):
-                for page in PAGES:
+                for page, in_blocks in zip(PAGES, self.read_together(lsn), strict=True):
                     found, expected = self.read(page, lsn), self.log.page_at(page, lsn)
+                    assert in_blocks == found
                     if expected[1] == ZERO_PAGE:  # layers may have forgotten that it ever was another one
                         found = expected[0], found[1]
                     assert found == expected, f"page {page} at {lsn}"
