@@ -11,7 +11,7 @@ ARGS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop chaos failovers bench bench-recovery bench-cold bench-failover bench-forks bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop chaos failovers bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -110,6 +110,9 @@ failovers: $(VENV)/dev-ready ## lose the writer 200 times under load, as root; r
 
 bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minutes: make bench ARGS="--quick --only TPC-B"
 	@$(BIN)/python -m bench.run $(ARGS)
+
+bench-idle: $(VENV)/dev-ready ## measure the processor time of an idle cluster
+	@$(BIN)/python -m bench.idle $(ARGS)
 
 bench-recovery: $(VENV)/dev-ready ## measure the time from kill -9 of the writer to the next commit
 	@$(BIN)/python -m bench.recovery $(ARGS)

@@ -1,4 +1,4 @@
-"""Measures the time from an empty home to the first query, and the memory and processor time of the idle cluster.
+"""Measures the time from an empty home to the first query, and the memory of the idle cluster.
 
 Each way installs the last commit, with empty caches. Python, git, make and uv are there before the clock starts.
 """
@@ -10,15 +10,12 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Final
 
 from bench.commands import catch_interrupts, run, work_folder
 from bench.errors import BenchFailed
 from bench.machine import description
-from bench.processes import cpu_seconds, memory_bytes
+from bench.processes import memory_bytes
 from bench.sixfold_side import BASE_PORT, REPOSITORY, sixfold_side
-
-_IDLE_S: Final = 30.0
 
 
 def _uv(work: Path) -> str:
@@ -29,7 +26,7 @@ def _uv(work: Path) -> str:
 
 
 def _measure(home: Path, port: int, commands: list[list[str]]) -> str:
-    """Run commands that start a cluster and query it. Returns three cells of the table."""
+    """Run commands that start a cluster and query it. Returns two cells of the table: time and memory."""
     home.mkdir()
     places = {"HOME": ".", "XDG_DATA_HOME": "data", "XDG_CACHE_HOME": "cache", "SIXFOLD_DIR": "cluster"}
     places |= {"UV_TOOL_DIR": "tools", "UV_TOOL_BIN_DIR": "bin"}
@@ -39,10 +36,7 @@ def _measure(home: Path, port: int, commands: list[list[str]]) -> str:
         run([*environment, "sh", "-ec", "\n".join(map(shlex.join, commands))], cwd=home)
         took_s = time.monotonic() - began_s
         time.sleep(20)  # idle nodes write their log to layers, and then return free memory
-        before = cpu_seconds(side.pids())
-        time.sleep(_IDLE_S)
-        cores = (cpu_seconds(side.pids()) - before) / _IDLE_S
-        return f"{took_s:.0f} s | {memory_bytes(side.pids()) / 2**20:.0f} MiB | {100 * cores:.1f} %"
+        return f"{took_s:.0f} s | {memory_bytes(side.pids()) / 2**20:.0f} MiB"
 
 
 def _report(work: Path, port: int) -> None:
@@ -57,10 +51,7 @@ def _report(work: Path, port: int) -> None:
         ["clone/.venv/bin/sixfold", "sql", "SELECT 1"],
     ]
     print(description())
-    print(
-        "| way | readers | to the first query | idle memory (PSS) | idle, of one core |\n|---|---|---|---|---|",
-        flush=True,
-    )
+    print("| way | readers | to the first query | idle memory (PSS) |\n|---|---|---|---|", flush=True)
     print(f"| `uv tool install`, `sixfold up` | 0 | {_measure(work / 'uv', port, with_uv)} |", flush=True)
     print(f"| `git clone`, `make up` | 1 | {_measure(work / 'make', port, with_make)} |")
 

@@ -17,6 +17,9 @@ from runtime.clock import Clock, until_tick
 from volume.errors import DeadlineExceeded, VolumeError
 
 WAIT_S: Final = 0.5
+IDLE_WAIT_S: Final = 1.0
+"""For an instance without clients that gives the same answer again."""
+
 SILENCE_S_MAX: Final = 2.0
 """An instance counts as silent when its answer is later than this. Busy machines are slow."""
 
@@ -33,6 +36,7 @@ class Attended:
     """When the last answer came, or when the instance was first asked."""
     failure: str = ""
     """Why the last question was not answered."""
+    is_idle: bool = False
 
 
 class Attendance:
@@ -59,6 +63,11 @@ class Attendance:
             if id not in self._tasks:
                 self._tasks[id] = instance, orders, asyncio.create_task(self._attend(instance, orders))
 
+    @property
+    def wait_s(self) -> float:
+        """How soon the next answer is due."""
+        return min((IDLE_WAIT_S if each.is_idle else WAIT_S for each in self.seen.values()), default=WAIT_S)
+
     async def close(self) -> None:
         tasks = [task for _, _, task in self._tasks.values()]
         for task in tasks:
@@ -67,11 +76,12 @@ class Attendance:
 
     async def _attend(self, instance: Instance, orders: ClusterOrders) -> None:
         known = 0  # so that the first question is answered at once
+        wait_s = WAIT_S
         while True:
             seen = self.seen.setdefault(instance.id, Attended(None, self._clock.monotonic()))
             try:
                 report = await self._agents.attend(
-                    instance, orders, known, until_tick(WAIT_S), timeout_s=WAIT_S + SILENCE_S_MAX
+                    instance, orders, known, until_tick(wait_s), timeout_s=wait_s + SILENCE_S_MAX
                 )
             except VolumeError as error:
                 why = "no answer" if isinstance(error, DeadlineExceeded) else "it cannot be reached"
@@ -79,8 +89,10 @@ class Attendance:
                 await self._clock.sleep(_AGAIN_S)
             else:
                 known = report.version
+                is_idle = report.serves and not report.connections and report == seen.report
+                wait_s = IDLE_WAIT_S if is_idle else WAIT_S
                 self._observer.note_instance(instance.id, report)
-                self._note(instance.id, Attended(report, self._clock.monotonic()))
+                self._note(instance.id, Attended(report, self._clock.monotonic(), is_idle=is_idle))
 
     def _note(self, id: str, now: Attended) -> None:
         before, self.seen[id] = self.seen[id], now

@@ -39,9 +39,6 @@ T = TypeVar("T")
 
 events = get_logger("control.failover")
 
-_LOOK_S: Final = 0.5
-"""How often it looks at the instances even if nothing seems to change."""
-
 _LOOK_SOON_S: Final = 0.05
 """How often it looks while clients wait for a writer."""
 
@@ -91,7 +88,9 @@ class Failover:
                     reason = f"{type(error).__name__}: {error}"
                     events.warning("failover.round_failed", cluster=self._cluster, reason=reason)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_LOOK_SOON_S if self._in_doubt else until_tick(_LOOK_S)):
+                    async with asyncio.timeout(
+                        _LOOK_SOON_S if self._in_doubt else until_tick(self.attendance.wait_s)
+                    ):
                         await self._news.wait()
         finally:
             await self.attendance.close()

@@ -14,7 +14,7 @@ from volume.endpoint import Target
 _PAUSED_S: Final = 1.5
 """An instance that is stopped (SIGSTOP) for longer than this counts as lost, although it may go on later."""
 
-_ANSWERED_S: Final = 1.0
+_ANSWERED_S: Final = 1.25
 """While all instances have answered within this time, the system is not asked about their processes."""
 
 _STARTING_S: Final = 30.0

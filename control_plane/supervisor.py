@@ -26,6 +26,9 @@ CLUSTER_EVERY_S: Final = 0.5
 QUIET_EVERY_S: Final = 1.0
 """The pause between two rounds while every node answers and has all of its segments."""
 
+IDLE_EVERY_S: Final = 2.0
+"""The pause between two such rounds while no segment changes."""
+
 LOOK_S_MAX: Final = 1.0
 
 
@@ -50,6 +53,7 @@ class Supervisor:
         self._clock = clock
         self._dice = dice
         self._health: dict[NodeId, Health] = {}
+        self._seen: object = None
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -65,9 +69,17 @@ class Supervisor:
             except (VolumeError, OSError, LocalClusterError) as error:
                 events.warning("supervisor.round_failed", reason=f"{type(error).__name__}: {error}")
             if await self._volumes.are_settled():
-                await self._clock.sleep(until_tick(QUIET_EVERY_S))
+                await self._clock.sleep(until_tick(QUIET_EVERY_S if self._has_news() else IDLE_EVERY_S))
             else:
                 await self._clock.sleep(CLUSTER_EVERY_S * (0.75 + self._dice.random() / 2))
+
+    def _has_news(self) -> bool:
+        """Has a segment changed since the last call?"""
+        before, self._seen = (
+            self._seen,
+            [each.report.segments for each in self._observer.node_reports().values()],
+        )
+        return self._seen != before
 
     async def act(self) -> None:
         """One round of actions, based on the last answers."""

@@ -15,6 +15,7 @@ from db_instance.life import Life, Surroundings, events
 from db_instance.orders import Orders, Role
 from db_instance.private_layer import PrivateLayer
 from db_instance.tasks import start
+from runtime.clock import until_tick
 from runtime.uninterrupted import ending_in_order
 from volume.errors import VolumeBusy, VolumeError
 from volume.ids import VolumeId
@@ -130,7 +131,7 @@ class Reader(Life):
                 self.around.lease.until_s = self.around.clock.monotonic() + READER_LEASE_S
             except VolumeError as error:
                 events.warning("reader.hears_nobody", reason=str(error))
-            await self.around.clock.sleep(_LOOK_S)
+            await self.around.clock.sleep(until_tick(_LOOK_S))
 
     async def _hear(self, view: View) -> None:
         try:
@@ -158,7 +159,7 @@ class Reader(Life):
         while self.private_bytes <= 2 * PRIVATE_BYTES_MAX and not (
             self.is_large and self._orders.renews == self.around.config.id
         ):
-            await self.around.clock.sleep(_LOOK_S)
+            await self.around.clock.sleep(until_tick(_LOOK_S))
         events.info("reader.begins_again", private_bytes=self.private_bytes)
 
     async def _open_view(self, point: ReadPoint) -> View:

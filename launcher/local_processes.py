@@ -26,7 +26,7 @@ from launcher.plan import (
     restart_delay_s,
 )
 from runtime import engine_lock
-from runtime.clock import Clock
+from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from volume.errors import InvalidRequest, VolumeBusy
 
@@ -130,7 +130,7 @@ class LocalProcesses:
         restarts = [each.start_at - now for each in self._watched.values() if each.start_at > now]
         begins = self._nursery is not None and not self._nursery.is_ready()
         with suppress(TimeoutError):
-            async with asyncio.timeout(_BEGIN_S if begins else min([_LOOK_S, *restarts])):
+            async with asyncio.timeout(_BEGIN_S if begins else min([until_tick(_LOOK_S), *restarts])):
                 await self._news.wait()
         self._news.clear()
 
