@@ -82,7 +82,7 @@ class Flusher:
 
     async def flush(self, segment: SegmentStore) -> None:
         """Write the segment's log from memory to a layer."""
-        await self._host.guard(segment, segment.flush())
+        await self._host.guard(segment, segment.flush(lambda: self._host.end_bulk_file(segment)))
         self._flushed_at[segment] = self._host.clock.monotonic()
         self._host.memory_freed.set()
 

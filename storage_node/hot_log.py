@@ -5,8 +5,8 @@ Files hot/<n>.log of about 16 MiB:
     offset  size  field     meaning
     ------  ----  --------  ------------------------------------------
          0     8  magic     "SXHOTLOG"
-         8     2  format    HOT_LOG_FORMAT
-        10     2  zero
+         8     2  format    2; in a bulk file 3
+        10     2  bulk      1 in a bulk file, else 0
         12     4  crc       crc32c of the node's id
         16     n  frames    volume/frame.py, one after the other
 
@@ -14,6 +14,10 @@ When the log is opened, all frames are read and checked. After a damaged place, 
 If the last file has no sound frame after the place, a crash has torn its end, and the end is cut off. Otherwise the damage
 is logged, and the peers send the lost frames. If only the head of a file is damaged, its frames are still read.
 A file is removed once all its frames are in layers.
+
+While a segment gets bulk data, all its frames go to a file of its own, hot/<n>.bulk.log (bulk_file.py). Its frames end
+where a layer's header begins. It is never cut, because it may be a layer, too. A segment never returns to a file with a
+lower number. So its frames are read back in the order in which they came.
 """
 
 import asyncio
@@ -27,6 +31,8 @@ from typing import Final
 
 from runtime.disk import TOO_MANY_FILES, Disk, File, UncachedFile, tell_end
 from runtime.events import get_logger
+from storage_node.bulk_file import BulkFile
+from storage_node.layers.layer_file import HOT_LOG_MAGIC, LAYER_MAGIC
 from volume.errors import CorruptRecord, UnknownFormat
 from volume.frame import HEADER_SIZE, MAGIC_BYTES, FrameHeader, check_against, check_frame, read_header
 from volume.ids import GroupId, Lsn, VolumeId
@@ -35,10 +41,11 @@ from volume.page import checksum
 
 events = get_logger("storage_node.hot_log")
 
-HOT_LOG_FORMAT: Final = 2
+HOT_LOG_FORMAT: Final = 3
 """Grows with the format of the frames: otherwise an older frame would look damaged."""
 
-_MAGIC: Final = b"SXHOTLOG"
+_SHARED_FORMAT: Final = 2
+_BULK: Final = ".bulk.log"
 _HEAD: Final = struct.Struct("<8sHHI")
 _FILE_BYTES: Final = 16 * MIB
 _SMOOTHING: Final = 0.1
@@ -54,16 +61,20 @@ class LogFile:
     last_lsn: dict[SegmentKey, Lsn] = field(default_factory=dict)
     """The highest LSN of each segment in this file. Once all of these are in layers, the file is removed."""
     released: bool = False
+    bulk: BulkFile | None = None
+    torn_at: int | None = None
+    """Where the frames of a bulk file end, if a crash has torn it."""
 
 
 class HotLog:
     def __init__(self, disk: Disk, node: str) -> None:
         self._disk = disk
         self._node_crc = checksum(node.encode())
-        self._head = _HEAD.pack(_MAGIC, HOT_LOG_FORMAT, 0, self._node_crc)
         self.files: list[LogFile] = []
         """Oldest first."""
         self._writing: LogFile | None = None
+        self._bulk: dict[SegmentKey, LogFile] = {}
+        """The bulk files that still get frames."""
         self._new_names = False
         self._next_number = 1
         self._dirty: list[File] = []
@@ -86,10 +97,11 @@ class HotLog:
     def replay(self) -> Iterator[tuple[FrameHeader, bytes]]:
         """All frames, from the oldest file on."""
         names = [name for name in self._disk.list("hot") if name.endswith(".log")]
+        shared = [name for name in names if not name.endswith(_BULK)]
         for name in names:
-            yield from self._replay_file(name, is_last=name == names[-1])
+            yield from self._replay_file(name, is_last=name in shared[-1:])
         if names:
-            self._next_number = int(names[-1].removesuffix(".log")) + 1
+            self._next_number = int(names[-1].partition(".")[0]) + 1
 
     def _replay_file(self, name: str, *, is_last: bool) -> Iterator[tuple[FrameHeader, bytes]]:
         log = LogFile(name, self._disk.open(f"hot/{name}"))
@@ -109,58 +121,88 @@ class HotLog:
             if header is not None:
                 _note(log, header)
                 yield header, frame
+            elif until == len(data) and name.endswith(_BULK):
+                log.torn_at = offset
             elif until == len(data) and is_last:
                 events.info("hot_log.torn_tail_cut", file=name, offset=offset, bytes=len(frame))
                 log.file.truncate(offset)
             else:
                 events.error("hot_log.damaged", file=name, offset=offset, until=until, reason=problem)
 
+    def _head_of(self, name: str) -> bytes:
+        bulk = name.endswith(_BULK)
+        return _HEAD.pack(HOT_LOG_MAGIC, HOT_LOG_FORMAT if bulk else _SHARED_FORMAT, bulk, self._node_crc)
+
     def _has_head(self, name: str, data: bytes) -> bool:
         """False if the head is damaged. Raises UnknownFormat; CorruptRecord if the file is another node's."""
         magic, version, _, crc = _HEAD.unpack_from(data)
-        wrong = int.from_bytes(self._head) ^ int.from_bytes(data[: _HEAD.size])
-        if magic != _MAGIC or (wrong.bit_count() == 1 and _next_frame(data, _HEAD.size - 1) == _HEAD.size):
+        wrong = int.from_bytes(self._head_of(name)) ^ int.from_bytes(data[: _HEAD.size])
+        if magic != HOT_LOG_MAGIC or (
+            wrong.bit_count() == 1 and _next_frame(data, _HEAD.size - 1) == _HEAD.size
+        ):
             # One bit differs, and frames of this release follow: the head is damaged, not of another format or node.
             return False
-        if version != HOT_LOG_FORMAT:
-            raise UnknownFormat(f"open hot/{name}: format {version}, this release knows {HOT_LOG_FORMAT}")
+        if not _SHARED_FORMAT <= version <= HOT_LOG_FORMAT:
+            raise UnknownFormat(
+                f"open hot/{name}: format {version}, this release knows {_SHARED_FORMAT} to {HOT_LOG_FORMAT}"
+            )
         if crc != self._node_crc:
             raise CorruptRecord(f"open hot/{name}: it belongs to another node")
         return True
 
     # Appending
 
-    def append(self, header: FrameHeader, frame: bytes) -> None:
+    def append(self, header: FrameHeader, frame: bytes, *, bulk: bool = False) -> None:
         """Write a frame. It is durable once `synced` returns. After an OSError, every call raises it."""
         if self.failed is not None:
             raise self.failed
         try:
-            log = self._current()
+            log = self._file_for((header.volume, header.group), bulk)
             log.file.append(frame)
         except OSError as error:
             self.failed = error
             raise
         _note(log, header)
+        if log.bulk is not None:
+            log.bulk.on_appended(frame)
         self.bytes_appended += len(frame)
-        if not self._dirty or self._dirty[-1] is not log.file:
+        if log.file not in self._dirty:
             self._dirty.append(log.file)
 
-    def _current(self) -> LogFile:
-        if self._writing is None or self._writing.file.size >= _FILE_BYTES:
-            name = f"{self._next_number:08d}.log"
-            try:
-                file = self._disk.open(f"hot/{name}", create=True)
-            except OSError as error:
-                if self._writing is None or error.errno not in TOO_MANY_FILES:
-                    raise
-                return self._writing  # this file grows until the process may open files again
-            self._next_number += 1
-            log = LogFile(name, file)
-            log.file.append(self._head)
-            self.files.append(log)
-            self._writing = log
-            self._new_names = True
-        return self._writing
+    def _file_for(self, key: SegmentKey, bulk: bool) -> LogFile:
+        log = self._bulk.get(key, self._writing)
+        try:
+            if log is not None and log.bulk is not None:
+                if log.bulk.load_is_over:
+                    log = self._writing = self._create(bulk=False)
+                    del self._bulk[key]
+            elif bulk:
+                log = self._bulk[key] = self._create(bulk=True)
+            elif log is None or log.file.size >= _FILE_BYTES:
+                log = self._writing = self._create(bulk=False)
+        except OSError as error:
+            # The present file grows until the process may open files again.
+            if log is None or error.errno not in TOO_MANY_FILES:
+                raise
+        return log
+
+    def _create(self, *, bulk: bool) -> LogFile:
+        name = f"{self._next_number:08d}{_BULK if bulk else '.log'}"
+        log, head = LogFile(name, self._disk.open(f"hot/{name}", create=True)), self._head_of(name)
+        self._next_number += 1
+        log.file.append(head)
+        if bulk:
+            log.bulk = BulkFile(f"hot/{name}", head, self.synced)
+        self.files.append(log)
+        self._new_names = True
+        return log
+
+    def end_bulk_file(self, key: SegmentKey) -> BulkFile | None:
+        """Append no more frames to the segment's bulk file, and return it; None if there is none."""
+        if (log := self._bulk.pop(key, None)) is None:
+            return None
+        self._writing = None  # the segment's next frames must be in a later file
+        return log.bulk if self.failed is None else None
 
     def sync_at_once(self) -> bool:
         """Sync all appended frames before returning, if the disk is quick. False if that was not done. Raises OSError."""
@@ -256,7 +298,7 @@ class HotLog:
         if log.released or self.failed is not None:
             return
         file = UncachedFile(log.file)
-        if file.read(0, _HEAD.size) != self._head:
+        if file.read(0, _HEAD.size) != self._head_of(log.name):
             yield _HEAD.size, "byte 0: no head"
         for offset, _, frame, problem in _frames_of(log, file.read):
             yield len(frame), f"byte {offset} to {offset + len(frame)}: {problem}" if problem else ""
@@ -264,7 +306,8 @@ class HotLog:
     # Letting go
 
     def begin_file(self) -> None:
-        """Write to a new file from now on, so that the older files can be removed."""
+        """Write to a new file from now on, so that the older files can be removed. None of them becomes a layer."""
+        self._bulk.clear()
         self._writing = None
 
     def release(self, flushed: Callable[[SegmentKey], Lsn]) -> None:
@@ -273,6 +316,9 @@ class HotLog:
         for log in self.files:
             in_use = log is self._writing or log.file in self._dirty or log.file in self._in_sync
             if not in_use and all(lsn <= flushed(key) for key, lsn in log.last_lsn.items()):
+                for key in log.last_lsn:
+                    if self._bulk.get(key) is log:
+                        self.end_bulk_file(key)
                 log.file.close()
                 log.released = True
                 self._disk.remove(f"hot/{log.name}")
@@ -294,7 +340,7 @@ def _frames_of(
 ) -> Iterator[tuple[int, FrameHeader | None, bytes, str]]:
     """Yields offset, header and bytes of each frame in the file, and an empty text. For a damaged place, the header is
     None, the bytes reach up to the next sound frame, and the text says what is wrong. Ends if the file is removed."""
-    offset, end = _HEAD.size, log.file.size
+    offset, end = _HEAD.size, log.torn_at or log.file.size
     while offset < end and not log.released:
         try:
             header = read_header(read(offset, min(HEADER_SIZE, end - offset)))
@@ -302,6 +348,8 @@ def _frames_of(
             check_against(header, frame)
         except (CorruptRecord, UnknownFormat) as error:
             data = read(offset, end - offset)
+            if data.startswith(LAYER_MAGIC) and log.name.endswith(_BULK):
+                return
             frame = data[: _next_frame(data, 0)]
             yield offset, None, frame, str(error).rpartition(": ")[2]
         else:

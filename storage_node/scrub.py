@@ -22,12 +22,13 @@ from storage_node.copying import Copier
 from storage_node.flusher import Flusher
 from storage_node.hot_log import LogFile
 from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.layer_file import LayerReader
+from storage_node.layers.layer_file import LOG_FORMAT, LayerReader
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
-from volume.errors import SegmentFailed, VolumeError
+from volume.errors import CorruptPage, SegmentFailed, VolumeError
 from volume.limits import KIB
+from volume.page import extend_checksum
 from volume.quorum import WRITE_QUORUM
 
 events = get_logger("storage_node.scrub")
@@ -213,20 +214,23 @@ class Scrub:
 
     async def _error_in(self, segment: SegmentStore, info: LayerInfo) -> Exception | None:
         try:
-            found = await self._read_back(UncachedFile(segment.layers.open_file(info.name)), info.name)
+            found = await self._read_back(UncachedFile(segment.layers.open_file(info.name)), info)
         except OSError as error:
             found = error
         # If compaction has removed the layer meanwhile, nobody needs it.
         return found if info in segment.layers.layers else None
 
-    async def _read_back(self, file: Readable, name: str) -> Exception | None:
+    async def _read_back(self, file: Readable, info: LayerInfo) -> Exception | None:
         """Read a layer's file, unless this scrub has read it already. Returns what is wrong with it."""
         try:
             if file.number not in self._checked:
-                layer = LayerReader(file, name)
-                for entry in layer.entries():
-                    layer.blob(entry)
-                    await self._step(entry.size)
+                layer = LayerReader(file, info.name)
+                if layer.format == LOG_FORMAT:
+                    await self._check_every_byte(file, info)
+                else:
+                    for entry in layer.entries():
+                        layer.blob(entry)
+                        await self._step(entry.size)
                 self._checked[file.number] = None
                 self.report.layers += 1
         except (VolumeError, OSError) as error:
@@ -234,6 +238,16 @@ class Scrub:
         finally:
             file.close()
         return self._checked[file.number]
+
+    async def _check_every_byte(self, file: Readable, info: LayerInfo) -> None:
+        """A layer that was log has bytes that no read needs. If they are damaged, peers refuse to copy the layer."""
+        crc = 0
+        for offset in range(0, file.size, _SLICE_BYTES):
+            data = file.read(offset, _SLICE_BYTES)
+            crc = extend_checksum(crc, data)
+            await self._step(len(data))
+        if crc != info.crc:
+            raise CorruptPage(f"read layer {info.name}: checksum differs")
 
     async def _mend(self, segment: SegmentStore, error: Exception | None) -> str:
         """Wait until a peer's layers have replaced the segment's own. Returns why this has failed; empty if it has not."""

@@ -12,8 +12,10 @@ from typing import Final
 
 from runtime.clock import Clock
 from runtime.disk import Disk
+from storage_node.bulk_file import BulkFile, is_bulk
 from storage_node.hot_log import HotLog, SegmentKey
 from storage_node.layers.coverage import Identity
+from storage_node.layers.layer_file import LOG_FORMAT
 from storage_node.layers.layer_map import LayerMap
 from storage_node.peer_formats import PeerFormats
 from storage_node.segment.condition import SegmentHealth, health_after, is_out_of_room
@@ -117,9 +119,15 @@ class SegmentHost:
         if not to_log:
             return
         try:
-            self.log.append(header, to_log)
+            bulk = is_bulk(to_log) and self.formats.readable_in(segment.place) >= LOG_FORMAT
+            self.log.append(header, to_log, bulk=bulk)
         except OSError as error:
             self.fail_all(error)
+
+    def end_bulk_file(self, segment: SegmentStore) -> BulkFile | None:
+        """End the segment's bulk file. Returns it if all members, also new ones, could read it as a layer."""
+        bulk = self.log.end_bulk_file(segment.key)
+        return bulk if self.formats.readable_in(segment.place) >= LOG_FORMAT else None
 
     async def settle(self, segments: Collection[SegmentStore]) -> None:
         """Sync the frames that these segments have taken, and update their durable SCLs. This also happens if the caller is

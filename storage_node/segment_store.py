@@ -18,6 +18,7 @@ from typing import Any
 from runtime.disk import Disk
 from runtime.events import get_logger
 from runtime.uninterrupted import runs_to_its_end
+from storage_node.bulk_file import BulkFile
 from storage_node.layers.compaction import Plan, plan
 from storage_node.layers.coverage import LayerInfo, Reach
 from storage_node.layers.layer_file import LayerWriter
@@ -330,8 +331,11 @@ class SegmentStore:
         and counts again: the log in between must come first."""
         return bool(self.memory.frames) and self.memory.last_lsn >= self.layers.complete_lsn
 
-    async def flush(self) -> None:
-        """Write the log in memory as a delta layer. If this fails, the log stays in memory. Raises OSError."""
+    async def flush(self, end_bulk_file: Callable[[], BulkFile | None] = lambda: None) -> None:
+        """Write the log in memory as a delta layer. If this fails, the log stays in memory. Raises OSError.
+
+        `end_bulk_file` returns a file of the hot log that may become the layer.
+        """
         async with self._lock:
             self.check()
             if not self.can_flush:
@@ -340,7 +344,9 @@ class SegmentStore:
                 memory, enough = self.memory, self.memory.last_lsn
                 while (end := memory.index_some()) < enough:
                     await asyncio.sleep(0)
-                await self.layers.write_delta(memory.indexed, self.flushed_lsn, end, self.chain.timeline)
+                bulk, by_page = end_bulk_file(), memory.indexed
+                logged = bulk.records_for_layer(memory.frames, by_page) if bulk else None
+                await self.layers.write_delta(by_page, self.flushed_lsn, end, self.chain.timeline, logged)
                 self.flushed_lsn = end
                 self.memory = MemoryTable(memory.frames_after(end))
                 await self.save()

@@ -2,8 +2,8 @@
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from storage_node.layers.layer_file import LayerWriter
 from volume.errors import CorruptPage
@@ -27,23 +27,38 @@ _LONG_CHAIN: Final = 1024
 """If a page has this many records in a delta layer, the last one is stored as a whole page."""
 
 
+class LoggedRecords(NamedTuple):
+    """A file of the hot log that gets no more frames, and can become a layer."""
+
+    path: str
+    crc: int
+    offsets: Mapping[Lsn, int]
+    """Where the file has records that are the only ones of their pages."""
+    synced: Callable[[], Awaitable[None]]
+    """Waits for the hot log's own sync. If that has failed, a second sync of the file may wrongly succeed."""
+
+
 async def write_records(
     writer: LayerWriter,
     by_page: Mapping[PageNumber, Sequence[bytes]],
     up_to: Lsn,
     page_before: Callable[[PageNumber], bytes],
+    offsets: Mapping[Lsn, int],
 ) -> None:
     """`by_page`: encoded records, ascending. Newer ones than `up_to` may be added meanwhile, and are left out.
 
     `page_before` returns a page as it was before these records. It may raise CorruptPage.
+    `offsets`: see LoggedRecords.
     """
     for count, page in enumerate(sorted(by_page), 1):
-        records = by_page[page][: bisect_right(by_page[page], up_to, key=lsn_of)]
+        records = by_page[page]
+        if len(records) > 1:
+            records = records[: bisect_right(records, up_to, key=lsn_of)]
         last = lsn_of(records[-1])
         writer.commit = _newer_commit(records, writer.commit)
         if len(records) >= _LONG_CHAIN:
             records = await _with_whole_page(page, records, page_before)
-        writer.add(page, last, b"".join(records))
+        writer.add(page, last, b"".join(records), offsets.get(last, 0))
         if count % _PAGES_A_PORTION == 0:
             await asyncio.sleep(0)
     writer.finish()

@@ -13,6 +13,9 @@
 In an image of format 4, a blob is a block of pages (volume/page_block.py). Its entry names the block's first page, and the
 mask tells which pages the block has. In other layers, the mask is zero.
 
+In a delta of format 5, a file of the hot log comes before the header (storage_node/bulk_file.py), and entries may point
+into that part. The header is repeated before the footer, where a reader finds it.
+
 A reader keeps only the sparse array (four bytes for each 127 pages) and the index block that it used last, because scans
 ask for neighbouring pages. Every blob and every index block is checked whenever it is read.
 """
@@ -37,12 +40,16 @@ PAGES_FORMAT: Final = 3
 BLOCKS_FORMAT: Final = 4
 """An image with a blob for each block."""
 
-LAYER_FORMAT: Final = 4
+LOG_FORMAT: Final = 5
+"""A delta that begins with a file of the hot log."""
+
+LAYER_FORMAT: Final = 5
 """The newest format that this release reads."""
 
 KIND_DELTA: Final = 1
 KIND_IMAGE: Final = 2
-_HEADER_MAGIC: Final = b"SXLAYER1"
+LAYER_MAGIC: Final = b"SXLAYER1"
+HOT_LOG_MAGIC: Final = b"SXHOTLOG"
 _FOOTER_MAGIC: Final = int.from_bytes(b"SXLE", "little")
 _HEADER: Final = struct.Struct("<8sHHIQQ")
 _ENTRY: Final = struct.Struct("<IIQQII")
@@ -94,12 +101,12 @@ class LayerWriter:
         self.file = file
         self.format = format
         self.name = name
-        header = _HEADER.pack(_HEADER_MAGIC, format, kind, 0, lsn_from, lsn_to)
-        self._header_crc = checksum(header)
+        header = _HEADER.pack(LAYER_MAGIC, format, kind, 0, lsn_from, lsn_to)
+        self._header = header
         self._parts: list[bytes | bytearray] = [header]
         """Bytes that are not written yet. A single growing buffer would be copied again and again."""
         self._waiting_bytes = len(header)
-        self._written = 0
+        self._written = file.size
         self._entries = bytearray()
         self._blocks = bytearray()
         self._sparse = array("I")
@@ -112,9 +119,10 @@ class LayerWriter:
         self.commit = NO_COMMIT
         """The last commit that ends in this layer. It is not stored in the file."""
 
-    def add(self, page: PageNumber, lsn: Lsn, blob: bytes) -> None:
+    def add(self, page: PageNumber, lsn: Lsn, blob: bytes, lies_at: int = 0) -> None:
+        """`lies_at`: the blob's offset, if the file has the blob already."""
         assert self.format != BLOCKS_FORMAT
-        self._add(page, lsn, blob, 0)
+        self._add(page, lsn, blob, 0, lies_at)
         self.pages += 1
         self.emptied += blob.endswith(PACKED_ZEROS)
 
@@ -126,15 +134,17 @@ class LayerWriter:
         self.pages += mask.bit_count()
         self.emptied += head.emptied
 
-    def _add(self, page: PageNumber, lsn: Lsn, blob: bytes, mask: int) -> None:
+    def _add(self, page: PageNumber, lsn: Lsn, blob: bytes, mask: int, lies_at: int = 0) -> None:
         assert page > self._last_page
         self._last_page = page
         if not self._entries:
             self._sparse.append(page)
-        offset = self._written + self._waiting_bytes
+        offset = lies_at or self._written + self._waiting_bytes
         self._entries += _ENTRY.pack(page, checksum(blob), offset, lsn, len(blob), mask)
         if len(self._entries) == _ENTRIES_MAX * _ENTRY.size:
             self._close_block()
+        if lies_at:
+            return
         self._parts.append(blob)
         self._waiting_bytes += len(blob)
         if self._waiting_bytes >= _WRITE_BYTES:
@@ -161,13 +171,14 @@ class LayerWriter:
             self._close_block()
         index_offset = self._written + self._waiting_bytes
         sparse = self._sparse.tobytes()
-        size = index_offset + len(self._blocks) + len(sparse) + _FOOTER.size
+        repeated = self._header if self.format == LOG_FORMAT else b""
+        size = index_offset + len(self._blocks) + len(sparse) + len(repeated) + _FOOTER.size
         blocks = len(self._blocks) // _BLOCK_BYTES
         first = self._sparse[0]
-        crcs = checksum(sparse), self._header_crc
+        crcs = checksum(sparse), checksum(self._header)
         fields = (index_offset, blocks, self.pages, first, self._last_page, *crcs, size)
         head = _FOOTER.pack(*fields, 0, 0)[:-8]
-        self._parts += [self._blocks, sparse, head, _BLOCK_END.pack(checksum(head), _FOOTER_MAGIC)]
+        self._parts += [self._blocks, sparse, repeated, head, _BLOCK_END.pack(checksum(head), _FOOTER_MAGIC)]
         self._flush()
 
 
@@ -180,8 +191,10 @@ class LayerReader:
         if file.size < _HEADER.size + _FOOTER.size:
             raise CorruptPage(f"open layer {name}: {file.size} bytes are no layer")
         header = self._read(0, _HEADER.size)
+        if header.startswith(HOT_LOG_MAGIC):
+            header = self._read(file.size - _FOOTER.size - _HEADER.size, _HEADER.size)
         magic, self.format, self.kind, _, self.lsn_from, self.lsn_to = _HEADER.unpack(header)
-        if magic != _HEADER_MAGIC:
+        if magic != LAYER_MAGIC:
             raise CorruptPage(f"open layer {name}: not a layer")
         if not PAGES_FORMAT <= self.format <= LAYER_FORMAT:
             raise UnknownFormat(
@@ -265,7 +278,7 @@ class LayerReader:
     def _read_from(self, entries: Sequence[IndexEntry], at: int) -> tuple[int, bytes]:
         """Read blobs that lie close together, from this entry on. Returns the next entry's number, and the bytes."""
         start, end = entries[at].offset, entries[at].offset
-        while at < len(entries) and entries[at].offset - end <= _GAP_BYTES and end - start < _READ_BYTES:
+        while at < len(entries) and 0 <= entries[at].offset - end <= _GAP_BYTES and end - start < _READ_BYTES:
             end = entries[at].offset + entries[at].size
             at += 1
         return at, self._read(start, end - start)

@@ -17,8 +17,15 @@ from typing import Final, NamedTuple
 
 from runtime.disk import TOO_MANY_FILES, Disk, File
 from storage_node.layers.coverage import LayerInfo, seen_at, unbroken_starts
-from storage_node.layers.delta_writing import write_records
-from storage_node.layers.layer_file import KIND_DELTA, KIND_IMAGE, PAGES_FORMAT, LayerReader, LayerWriter
+from storage_node.layers.delta_writing import LoggedRecords, write_records
+from storage_node.layers.layer_file import (
+    KIND_DELTA,
+    KIND_IMAGE,
+    LOG_FORMAT,
+    PAGES_FORMAT,
+    LayerReader,
+    LayerWriter,
+)
 from storage_node.layers.page_search import PageSearch
 from storage_node.segment.chain import KeyRun, key_runs
 from storage_node.segment.page_changes import PageChanges
@@ -151,27 +158,43 @@ class LayerMap:
         return f"{kind}-{lsn_from:016x}-{lsn_to:016x}-{self._count}.layer"
 
     async def write_delta(
-        self, by_page: Mapping[PageNumber, Sequence[bytes]], lsn_from: Lsn, lsn_to: Lsn, timeline: Timeline
+        self,
+        by_page: Mapping[PageNumber, Sequence[bytes]],
+        lsn_from: Lsn,
+        lsn_to: Lsn,
+        timeline: Timeline,
+        logged: LoggedRecords | None = None,
     ) -> None:
         """Write a delta layer of these records. It is on disk and in the map when this returns.
 
-        `by_page`: encoded records, ascending. All of them count in the timeline.
+        `by_page`: encoded records, ascending. All of them count in the timeline. `logged`: this file becomes the layer.
         """
 
         def page_before(page: PageNumber) -> bytes:
             return assemble(page, self.search([page], lsn_from, timeline).parts(page))
 
-        with self.new_layer(KIND_DELTA, lsn_from, lsn_to) as writer:
-            await write_records(writer, by_page, lsn_to, page_before)
+        format, offsets = (LOG_FORMAT, logged.offsets) if logged else (PAGES_FORMAT, {})
+        with self.new_layer(KIND_DELTA, lsn_from, lsn_to, format, logged) as writer:
+            await write_records(writer, by_page, lsn_to, page_before, offsets)
+            if logged:
+                await logged.synced()
             await self.add(writer)
 
     @contextmanager
     def new_layer(
-        self, kind: int, lsn_from: Lsn, lsn_to: Lsn, format: int = PAGES_FORMAT
+        self,
+        kind: int,
+        lsn_from: Lsn,
+        lsn_to: Lsn,
+        format: int = PAGES_FORMAT,
+        logged: LoggedRecords | None = None,
     ) -> Iterator[LayerWriter]:
         """A writer for a new layer. At the end, the file is removed unless `add` has taken the layer into the map."""
         name = self.new_name(_KIND_NAMES[kind], lsn_from, lsn_to)
+        if logged:
+            self._disk.link(logged.path, f"{self._folder}/{name}")
         writer = LayerWriter(self.create(name), name, kind, lsn_from, lsn_to, format)
+        writer.crc = logged.crc if logged else 0
         try:
             yield writer
         finally:

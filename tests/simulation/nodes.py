@@ -15,6 +15,7 @@ import db_instance.files.free_space
 import db_instance.files.inodes
 import db_instance.files.new_blocks
 import db_instance.volume_files
+import storage_node.bulk_file
 import storage_node.compactor
 import storage_node.copying
 import storage_node.flusher
@@ -30,6 +31,7 @@ import storage_node.scrub
 import storage_node.segment.chain
 import storage_node.segment.hot_pages
 import storage_node.segment.memory_table
+import storage_node.segment_host
 import storage_node.server
 import storage_node.volume_retention
 import volume.frame
@@ -79,6 +81,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_CALM_S": 0.1,
     },
     storage_node.layers.coverage: {"SPARSE_DELTAS": 3},
+    storage_node.bulk_file: {"_FRAME_BYTES_MIN": 500, "_SMALL_FRAMES_MAX": 20, "_USED_SHARE_MIN": 0.0},
+    storage_node.segment_host: {"is_bulk": lambda frame: len(frame) > 1_000 or len(frame) % 4 == 0},
     storage_node.hot_log: {"_FILE_BYTES": 30_000},
     storage_node.layers.compaction: {"_BLOCKS_A_STEP": 1},
     storage_node.layers.delta_writing: {"_LONG_CHAIN": 6, "_PAGES_A_PORTION": 4, "_RECORDS_A_PORTION": 4},
