@@ -18,6 +18,7 @@ from runtime.disk import File, UncachedFile
 from runtime.events import get_logger
 from runtime.transport import Stream, Transport
 from storage_node.layers.coverage import Identity, Reach
+from storage_node.layers.layer_file import LAYER_FORMAT
 from storage_node.layers.layer_map import LayerMap, Sealed
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
@@ -105,7 +106,9 @@ class Copier:
         return sum(await asyncio.gather(*map(serves, others)))
 
     async def _list(self, source: Member, segment: SegmentStore, up_to: Lsn) -> pb.ListLayersReply:
-        request = pb.ListLayersRequest(volume=segment.volume, group=segment.id.group, up_to=up_to)
+        request = pb.ListLayersRequest(
+            volume=segment.volume, group=segment.id.group, up_to=up_to, layer_format=LAYER_FORMAT
+        )
         return await StorageClient(self._transport, source.address, _LIST_S).ask(request, pb.ListLayersReply)
 
     async def _copy_all(

@@ -5,18 +5,24 @@ replacements included. Nodes name their newest format in each gossip reply. Noth
 new member, a segment writes the oldest format until it has heard from all members.
 """
 
-from typing import Final
+from collections.abc import Iterable
 
-from storage_node.layers.layer_file import LAYER_FORMAT
+from storage_node.layers.layer_file import LAYER_FORMAT, PAGES_FORMAT
 from storage_node.segment.place import GroupPlace
-
-_KNOWN_TO_ALL: Final = 3
-"""Every release reads this format. Releases that read no newer one say nothing about formats."""
+from volume.errors import UnknownFormat
 
 
-def format_meant(told: int) -> int:
-    """The newest layer format of a node whose message has this number."""
-    return max(told, _KNOWN_TO_ALL)
+def _meant(told: int) -> int:
+    """The newest layer format of a node whose message has this number. Older releases send none."""
+    return max(told, PAGES_FORMAT)
+
+
+def check_can_copy(told: int, formats: Iterable[int]) -> None:
+    """Refuse a node of an older release before it copies layers that it cannot read. Raises UnknownFormat."""
+    if (newest := max(formats, default=0)) > _meant(told):
+        raise UnknownFormat(
+            f"copy layers of format {newest} to a node that knows {_meant(told)}: upgrade that node"
+        )
 
 
 class PeerFormats:
@@ -31,4 +37,4 @@ class PeerFormats:
 
     def readable_in(self, place: GroupPlace) -> int:
         """The newest layer format that all members of the group can read."""
-        return min([LAYER_FORMAT, *(format_meant(self._told.get(peer.node, 0)) for peer in place.peers)])
+        return min([LAYER_FORMAT, *(_meant(self._told.get(peer.node, 0)) for peer in place.peers)])

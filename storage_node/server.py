@@ -14,6 +14,7 @@ from storage_node.connected_writer import ConnectedWriter
 from storage_node.forking import SegmentOrigin
 from storage_node.history import CommitBound, last_commit, newest_time_us
 from storage_node.node import StorageNode
+from storage_node.peer_formats import check_can_copy
 from storage_node.segment_store import SegmentStore
 from volume.errors import InvalidRequest, NotYetComplete, SegmentFailed, VolumeError, error_as_text
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, SegmentId, VolumeId
@@ -196,6 +197,9 @@ class StorageService:
         if segment.flushed_lsn < request.up_to:
             await uninterrupted(self._node.flusher.flush(segment))
             segment.check()
+        check_can_copy(
+            request.layer_format, (segment.layers.reader(info.name).format for info in segment.layers.layers)
+        )
         release = segment.layers.hold([info.name for info in segment.layers.layers])
         asyncio.get_running_loop().call_later(_HOLD_S, release)
         return pb.ListLayersReply(

@@ -231,6 +231,41 @@ def hot_log_let_go_before_the_flush() -> None:
     Flusher.released_lsn = lambda self, key: 2**63  # type: ignore[method-assign, assignment, return-value]
 
 
+def bulk_file_not_synced() -> None:
+    from storage_node.hot_log import HotLog
+
+    append = HotLog.append
+
+    def forgetting(self: Any, header: Any, frame: bytes, *, bulk: bool = False) -> None:
+        append(self, header, frame, bulk=bulk)
+        own = [log.file for log in self.files if log.bulk]
+        self._dirty = [file for file in self._dirty if file not in own]
+
+    HotLog.append = forgetting  # type: ignore[method-assign]
+
+
+def bulk_file_not_read_back() -> None:
+    from storage_node.hot_log import HotLog
+
+    replay = HotLog._replay_file
+
+    def only_shared(self: Any, name: str, *, is_last: bool) -> Any:
+        return () if "bulk" in name else replay(self, name, is_last=is_last)
+
+    HotLog._replay_file = only_shared  # type: ignore[method-assign]
+
+
+def index_points_at_one_of_several_records() -> None:
+    from storage_node.bulk_file import BulkFile
+
+    find = BulkFile.records_for_layer
+
+    def all_of_them(self: Any, frames: Any, by_page: Any) -> Any:
+        return find(self, frames, {page: [b""] for page in by_page})
+
+    BulkFile.records_for_layer = all_of_them  # type: ignore[method-assign]
+
+
 def reads_of_segments_that_are_behind() -> None:
     from storage_node.segment_store import SegmentStore
 
@@ -501,6 +536,9 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     lsns_used_again,
     nothing_sent_again_after_a_broken_stream,
     hot_log_let_go_before_the_flush,
+    bulk_file_not_synced,
+    bulk_file_not_read_back,
+    index_points_at_one_of_several_records,
     reads_of_segments_that_are_behind,
     stale_membership_accepted,
     replacement_votes_at_once,
