@@ -25,6 +25,7 @@ import control_plane.decisions.membership
 import control_plane.volumes
 import db_instance.reader
 import db_instance.writer
+import storage_node.flusher
 import storage_node.leases
 import volume_client.volume
 import volume_client.writing.lease
@@ -379,6 +380,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     db_instance.writer: {"LEASE_S": _LEASE_S, "BEAT_S": _BEAT_S},
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},
     volume_client.volume: {"BEAT_S": _BEAT_S},
+    storage_node.flusher: {"_SEGMENT_FLUSH_BYTES": 4_000},
 }
 
 

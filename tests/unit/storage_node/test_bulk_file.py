@@ -91,7 +91,7 @@ def test_nodes_learn_the_formats_of_their_peers_and_write_a_load_once() -> None:
         await node.flusher.flush(segment)
         ((number, size),) = segment.layers.files()
         assert size - logs[number] < 5000, "only an index is added"
-        assert len(segment.read_pages(own, volume.vdl, LSN_ZERO)) == len(own)
+        assert len(segment.read_pages(own, volume.vdl, LSN_ZERO).singles) == len(own)
         await volume.close()
 
     in_world(scene)
