@@ -27,7 +27,7 @@ ifneq ($(shell "$(PYTHON)" -VV),$(shell $(BIN)/python -VV))
 endif
 endif
 
-$(VENV)/ready: pyproject.toml deploy/sixfold
+$(VENV)/ready: pyproject.toml setup.py deploy/sixfold $(wildcard */_*.c)
 	@PYTHON="$(PYTHON)" deploy/make-venv.sh $(VENV)
 	@pwd -P >$@
 
@@ -135,4 +135,4 @@ $(VENV)/plot-ready: $(VENV)/dev-ready
 	@install deploy/sixfold $(BIN)
 
 clean: down      ## stop the cluster; remove what was built, keep .sixfold
-	@rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache
+	@rm -rf $(VENV) build dist */_*.so *.egg-info .mypy_cache .ruff_cache .pytest_cache

@@ -3,6 +3,8 @@
 In the repository, `proto`, `volume` and the others are top-level packages. Other projects use such names, too. So the wheel
 has them below `sixfold._parts`, and its imports say so. Line numbers stay the same. An editable installation moves nothing.
 
+Each C file becomes a module of the same name. Without a compiler the build goes on, and Python functions do the work.
+
 Code that names a module in a string asks runtime/installation.py for the name.
 """
 
@@ -11,7 +13,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from setuptools import setup
+from setuptools import Extension, setup
 from setuptools.command.install import install
 
 _PARTS: Final = "sixfold._parts"
@@ -61,4 +63,14 @@ def _use_own_pool(folder: Path) -> None:
         file.write_text(code.replace(f"'proto.{file.stem}'", "__name__"))
 
 
-setup(cmdclass={"install": InstallBelowSixfold})
+def _extension(source: Path) -> Extension:
+    name = ".".join(source.with_suffix("").parts)
+    flags = ["-Wall", "-Wextra", "-Werror"]
+    return Extension(name, [str(source)], extra_compile_args=flags, optional=True, py_limited_api=True)
+
+
+setup(
+    cmdclass={"install": InstallBelowSixfold},
+    ext_modules=[_extension(source) for source in sorted(Path().glob("*/_*.c"))],
+    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+)

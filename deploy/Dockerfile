@@ -8,6 +8,14 @@ FROM ${BASE} AS libraries
 COPY pyproject.toml /
 RUN python3 -c "import tomllib; print(*tomllib.load(open('/pyproject.toml', 'rb'))['project']['dependencies'], sep='\n')" >/needed
 
+# The compiler stays out of the images. If it cannot be installed, Python functions do the work of the C functions.
+FROM ${BASE} AS code
+RUN command -v gcc || (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev) || echo "no C compiler"
+RUN python3 -m venv /opt/build && /opt/build/bin/python -m pip install --no-cache-dir 'setuptools>=80'
+WORKDIR /opt/sixfold
+COPY . .
+RUN /opt/build/bin/python setup.py --quiet build_ext --inplace && rm -rf build
+
 FROM ${BASE} AS process
 WORKDIR /opt/sixfold
 COPY --from=libraries /needed /tmp/
@@ -16,7 +24,7 @@ COPY db_instance/engines/postgres/programs.py /tmp/
 RUN /opt/venv/bin/python /tmp/programs.py
 # Without compiled modules, each new container would compile them. Python's own image comes without any.
 RUN python3 -m compileall -qq -x '/(tests?|site-packages)/' "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
-COPY . .
+COPY --from=code /opt/sixfold .
 RUN python3 -m compileall -q .
 WORKDIR /
 ENV PATH=/opt/venv/bin:$PATH PYTHONPATH=/opt/sixfold

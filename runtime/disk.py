@@ -44,6 +44,14 @@ class File(Readable, Protocol):
         """Write at the end, and return the offset of the data. Not durable before `sync`."""
         ...
 
+    def write_zeros_ahead(self) -> None:
+        """Keep some zeros behind the end of the file. The next appends overwrite them. Their syncs then take half the time,
+        because the file system need not write its journal.
+
+        `size` does not count the zeros, and `close` removes them. After a crash they are part of the file.
+        """
+        ...
+
     async def sync(self) -> None:
         """Return when everything that was appended before this call is durable."""
         ...
@@ -98,6 +106,7 @@ _QUICK_SYNC_S: Final = 0.001
 """If syncs take less than this on average, the event loop's own thread does them, which costs least CPU."""
 
 _QUICK_SYNC_BYTES: Final = 256 * 1024
+_ZEROS_AHEAD_BYTES: Final = 256 * 1024
 _SMOOTHING: Final = 0.2
 
 
@@ -154,22 +163,27 @@ def tell_end(sync: "asyncio.Future[None]", done: OnSynced) -> None:
 
 class RealFile:
     def __init__(self, path: Path, syncs: _Syncs, *, create: bool) -> None:
-        flags = os.O_RDWR | os.O_APPEND | os.O_CLOEXEC | (os.O_CREAT if create else 0)
+        flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
         self._fd = os.open(path, flags, 0o644)
         self._syncs = syncs
         self._unsynced = 0
+        self._zeros_end = 0
         found = os.fstat(self._fd)
         self.size, self.number = found.st_size, found.st_ino
 
     def append(self, data: bytes) -> int:
         offset = self.size
-        view = memoryview(data)
-        while view:
-            written = os.write(self._fd, view)
+        while data:
+            written = os.pwrite(self._fd, data, self.size)
             self.size += written
             self._unsynced += written
-            view = view[written:]
+            data = data[written:]
         return offset
+
+    def write_zeros_ahead(self) -> None:
+        if self.size >= self._zeros_end:
+            with suppress(OSError):  # a nearly full disk may still have room for the appends
+                self._zeros_end = self.size + os.pwrite(self._fd, bytes(_ZEROS_AHEAD_BYTES), self.size)
 
     def read(self, offset: int, size: int) -> bytes:
         return os.pread(self._fd, size, offset)
@@ -193,7 +207,7 @@ class RealFile:
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._fd, size)
-        self.size = size
+        self.size = self._zeros_end = size
 
     def forget(self, offset: int, size: int) -> None:
         """Drop this part of the file from the kernel's page cache, except data that is not on the disk yet."""
@@ -201,6 +215,9 @@ class RealFile:
 
     def close(self) -> None:
         if self._fd >= 0:
+            if self._zeros_end > self.size:
+                with suppress(OSError):
+                    self.truncate(self.size)
             os.close(self._fd)
             self._fd = -1
 

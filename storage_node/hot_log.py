@@ -48,6 +48,8 @@ _SHARED_FORMAT: Final = 2
 _BULK: Final = ".bulk.log"
 _HEAD: Final = struct.Struct("<8sHHI")
 _FILE_BYTES: Final = 16 * MIB
+_SMALL_FRAME_BYTES: Final = 16 * 1024
+"""For larger frames, zeros ahead cost more than they save."""
 _SMOOTHING: Final = 0.1
 _RECENT_S: Final = 10.0
 
@@ -126,6 +128,8 @@ class HotLog:
             elif until == len(data) and is_last:
                 events.info("hot_log.torn_tail_cut", file=name, offset=offset, bytes=len(frame))
                 log.file.truncate(offset)
+            elif until == len(data) and not frame.strip(b"\0"):
+                log.file.truncate(offset)  # the node crashed before it had removed the zeros ahead
             else:
                 events.error("hot_log.damaged", file=name, offset=offset, until=until, reason=problem)
 
@@ -159,6 +163,8 @@ class HotLog:
         try:
             log = self._file_for((header.volume, header.group), bulk)
             log.file.append(frame)
+            if log is self._writing and len(frame) <= _SMALL_FRAME_BYTES:
+                log.file.write_zeros_ahead()
         except OSError as error:
             self.failed = error
             raise

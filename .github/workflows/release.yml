@@ -22,6 +22,8 @@ jobs:
       - name: The tag must be the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import sixfold; print(sixfold.__version__)')"
       - run: pipx run build
+      - name: PyPI takes compiled code only with a manylinux tag
+        run: pipx run auditwheel repair --wheel-dir dist dist/*.whl && rm dist/*-linux_*.whl
       - uses: actions/upload-artifact@v4
         with:
           name: dist

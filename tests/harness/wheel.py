@@ -13,7 +13,7 @@ def build_wheel(folder: Path) -> Path:
     """The wheel is made from the source distribution, as in a release."""
     source = folder / "source"
     for package in (file.parent for file in ROOT.glob("*/__init__.py")):
-        shutil.copytree(package, source / package.name, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(package, source / package.name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
     for name in ("pyproject.toml", "setup.py", "README.md"):
         shutil.copy(ROOT / name, source)
     subprocess.run(["tar", "xf", _build("sdist", source)], cwd=folder, check=True)

@@ -45,6 +45,8 @@ class _Inode:
     before_cut: bytes | None = None
     """What was promised before a truncation that no sync has covered yet."""
     cuts: int = 0
+    zeros_end: int = 0
+    """If the process dies, zeros follow the data up to here."""
     syncing: list[list[int]] = field(default_factory=list)
 
     def truncate(self, size: int) -> None:
@@ -53,6 +55,7 @@ class _Inode:
                 self.before_cut = bytes(self.data[: self.synced])
             self.synced = size
         self.cuts += 1
+        self.zeros_end = 0
         for covered in self.syncing:
             covered[0] = min(covered[0], size)
         del self.data[size:]
@@ -74,6 +77,10 @@ class SimFile:
         if len(self._inode.data) - offset < len(data):
             raise OSError(errno.ENOSPC, "no space left on the simulated disk", self._path)
         return offset
+
+    def write_zeros_ahead(self) -> None:
+        if self.size >= self._inode.zeros_end:
+            self._inode.zeros_end = self.size + 2 * SECTOR_BYTES
 
     def read(self, offset: int, size: int) -> bytes:
         self._disk.check(self._path, reads=True)
@@ -231,6 +238,8 @@ class SimDisk:
     def kill(self) -> "SimDisk":
         """The disk after the process, and only the process, has died."""
         self._gone = True
+        for inode in self._names.values():
+            inode.data += bytes(max(0, inode.zeros_end - len(inode.data)))
         successor = SimDisk(self._dice, self._capacity)
         successor.faults = self.faults
         successor._names, successor._durable_names = self._names, self._durable_names
@@ -247,7 +256,7 @@ class SimDisk:
                 now = self._dice.choice([now, promised])
             if now is not None:
                 if id(now) not in left:  # a file with two names is still one
-                    content = self._leftover(now)
+                    content = self._leftover(now).ljust(now.zeros_end, b"\0")
                     left[id(now)] = _Inode(bytearray(content), synced=len(content))
                 survivor._names[path] = survivor._durable_names[path] = left[id(now)]
         return survivor

@@ -71,7 +71,7 @@ PROTO_EDGES: Final = {
     "launcher/__main__.py",
     "control_plane/decisions/model.py",
     "control_plane/decisions/status.py",
-    "runtime/log_messages.py",
+    "runtime/plain_log_messages.py",
     "runtime/socket_transport.py",
     "runtime/storage_messages.py",
 }

@@ -1,7 +1,9 @@
 """The wheel claims one global name, and works beside packages that have the names of our folders."""
 
+import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -49,3 +51,22 @@ def test_every_module_loads_beside_other_packages_with_our_names(wheel: Path, tm
         (tmp_path / f"{name}.py").write_text("raise RuntimeError('a package of the user was imported')")
     command = [sys.executable, "-Ec", _USER_PROGRAM, "--version"]
     assert subprocess.check_output(command, cwd=tmp_path, text=True) == f"sixfold {__version__}\n"
+
+
+def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_path: Path) -> None:
+    compiler = sysconfig.get_config_var("CC").split()[0]
+    if not shutil.which(compiler) or not Path(sysconfig.get_path("include"), "Python.h").exists():
+        pytest.skip("this machine cannot compile them")
+    with ZipFile(wheel) as files:
+        files.extractall(tmp_path)
+    program = "from sixfold._parts.runtime.log_messages import read_log; print(read_log)"
+    assert b"built-in" in subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path)
+
+
+@pytest.mark.long
+def test_the_wheel_needs_no_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CC", "no-such-compiler")
+    with ZipFile(build_wheel(tmp_path)) as files:
+        files.extractall(tmp_path)
+    program = "from sixfold._parts.runtime.log_messages import read_log; print(read_log)"
+    assert b"<function" in subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path)

@@ -12,7 +12,7 @@ from typing import Final
 from clients.storage import decode_reply
 from proto import storage_pb2
 from runtime.events import get_logger
-from runtime.log_messages import read_ack
+from runtime.log_messages import encode_log, read_ack
 from runtime.storage_messages import membership_of
 from runtime.transport import Stream
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership, VolumeError
@@ -242,7 +242,8 @@ class NodeClient:
         if len(batches) == 1 and first.message:
             return first.message
         frames = [frame.data for batch in batches for frame in batch.frames]
-        message = _with_frames(self._request().SerializeToString(), frames)
+        layout = self._opened.layout
+        message = encode_log(layout.volume, layout.epoch, self._log.frontier.vdl, frames)
         if len(batches) == 1 and first.size_bytes <= _SHARED_BYTES_MAX:
             first.message = message
         return message
@@ -250,17 +251,14 @@ class NodeClient:
     def _beat_message(self) -> bytes:
         """A message without frames: a beat, and our memberships if the node has not heard them yet."""
         self._beat_due = False
-        request = self._request()
+        layout, vdl = self._opened.layout, self._log.frontier.vdl
+        request = storage_pb2.AppendRequest(volume=layout.volume, epoch=layout.epoch, vdl=vdl, read_floor=vdl)
         request.beat = self._keeper.now_us()
         if self._memberships_told != self._log.frontier.changes_heard:
             self._memberships_told = self._log.frontier.changes_heard
             for group in self.groups:
                 request.membership.add(group=group, epoch=self._log.frontier.groups[group].epoch)
         return request.SerializeToString()
-
-    def _request(self) -> storage_pb2.AppendRequest:
-        layout, vdl = self._opened.layout, self._log.frontier.vdl
-        return storage_pb2.AppendRequest(volume=layout.volume, epoch=layout.epoch, vdl=vdl, read_floor=vdl)
 
     # Receiving
 
@@ -303,24 +301,6 @@ class NodeClient:
         if self._queue.on_acknowledged(group, scl):
             self._wake.set()
         self._log.on_acknowledged(group, self.node, scl)
-
-
-def _with_frames(head: bytes, frames: Sequence[bytes]) -> bytes:
-    """An AppendRequest: `head`, then the field `frames`. We encode this field, since protobuf would copy it twice."""
-    return b"".join([head, _FRAMES_KEY, _varint(sum(map(len, frames))), *frames])
-
-
-_FRAMES_KEY: Final = bytes([storage_pb2.AppendRequest.FRAMES_FIELD_NUMBER << 3 | 2])
-"""Field number and wire type, as in https://protobuf.dev/programming-guides/encoding."""
-
-
-def _varint(value: int) -> bytes:
-    found = bytearray()
-    while value > 0x7F:
-        found.append(value & 0x7F | 0x80)
-        value >>= 7
-    found.append(value)
-    return bytes(found)
 
 
 async def _end(*tasks: asyncio.Task[None]) -> None:

@@ -393,3 +393,35 @@ async def test_too_many_connections_are_turned_away(monkeypatch: pytest.MonkeyPa
         await first.send(b"y")
         assert await first.receive() == b"y"
         first.cancel()
+
+
+async def test_a_taker_gets_messages_in_order_and_its_error_reaches_the_receiver() -> None:
+    stream, taken = SocketStream("test"), []
+
+    def take(message: bytes, more_follow: bool) -> bool:
+        if message == b"bad":
+            raise KeyError(message)
+        if message != b"odd":
+            taken.append((message, more_follow))
+        return message != b"odd"
+
+    def arrive(*messages: bytes) -> None:
+        data = b"".join(len(each).to_bytes(5, "little") + each for each in messages)
+        stream.get_buffer(0)[: len(data)] = data
+        stream.buffer_updated(len(data))
+
+    receiving = asyncio.create_task(stream.receive(take))
+    await asyncio.sleep(0)
+    arrive(b"1", b"2")
+    arrive(b"3")
+    arrive(b"odd")
+    arrive(b"4")
+    assert taken == [(b"1", True), (b"2", False), (b"3", False)]
+    assert await receiving == b"odd"
+    receiving = asyncio.create_task(stream.receive(take))
+    await asyncio.sleep(0)
+    arrive(b"bad")
+    arrive(b"5")
+    with pytest.raises(KeyError):
+        await receiving
+    assert taken[3:] == [(b"4", False)]

@@ -320,3 +320,27 @@ def test_a_quick_disk_is_synced_on_the_spot(tmp_path: Path, monkeypatch: pytest.
 
     asyncio.run(main())
     assert [frame for _, frame in HotLog(RealDisk(tmp_path), "node").replay()] == frames
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+async def test_zeros_ahead_are_no_damage_and_do_not_stay(tmp_path: Path, crashes: bool) -> None:
+    def sizes() -> list[int]:
+        return [file.stat().st_size - _HEAD_BYTES for file in sorted(tmp_path.glob("hot/*"))]
+
+    frames, log = _frames(4), HotLog(RealDisk(tmp_path), "node")
+    _append(log, frames[:1])
+    log.begin_file()
+    _append(log, frames[1:2])
+    before = sizes()
+    _append(log, frames[2:])
+    await log.synced()
+    assert sizes() == before, "the frames overwrite zeros"
+    if not crashes:
+        log.close()
+        assert sum(sizes()) == sum(map(len, frames))
+    again = HotLog(RealDisk(tmp_path), "node")
+    assert [frame for _, frame in again.replay()] == frames
+    assert not [problem for file in again.files for _, problem in again.verify(file) if problem]
+    assert sum(sizes()) == sum(map(len, frames))
+    again.close()
+    log.close()
