@@ -217,7 +217,7 @@ def bytes_rot(m: Mischief) -> bool:
                 return False
             file = m.dice.choice(m.dice.choice(kinds))
             m.damaged = name
-            offset = m.dice.randrange(file.stat().st_size)
+            offset = m.dice.randrange(len(file.read_bytes().rstrip(b"\0")) or 1)  # not in the zeros ahead
             m.about(name, file.name, f"at {offset} of {file.stat().st_size}", "down" if is_down else "")
             _flip(m.dice, str(file), offset)
         finally:

@@ -49,7 +49,8 @@ def test_twins_agree(rounds: int) -> None:
         )
         message = plain.encode_log(*log)
         assert compiled.encode_log(*log) == message
-        assert (found := compiled.read_log(message)) == plain.read_log(message)
+        found = compiled.read_log(message)
+        assert found == plain.read_log(message)
         taken += found is not None and type(found[0][0][0]) is FrameHeader
         for other in _damaged(dice, message):
             assert compiled.read_log(other) in (None, plain.read_log(other))
