@@ -185,6 +185,8 @@ class SocketStream(asyncio.BufferedProtocol):
 
     def buffer_updated(self, size: int) -> None:
         self._heard = self._loop.time()
+        if self._took_alone(size):
+            return
         if self._large is not None:
             self._large_filled += size
             if self._large_filled < len(self._large):
@@ -214,6 +216,20 @@ class SocketStream(asyncio.BufferedProtocol):
             if self._reading and self._arrived_bytes > _UNREAD_BYTES_MAX and self._socket is not None:
                 self._reading = False
                 self._socket.pause_reading()
+
+    def _took_alone(self, size: int) -> bool:
+        """The short way for the usual read: exactly one message, for which a taker waits."""
+        take, receiver = self._taker, self._receiver
+        if take is None or receiver is None or receiver.done() or self._filled or self._large is not None:
+            return False
+        length, kind = _HEAD.unpack_from(self._buffer)
+        if kind != _MESSAGE or _HEAD.size + length != size:
+            return False
+        try:
+            return take(self._buffer[_HEAD.size : size].tobytes(), False)
+        except Exception as error:
+            receiver.set_exception(error)
+            return True
 
     def _take(self, end: int, at: int = 0) -> int:
         """Take the complete packets between `at` and `end` of the buffer. Returns where the rest begins."""

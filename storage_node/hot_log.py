@@ -13,6 +13,7 @@ Files hot/<n>.log of about 16 MiB:
 When the log is opened, all frames are read and checked. After a damaged place, reading continues at the next sound frame.
 If the last file has no sound frame after the place, a crash has torn its end, and the end is cut off. Otherwise the damage
 is logged, and the peers send the lost frames. If only the head of a file is damaged, its frames are still read.
+An open file may end in zeros, which make its syncs cheaper. After a crash they are cut off, too.
 A file is removed once all its frames are in layers.
 
 While a segment gets bulk data, all its frames go to a file of its own, hot/<n>.bulk.log (bulk_file.py). Its frames end
@@ -26,7 +27,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from runtime.disk import TOO_MANY_FILES, Disk, File, UncachedFile, tell_end
@@ -218,7 +219,7 @@ class HotLog:
             return False
         if not self._dirty:
             return True
-        began = asyncio.get_running_loop().time()
+        began = self._now()
         try:
             if not self._dirty[0].sync_at_once():
                 return False
@@ -229,16 +230,21 @@ class HotLog:
         self._note_sync(began, self.bytes_appended)
         return True
 
+    @cached_property
+    def _now(self) -> Callable[[], float]:
+        """Looking up the loop costs a system call."""
+        return asyncio.get_running_loop().time
+
     def _note_sync(self, began: float, size: int) -> None:
         self.syncs += 1
         self._bytes_synced = size
-        self._synced_at = asyncio.get_running_loop().time()
+        self._synced_at = self._now()
         self.sync_s += _SMOOTHING * (self._synced_at - began - self.sync_s)
 
     @property
     def recent_sync_s(self) -> float:
         """How long a sync takes now; 0 if there was none in the last seconds."""
-        return self.sync_s if asyncio.get_running_loop().time() - self._synced_at < _RECENT_S else 0.0
+        return self.sync_s if self._now() - self._synced_at < _RECENT_S else 0.0
 
     async def synced(self) -> None:
         """Return once all frames appended so far are on disk. Raises OSError."""
@@ -268,7 +274,7 @@ class HotLog:
             self._begin_sync()
 
     def _begin_sync(self) -> None:
-        done = partial(self._on_synced, asyncio.get_running_loop().time(), self.bytes_appended)
+        done = partial(self._on_synced, self._now(), self.bytes_appended)
         self._in_sync, self._dirty = self._dirty, []
         new_names, self._new_names = self._new_names, False
         try:
@@ -377,4 +383,5 @@ def _next_frame(data: bytes, offset: int) -> int:
 
 def _note(log: LogFile, header: FrameHeader) -> None:
     key = (header.volume, header.group)
-    log.last_lsn[key] = max(log.last_lsn.get(key, Lsn(0)), header.last_lsn)
+    if header.last_lsn > log.last_lsn.get(key, 0):
+        log.last_lsn[key] = header.last_lsn

@@ -42,6 +42,8 @@ class Timeline:
 
     def counts_all(self, first: Lsn, last: Lsn) -> bool:
         """True if no LSN from first to last is annulled."""
+        if not self.annulled or first > self.annulled[-1][1]:
+            return True
         return all(last <= after or first > up_to for after, up_to in reversed(self.annulled))
 
     def kept(self, first: Lsn, last: Lsn) -> list[tuple[Lsn, Lsn]]:

@@ -72,14 +72,19 @@ class LogWriter:
         self.commits += 1
         self.frontier.on_sent(commit)
         self.unacknowledged.add(frames)
-        self.bytes_written += sum(len(frame.data) for frame in frames)
+        for frame in frames:
+            self.bytes_written += len(frame.data)
         self._send(frames)
         return commit.lsn
 
     # News from the storage nodes
 
     def on_acknowledged(self, group: GroupId, node: str, scl: Lsn) -> None:
-        self._on_counted(group, self.frontier.on_acknowledged(group, node, scl))
+        frontier = self.frontier
+        pgcl = frontier.pgcl[group]
+        vdl_moved = frontier.on_acknowledged(group, node, scl)
+        if frontier.pgcl[group] > pgcl:  # true for one acknowledgement in six
+            self._on_counted(group, vdl_moved)
 
     def on_joined(self, group: GroupId, node: str, scl: Lsn) -> None:
         """A segment begins to take our log, and tells its SCL."""

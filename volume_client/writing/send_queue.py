@@ -5,7 +5,7 @@ grows too long, it drops the frames that a write quorum has. The node's segments
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from volume.frame import portions
@@ -22,14 +22,19 @@ class Batch:
 
     def __init__(self, frames: Sequence[Frame]) -> None:
         self.frames = frames
-        self.groups = frozenset(frame.group for frame in frames)
-        self.size_bytes = sum(len(frame.data) for frame in frames)
+        self.groups: set[GroupId] = set()
+        self.size_bytes = 0
+        for frame in frames:
+            self.groups.add(frame.group)
+            self.size_bytes += len(frame.data)
         self.message = b""
         """The encoded message. The first node that needs the message keeps it here for the others."""
 
 
-def batches_of(frames: Sequence[Frame]) -> Iterator[Batch]:
+def batches_of(frames: Sequence[Frame]) -> Iterable[Batch]:
     """The frames in batches that fit a message each."""
+    if len(frames) == 1:
+        return [Batch(frames)]
     return map(Batch, portions(frames, APPEND_MESSAGE_BYTES_MAX, lambda frame: len(frame.data)))
 
 

@@ -395,7 +395,8 @@ async def test_too_many_connections_are_turned_away(monkeypatch: pytest.MonkeyPa
         first.cancel()
 
 
-async def test_a_taker_gets_messages_in_order_and_its_error_reaches_the_receiver() -> None:
+@pytest.mark.parametrize("last", [[b"bad"], [b"bad", b"6"]])
+async def test_a_taker_gets_messages_in_order_and_its_error_reaches_the_receiver(last: list[bytes]) -> None:
     stream, taken = SocketStream("test"), []
 
     def take(message: bytes, more_follow: bool) -> bool:
@@ -420,7 +421,7 @@ async def test_a_taker_gets_messages_in_order_and_its_error_reaches_the_receiver
     assert await receiving == b"odd"
     receiving = asyncio.create_task(stream.receive(take))
     await asyncio.sleep(0)
-    arrive(b"bad")
+    arrive(*last)
     arrive(b"5")
     with pytest.raises(KeyError):
         await receiving
