@@ -13,7 +13,7 @@ from storage_node.layers.delta_writing import LoggedRecords
 from volume.frame import HEADER_SIZE
 from volume.ids import Lsn, PageNumber
 from volume.page import checksum, extend_checksum
-from volume.redo_record import HEADER, is_whole
+from volume.redo_record import FLAG_CPL, HEADER, NO_COMMIT, commit_of, is_whole
 
 _FRAME_BYTES_MIN: Final = 64 * 1024
 _SMALL_FRAMES_MAX: Final = 500
@@ -49,21 +49,27 @@ class BulkFile:
         self._small_frames = 0 if len(frame) >= _FRAME_BYTES_MIN else self._small_frames + 1
 
     def records_for_layer(
-        self, frames: Iterable[bytes], by_page: Mapping[PageNumber, Sequence[bytes]]
+        self, frames: Iterable[bytes], by_page: Mapping[PageNumber, Sequence[bytes]], up_to: Lsn
     ) -> LoggedRecords | None:
-        """The records of these frames that a layer of `by_page` need not write again; None if they are too few."""
-        offsets: dict[Lsn, int] = {}
-        used = 0
+        """The records that a layer need not write again; None if they are too few.
+
+        `by_page`: the records of the frames up to `up_to`, where the layer ends.
+        """
+        places: dict[PageNumber, tuple[Lsn, int]] = {}
+        used, commit, unpack, header_size = 0, NO_COMMIT, HEADER.unpack_from, HEADER.size
         for frame in frames:
             if (start := self._offsets.get(frame[:HEADER_SIZE])) is None:
                 continue
-            at = HEADER_SIZE
-            while at < len(frame):
-                lsn, _, _, page, _, _, size = HEADER.unpack_from(frame, at)
-                if len(by_page.get(page, ())) == 1:
-                    offsets[lsn] = start + at
-                    used += HEADER.size + size
-                at += HEADER.size + size
+            at, end = HEADER_SIZE, len(frame)
+            while at < end:
+                lsn, _, _, page, _, flags, size = unpack(frame, at)
+                size += header_size
+                if lsn <= up_to and len(by_page[page]) == 1:
+                    places[page] = lsn, start + at
+                    used += size
+                    if flags & FLAG_CPL:
+                        commit = commit_of(by_page[page][0]) or commit
+                at += size
         if used < _USED_SHARE_MIN * self._size:
             return None
-        return LoggedRecords(self._path, self._crc, offsets, self._synced)
+        return LoggedRecords(self._path, self._crc, places, commit, self._synced)

@@ -345,7 +345,7 @@ class SegmentStore:
                 while (end := memory.index_some()) < enough:
                     await asyncio.sleep(0)
                 bulk, by_page = end_bulk_file(), memory.indexed
-                logged = bulk.records_for_layer(memory.frames, by_page) if bulk else None
+                logged = bulk.records_for_layer(memory.frames, by_page, end) if bulk else None
                 await self.layers.write_delta(by_page, self.flushed_lsn, end, self.chain.timeline, logged)
                 self.flushed_lsn = end
                 self.memory = MemoryTable(memory.frames_after(end))

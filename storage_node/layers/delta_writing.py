@@ -32,8 +32,10 @@ class LoggedRecords(NamedTuple):
 
     path: str
     crc: int
-    offsets: Mapping[Lsn, int]
-    """Where the file has records that are the only ones of their pages."""
+    places: Mapping[PageNumber, tuple[Lsn, int]]
+    """For pages with only one record: its LSN, and its offset in the file."""
+    commit: Commit
+    """The last commit that ends with one of these records."""
     synced: Callable[[], Awaitable[None]]
     """Waits for the hot log's own sync. If that has failed, a second sync of the file may wrongly succeed."""
 
@@ -43,22 +45,25 @@ async def write_records(
     by_page: Mapping[PageNumber, Sequence[bytes]],
     up_to: Lsn,
     page_before: Callable[[PageNumber], bytes],
-    offsets: Mapping[Lsn, int],
+    places: Mapping[PageNumber, tuple[Lsn, int]],
 ) -> None:
     """`by_page`: encoded records, ascending. Newer ones than `up_to` may be added meanwhile, and are left out.
 
     `page_before` returns a page as it was before these records. It may raise CorruptPage.
-    `offsets`: see LoggedRecords.
+    `places`: see LoggedRecords.
     """
     for count, page in enumerate(sorted(by_page), 1):
         records = by_page[page]
-        if len(records) > 1:
+        if page in places:
+            last, offset = places[page]
+            writer.add(page, last, records[0], offset)
+        else:
             records = records[: bisect_right(records, up_to, key=lsn_of)]
-        last = lsn_of(records[-1])
-        writer.commit = _newer_commit(records, writer.commit)
-        if len(records) >= _LONG_CHAIN:
-            records = await _with_whole_page(page, records, page_before)
-        writer.add(page, last, b"".join(records), offsets.get(last, 0))
+            last = lsn_of(records[-1])
+            writer.commit = _newer_commit(records, writer.commit)
+            if len(records) >= _LONG_CHAIN:
+                records = await _with_whole_page(page, records, page_before)
+            writer.add(page, last, b"".join(records))
         if count % _PAGES_A_PORTION == 0:
             await asyncio.sleep(0)
     writer.finish()

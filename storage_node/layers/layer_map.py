@@ -173,9 +173,9 @@ class LayerMap:
         def page_before(page: PageNumber) -> bytes:
             return assemble(page, self.search([page], lsn_from, timeline).parts(page))
 
-        format, offsets = (LOG_FORMAT, logged.offsets) if logged else (PAGES_FORMAT, {})
+        format, places = (LOG_FORMAT, logged.places) if logged else (PAGES_FORMAT, {})
         with self.new_layer(KIND_DELTA, lsn_from, lsn_to, format, logged) as writer:
-            await write_records(writer, by_page, lsn_to, page_before, offsets)
+            await write_records(writer, by_page, lsn_to, page_before, places)
             if logged:
                 await logged.synced()
             await self.add(writer)
@@ -194,7 +194,8 @@ class LayerMap:
         if logged:
             self._disk.link(logged.path, f"{self._folder}/{name}")
         writer = LayerWriter(self.create(name), name, kind, lsn_from, lsn_to, format)
-        writer.crc = logged.crc if logged else 0
+        if logged:
+            writer.crc, writer.commit = logged.crc, logged.commit
         try:
             yield writer
         finally:

@@ -260,8 +260,8 @@ def index_points_at_one_of_several_records() -> None:
 
     find = BulkFile.records_for_layer
 
-    def all_of_them(self: Any, frames: Any, by_page: Any) -> Any:
-        return find(self, frames, {page: [b""] for page in by_page})
+    def all_of_them(self: Any, frames: Any, by_page: Any, up_to: Any) -> Any:
+        return find(self, frames, {page: by_page[page][:1] for page in by_page}, up_to)
 
     BulkFile.records_for_layer = all_of_them  # type: ignore[method-assign]
 

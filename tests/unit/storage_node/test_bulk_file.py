@@ -91,6 +91,7 @@ def test_nodes_learn_the_formats_of_their_peers_and_write_a_load_once() -> None:
         await node.flusher.flush(segment)
         ((number, size),) = segment.layers.files()
         assert size - logs[number] < 5000, "only an index is added"
+        assert segment.layers.layers[0].commit_lsn == volume.vdl
         assert len(segment.read_pages(own, volume.vdl, LSN_ZERO).singles) == len(own)
         await volume.close()
 
@@ -117,6 +118,28 @@ def test_a_crash_at_any_moment_of_the_flush_loses_nothing(seed: int) -> None:
         loaded.check()
 
     _with_node(work, seed)
+
+
+def test_a_torn_end_is_no_damage() -> None:
+    async def work(loaded: LoadedNode) -> None:
+        await loaded.write(range(1, 20))
+        _, frame = framed(loaded.log.records)
+        loaded.disk.open("hot/00000001.bulk.log").append(frame[:-9])
+        for _ in range(2):
+            await loaded.open(loaded.disk.kill())
+            loaded.check()
+            await loaded.write([1])
+
+    _with_node(work)
+
+
+def test_a_start_counts_as_a_flush() -> None:
+    async def work(loaded: LoadedNode) -> None:
+        loaded.node.start()
+        assert loaded.node.flusher.since_flush_s(loaded.segment) == 0
+        await loaded.node.stop()
+
+    _with_node(work)
 
 
 def test_small_commits_return_to_a_shared_file_after_the_load() -> None:
