@@ -45,16 +45,24 @@ class StorageService:
 
     async def read_pages(self, stream: Stream) -> None:
         """Answer the requests of one reader, one after the other."""
-        while (data := await stream.receive()) is not None:
+
+        def answer_if_small(data: bytes, _more: bool) -> bool:
             request = pb.ReadPagesRequest.FromString(data)
-            try:
-                reply = self._read(request)
-            except VolumeError as error:
-                reply = pb.ReadPagesReply(id=request.id, error=error_as_text(error))
-            await stream.send(reply.SerializeToString())
-            if len(request.page) >= _SCAN_PAGES:
-                # Many such requests may wait. Commits go first.
-                await asyncio.sleep(0)
+            if len(request.page) >= _SCAN_PAGES or not stream.has_room:
+                return False
+            stream.send_at_once(self._answer(request))
+            return True
+
+        while (data := await stream.receive(answer_if_small)) is not None:
+            await stream.send(self._answer(pb.ReadPagesRequest.FromString(data)))
+            # Many large requests may wait. Commits go first.
+            await asyncio.sleep(0)
+
+    def _answer(self, request: pb.ReadPagesRequest) -> bytes:
+        try:
+            return self._read(request).SerializeToString()
+        except VolumeError as error:
+            return pb.ReadPagesReply(id=request.id, error=error_as_text(error)).SerializeToString()
 
     def _read(self, request: pb.ReadPagesRequest) -> pb.ReadPagesReply:
         pages = cast("list[PageNumber]", request.page[:])

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from runtime.events import get_logger
@@ -12,6 +13,11 @@ T = TypeVar("T")
 events = get_logger("volume_client.lifetime")
 
 _RETRY_S: Final = (0.02, 0.5)
+
+
+def _wake(waiter: asyncio.Future[None], _cause: object) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
 
 
 class Lifetime:
@@ -24,6 +30,12 @@ class Lifetime:
         self._tasks: set[asyncio.Task[None]] = set()
         self._refused: dict[str, VolumeError] = {}
         """The last error of each attempt that is being repeated."""
+        self._waiters: dict[asyncio.Future[None], None] = {}
+        self.ended.add_done_callback(self._wake_all)
+
+    def _wake_all(self, ended: object) -> None:
+        for waiter in self._waiters:
+            _wake(waiter, ended)
 
     @property
     def waits_for(self) -> str:
@@ -42,7 +54,16 @@ class Lifetime:
 
     async def until(self, done: "asyncio.Future[Any]") -> None:
         """Wait until `done` is done. Raises the reason if the volume or view ends first."""
-        await asyncio.wait([done, self.ended], return_when=asyncio.FIRST_COMPLETED)
+        if not done.done() and not self.ended.done():  # `asyncio.wait` would cost more
+            waiter = done.get_loop().create_future()
+            wake = partial(_wake, waiter)
+            done.add_done_callback(wake)
+            self._waiters[waiter] = None
+            try:
+                await waiter
+            finally:
+                del self._waiters[waiter]
+                done.remove_done_callback(wake)
         if not done.done():
             self.check()
 

@@ -20,7 +20,7 @@ from volume.errors import (
     VolumeError,
     error_from_text,
 )
-from volume.ids import Epoch, VolumeId
+from volume.ids import Epoch, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.page_block import DatedPage
 from volume_client.page_cache import Version
@@ -31,8 +31,13 @@ _version: Final[Callable[[DatedPage], Version]] = partial(tuple.__new__, Version
 """A faster Version._make."""
 
 
+PagesAnswer = list[Version] | VolumeError
+"""The pages, whose checksums were compared. Or the node's error, CorruptPage, PeerUnavailable, DeadlineExceeded."""
+
+
 class _Waiting(NamedTuple):
-    answer: "asyncio.Future[pb.ReadPagesReply]"
+    pages: list[PageNumber]
+    on_answer: Callable[[PagesAnswer], None]
     deadline: float
 
 
@@ -51,13 +56,24 @@ class NodeStream:
         self._timer: asyncio.TimerHandle | None = None
         """One timer for all requests. A timer for each request would cost a tenth of a read."""
         self._last_id = 0
+        self._unsent: dict[int, bytes] = {}
+        """The requests that wait for room in the stream, oldest first."""
+        self._sender: asyncio.Task[None] | None = None
 
     async def read(self, wanted: GroupRead) -> list[Version]:
-        """Compares the pages' checksums. Raises the error that the node answers, CorruptPage, PeerUnavailable, DeadlineExceeded."""
-        if len(self._waiting) >= _UNDER_WAY_MAX:
-            raise VolumeBusy(f"read from {self._address}: {_UNDER_WAY_MAX} reads are under way")
-        stream = self._open()
+        """Ask, and wait for the pages. Raises the error that comes instead."""
+        answers = asyncio.Queue[PagesAnswer]()
+        self.ask(wanted, answers.put_nowait)
+        if isinstance(answer := await answers.get(), VolumeError):
+            raise answer
+        return answer
+
+    def ask(self, wanted: GroupRead, on_answer: Callable[[PagesAnswer], None]) -> int:
+        """Send a request, and return its number. `on_answer` is called once, unless `forget` comes first."""
         self._last_id += 1
+        if len(self._waiting) >= _UNDER_WAY_MAX:
+            on_answer(VolumeBusy(f"read from {self._address}: {_UNDER_WAY_MAX} reads are under way"))
+            return self._last_id
         request = pb.ReadPagesRequest(
             id=self._last_id,
             volume=self._volume,
@@ -70,30 +86,49 @@ class NodeStream:
             takes_blocks=True,
         )
         loop = asyncio.get_running_loop()
-        waiting = self._waiting[request.id] = _Waiting(loop.create_future(), loop.time() + CALL_TIMEOUT_S)
+        deadline = loop.time() + CALL_TIMEOUT_S
+        self._waiting[self._last_id] = _Waiting(wanted.pages, on_answer, deadline)
         if self._timer is None:
-            self._timer = loop.call_at(waiting.deadline, self._give_up)
-        try:
-            await stream.send(request.SerializeToString())
-            reply = await waiting.answer
-        finally:
-            self._waiting.pop(request.id, None)
-            # If `send` has raised, nobody reads the error of `answer`. After `cancel`, asyncio does not log this error.
-            waiting.answer.cancel()
-        if reply.error:
-            raise error_from_text(reply.error)
-        return list(map(_version, pages_of(reply, wanted.pages).unpack(wanted.pages)))
+            self._timer = loop.call_at(deadline, self._give_up)
+        self._send(self._last_id, request.SerializeToString())
+        return self._last_id
+
+    def forget(self, id: int) -> None:
+        """Nobody needs the answer to this request any more."""
+        self._waiting.pop(id, None)
+        self._unsent.pop(id, None)
+
+    def _send(self, id: int, request: bytes) -> None:
+        stream = self._open()
+        if stream.has_room:
+            stream.send_at_once(request)
+            return
+        self._unsent[id] = request
+        if self._sender is None or self._sender.done():
+            self._sender = asyncio.create_task(self._send_when_there_is_room())
+
+    async def _send_when_there_is_room(self) -> None:
+        while self._unsent:
+            id = next(iter(self._unsent))
+            try:
+                await self._open().send(self._unsent.pop(id))
+            except VolumeError as error:
+                self._answer(id, error)
+
+    def _answer(self, id: int, answer: PagesAnswer) -> None:
+        if (waiting := self._waiting.get(id)) is not None:
+            self.forget(id)
+            waiting.on_answer(answer)
 
     def _give_up(self) -> None:
         """Fail the requests whose deadline has passed. Come back at the next deadline."""
         self._timer = None
         loop = asyncio.get_running_loop()
-        for answer, deadline in self._waiting.values():
-            if deadline > loop.time():
-                self._timer = loop.call_at(deadline, self._give_up)
+        for id, waiting in list(self._waiting.items()):
+            if waiting.deadline > loop.time():
+                self._timer = loop.call_at(waiting.deadline, self._give_up)
                 return
-            if not answer.done():
-                answer.set_exception(DeadlineExceeded(f"read from {self._address}: no answer in time"))
+            self._answer(id, DeadlineExceeded(f"read from {self._address}: no answer in time"))
 
     def _open(self) -> Stream:
         if self._stream is None:
@@ -104,23 +139,34 @@ class NodeStream:
     async def _receive(self, stream: Stream) -> None:
         reason: VolumeError = PeerUnavailable(f"read from {self._address}: the stream has ended")
         try:
-            while (data := await stream.receive()) is not None:
-                reply = decode_reply(pb.ReadPagesReply, data, self._address)
-                waiting = self._waiting.get(reply.id)
-                if waiting is not None and not waiting.answer.done():
-                    waiting.answer.set_result(reply)
+            await stream.receive(self._take)
         except VolumeError as error:
             reason = error
         finally:
             self._stream = None
             stream.cancel()
-            for answer, _ in self._waiting.values():
-                if not answer.done():
-                    answer.set_exception(reason)
+            for id in list(self._waiting):
+                self._answer(id, reason)
+
+    def _take(self, message: bytes, _more: bool) -> bool:
+        reply = decode_reply(pb.ReadPagesReply, message, self._address)
+        if (waiting := self._waiting.get(reply.id)) is not None:
+            self._answer(reply.id, _unpacked(reply, waiting.pages))
+        return True
 
     async def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._receiver is not None:
-            self._receiver.cancel()
-            await asyncio.gather(self._receiver, return_exceptions=True)
+        tasks = [task for task in (self._sender, self._receiver) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _unpacked(reply: pb.ReadPagesReply, pages: list[PageNumber]) -> PagesAnswer:
+    if reply.error:
+        return error_from_text(reply.error)
+    try:
+        return list(map(_version, pages_of(reply, pages).unpack(pages)))
+    except VolumeError as error:
+        return error

@@ -4,15 +4,14 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from runtime.clock import Clock
 from runtime.metrics import Durations
 from volume.errors import QuorumLost, VolumeError
 from volume.ids import GroupId
-from volume.quorum_set import Member
 from volume_client.page_cache import Version
-from volume_client.reading.node_stream import NodeStream
+from volume_client.reading.node_stream import NodeStream, PagesAnswer
 from volume_client.reading.read_plan import (
     GroupRead,
     Latencies,
@@ -24,6 +23,40 @@ from volume_client.reading.read_plan import (
 _RECENT_S: Final = 10.0
 _FAILED_S: Final = 0.1
 """A failed read counts as at least this slow. Otherwise a dead node, which refuses at once, would rank first."""
+
+
+class _Asked(NamedTuple):
+    stream: NodeStream
+    id: int
+    began_s: float
+
+
+class _Answers:
+    """The answers to one read, each with its node. Waiting here costs much less than a task for each node."""
+
+    def __init__(self) -> None:
+        self._arrived: list[tuple[str, PagesAnswer]] = []
+        self._waiter: asyncio.Future[None] | None = None
+
+    def put(self, node: str, answer: PagesAnswer) -> None:
+        self._arrived.append((node, answer))
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def take(self, patience_s: float | None) -> list[tuple[str, PagesAnswer]]:
+        """Wait for answers. Returns none if the time is over first."""
+        if not self._arrived:
+            loop = asyncio.get_running_loop()
+            self._waiter = loop.create_future()
+            timer = None if patience_s is None else loop.call_later(patience_s, self._wake)
+            await self._waiter
+            if timer is not None:
+                timer.cancel()
+        arrived, self._arrived = self._arrived, []
+        return arrived
 
 
 class SegmentChooser:
@@ -51,29 +84,32 @@ class SegmentChooser:
 
     async def read(self, wanted: GroupRead) -> list[Version]:
         """If no segment gives the pages, raises the error that came last."""
-        not_asked = deque(self._order(wanted))
-        asked: set[asyncio.Task[list[Version] | VolumeError]] = set()
-        reason: VolumeError = QuorumLost(f"read page {wanted.pages[0]}: pg{wanted.group} has no segments")
+        not_asked, weight, answers = deque(self._order(wanted)), wanted.weight, _Answers()
+        asked: dict[str, _Asked] = {}
+        reason: VolumeError | None = None
         patience_s: float | None = None
         try:
             while not_asked or asked:
                 if not_asked:
-                    member = not_asked.popleft().member
-                    usual_s = self._latencies.of(member.node, self._clock.monotonic())
-                    patience_s = hedge_after(usual_s, wanted.weight, len(asked)) if not_asked else None
-                    asked.add(self._begin_to_ask(member, wanted))
-                done, asked = await asyncio.wait(
-                    asked, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
-                )
-                for task in done:
-                    answer = task.result()
+                    member, now_s = not_asked.popleft().member, self._clock.monotonic()
+                    node, stream = member.node, self._stream(member.address)
+                    patience_s = (
+                        hedge_after(self._latencies.of(node, now_s), weight, len(asked))
+                        if not_asked
+                        else None
+                    )
+                    asked[node] = _Asked(stream, stream.ask(wanted, partial(answers.put, node)), now_s)
+                    self._work[node] += weight
+                for node, answer in await answers.take(patience_s):
                     if not isinstance(answer, VolumeError):
+                        self.pages_read += len(answer)
                         return answer
                     reason = answer
+                    self._finish(node, asked.pop(node), weight, _FAILED_S)
         finally:
-            for task in asked:
-                task.cancel()
-        raise reason
+            for node, request in asked.items():
+                self._finish(node, request, weight, 0.0)
+        raise reason or QuorumLost(f"read page {wanted.pages[0]}: pg{wanted.group} has no segments")
 
     def _order(self, wanted: GroupRead) -> list[ReadCandidate]:
         now_s = self._clock.monotonic()
@@ -84,32 +120,19 @@ class SegmentChooser:
         }
         return read_order(candidates, wanted.required, self._az, expected_s)
 
-    def _begin_to_ask(self, member: Member, wanted: GroupRead) -> asyncio.Task[list[Version] | VolumeError]:
-        task = asyncio.create_task(self._ask(member, wanted))
-        # Count the request now, before the task begins: other reads may choose a node in this turn of the loop.
-        self._work[member.node] += wanted.weight
-        task.add_done_callback(partial(self._on_done, member.node, wanted.weight))
-        return task
+    def _stream(self, address: str) -> NodeStream:
+        if address not in self._streams:
+            self._streams[address] = self._stream_to(address)
+        return self._streams[address]
 
-    def _on_done(self, node: str, weight: float, _: object) -> None:
+    def _finish(self, node: str, request: _Asked, weight: float, least_s: float) -> None:
+        """The request was answered, or another node was quicker."""
+        request.stream.forget(request.id)
         self._work[node] -= weight
-
-    async def _ask(self, member: Member, wanted: GroupRead) -> list[Version] | VolumeError:
-        began_s, least_s = self._clock.monotonic(), 0.0
-        if (stream := self._streams.get(member.address)) is None:
-            stream = self._streams[member.address] = self._stream_to(member.address)
-        try:
-            found = await stream.read(wanted)
-            self.pages_read += len(found)
-            return found
-        except VolumeError as error:
-            least_s = _FAILED_S
-            return error
-        finally:
-            now_s = self._clock.monotonic()
-            took_s = max(least_s, (now_s - began_s) / wanted.weight)
-            self._latencies.observe(member.node, took_s, now_s)
-            self.times.observe(now_s - began_s)
+        now_s = self._clock.monotonic()
+        took_s = now_s - request.began_s
+        self._latencies.observe(node, max(least_s, took_s / weight), now_s)
+        self.times.observe(took_s)
 
     async def close(self) -> None:
         for stream in self._streams.values():
