@@ -9,6 +9,9 @@ from typing import Final
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+
 NEW_MOUNTS: Final = 0x00020000
 NEW_IPC: Final = 0x08000000
 NEW_USERS: Final = 0x10000000
@@ -44,6 +47,13 @@ def show_command_line(words: list[str]) -> bool:
     ctypes.memset(start, 0, end - start)
     ctypes.memmove(start, text, len(text))
     return True
+
+
+def keep_freed_memory(piece_bytes: int, total_bytes: int) -> None:
+    """Let glibc take pieces up to this size from the heap, and keep this much free memory at the heap's end."""
+    if hasattr(_libc, "mallopt"):
+        _libc.mallopt(_M_MMAP_THRESHOLD, piece_bytes)
+        _libc.mallopt(_M_TRIM_THRESHOLD, total_bytes)
 
 
 def release_free_memory() -> None:

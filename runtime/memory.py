@@ -9,10 +9,15 @@ from typing import Final
 
 from runtime import linux
 from runtime.clock import until_tick
+from volume.limits import MIB
 
 _LOOK_S: Final = 4.0
 _IDLE_CPU_S: Final = 0.1
 """A process is idle if it has used less processor time than this between two looks."""
+
+_PIECE_BYTES: Final = 8 * MIB
+_KEPT_BYTES: Final = 32 * MIB
+"""A busy process keeps this much free memory. Otherwise each large message gets fresh memory, with a fault for each page."""
 
 
 def usable_bytes(cgroup: Path = Path("/sys/fs/cgroup")) -> int:
@@ -26,6 +31,7 @@ def usable_bytes(cgroup: Path = Path("/sys/fs/cgroup")) -> int:
 
 async def release_when_idle() -> None:
     """After each spell of work, return free memory to the kernel. A busy process would need it again at once."""
+    linux.keep_freed_memory(_PIECE_BYTES, _KEPT_BYTES)
     released_at_cpu_s = -_IDLE_CPU_S
     while True:
         before_s = time.process_time()
