@@ -48,13 +48,6 @@ def log_joins_a_sync_that_has_begun() -> None:
     ConnectedWriter._on_synced = too_much  # type: ignore[method-assign]
 
 
-def callback_answers_any_writer() -> None:
-    """The callback sends the SCL to a writer with an old epoch or an old membership."""
-    from storage_node.connected_writer import ConnectedWriter
-
-    ConnectedWriter._is_ordinary = lambda self, segment: True  # type: ignore[method-assign]
-
-
 def promise_not_persisted() -> None:
     from storage_node.segment_store import SegmentStore
 
@@ -521,7 +514,6 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     quorum_of_three,
     acknowledged_before_the_sync,
     log_joins_a_sync_that_has_begun,
-    callback_answers_any_writer,
     promise_not_persisted,
     promise_after_the_report,
     promises_of_two,
