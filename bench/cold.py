@@ -2,16 +2,20 @@
 
     make bench-cold ARGS="--size 2GB"
 
-Cold means that the servers were stopped, and that the kernel has dropped its caches: both databases begin with their
-disks. PostgreSQL has one copy of the data on a plain disk, and no standbys. Only root can drop the kernel's caches.
+Before each measurement the servers are stopped, and the kernel forgets their files. PostgreSQL has one copy of the data on
+a plain disk, and no standbys. Sixfold is measured in three states: soon after the load and after compaction, both with an
+empty local cache, and with the table in the local cache. Reads by key touch a tenth of the table's blocks, so that it stays
+cold.
 """
 
+import argparse
 import os
+import shutil
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from statistics import median
+from typing import Final, NamedTuple
 
 import psycopg
 
@@ -19,38 +23,43 @@ from bench.commands import run
 from bench.load import SETUP, TABLE, copy_rows
 from bench.pgbench import tps_of
 from bench.postgres import PostgresSide
-from bench.processes import until_idle
+from bench.processes import cpu_seconds, until_idle
+from bench.rounds import spread, verdict
 from bench.run import POSTGRES_PORT_STEP
 from bench.script import parser_of, report, say
 from bench.side import PROGRAMS, Side
-from bench.sixfold_side import SixfoldSide, sixfold_side
+from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from sixfold.layout import parse_size
 
 BUFFERS: Final = "512MB"
 CLIENTS: Final = 8
-SETTLE_S_MAX: Final = 60.0
-DROP_CACHES: Final = Path("/proc/sys/vm/drop_caches")
+BYTES_A_LOOKUP: Final = 10 * 8192
+COLUMNS: Final = (
+    "cold table",
+    "state",
+    "deltas + images",
+    "ratio",
+    "goal",
+    "Sixfold",
+    "PostgreSQL",
+    "CPU ms",
+    "PostgreSQL's",
+)
 
 
-def drop_caches() -> None:
+class Sample(NamedTuple):
+    rate: float
+    cpu_ms: float
+    """Of all the database's processes, for one MB or one read."""
+
+
+def forget_files(folder: Path) -> None:
+    """Drop the folder's files from the kernel's memory."""
     os.sync()
-    DROP_CACHES.write_text("3\n")
-
-
-@contextmanager
-def cold_sixfold(side: SixfoldSide) -> Iterator[Side]:
-    side.down()
-    drop_caches()
-    side.up()
-    yield side
-
-
-@contextmanager
-def cold_postgres(side: PostgresSide) -> Iterator[Side]:
-    drop_caches()
-    with side.running():
-        yield side
+    for path in filter(Path.is_file, folder.rglob("*")):
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def fill(side: Side, size: int) -> None:
@@ -58,67 +67,137 @@ def fill(side: Side, size: int) -> None:
     with psycopg.connect(side.dsn, autocommit=True) as connection:
         connection.execute(SETUP)
         copy_rows(connection, size)
-        connection.execute("VACUUM")  # or the scan would write hint bits
+        connection.execute(f"VACUUM ANALYZE {TABLE}")  # or the scan would write hint bits
         connection.execute("CHECKPOINT")
 
 
-def scan(side: Side) -> float:
-    """Bytes a second of a sequential scan."""
+def scan(side: Side, _folder: Path) -> Sample:
     with psycopg.connect(side.dsn) as connection:
         connection.execute("SET max_parallel_workers_per_gather = 0")
-        began_s = time.monotonic()
+        (size,) = connection.execute(f"SELECT pg_relation_size('{TABLE}')").fetchone() or (0,)
+        cpu_s, began_s = cpu_seconds(side.pids()), time.monotonic()
         connection.execute(f"SELECT count(*), sum(amount) FROM {TABLE}")
         took_s = time.monotonic() - began_s
-        (size,) = connection.execute(f"SELECT pg_relation_size('{TABLE}')").fetchone() or (0,)
-        return float(size) / took_s
+        return Sample(size / 1e6 / took_s, 1e9 * (cpu_seconds(side.pids()) - cpu_s) / size)
 
 
-def random_reads(side: Side, script: Path, seconds: int) -> float:
-    """Rows a second, each read by its key."""
+def random_reads(side: Side, folder: Path) -> Sample:
     with psycopg.connect(side.dsn) as connection:
-        (rows,) = connection.execute(f"SELECT max(id) FROM {TABLE}").fetchone() or (0,)
+        query = f"SELECT max(id), pg_relation_size('{TABLE}') FROM {TABLE}"
+        rows, size = connection.execute(query).fetchone() or (0, 0)
+    script, each = folder / "read.sql", max(1, size // BYTES_A_LOOKUP // CLIENTS)
     script.write_text(f"\\set id random(1, {rows})\nSELECT amount FROM {TABLE} WHERE id = :id;\n")
-    words: list[str | Path] = [PROGRAMS / "pgbench", "-n", "-M", "prepared", "-f", script, "-T", str(seconds)]
-    return tps_of(run([*words, "-c", str(CLIENTS), "-j", "2", side.dsn]))
+    words: list[str | Path] = [PROGRAMS / "pgbench", "-n", "-M", "prepared", "-f", script, "-t", str(each)]
+    cpu_s = cpu_seconds(side.pids())
+    rate = tps_of(run([*words, "-c", str(CLIENTS), "-j", "2", side.dsn]))
+    return Sample(rate, 1000 * (cpu_seconds(side.pids()) - cpu_s) / (each * CLIENTS))
 
 
-def measure(size: int, seconds: int, port: int, table: TextTable, folder: Path) -> None:
-    plain = PostgresSide(folder / "postgres", port + POSTGRES_PORT_STEP, BUFFERS, standbys=())
+class ColdWork(NamedTuple):
+    name: str
+    run: Callable[[Side, Path], Sample]
+    goal: float
+    cached_goal: float
+
+
+WORKS: Final = (
+    ColdWork("scan, MB a second", scan, 0.6, 0.9),
+    ColdWork(f"reads by key a second, {CLIENTS} clients", random_reads, 0.5, 0.8),
+)
+
+
+def restart(ours: SixfoldSide, *, cached: bool) -> None:
+    ours.down()
+    if not cached:
+        shutil.rmtree(ours.folder.data_dir("db1") / "cache", ignore_errors=True)
+    forget_files(ours.folder.path)
+    ours.up()
+
+
+def fill_cache(ours: SixfoldSide) -> None:
+    """Read the table and its index."""
+    with psycopg.connect(ours.dsn) as connection:
+        connection.execute(f"SELECT sum(amount) FROM {TABLE}")
+        connection.execute("SET enable_seqscan = off")
+        connection.execute(f"SELECT count(id) FROM {TABLE} WHERE id > 0")
+
+
+def layers(ours: SixfoldSide, kind: str) -> int:
+    """The finished layers of this kind, on the storage node that has the fewest."""
+    nodes = (ours.folder.data_dir(each.id) for each in ours.folder.load().of_role("storage"))
+    name = f'"{kind}-'.encode()
+    return min(
+        sum(file.read_bytes().count(name) for file in node.glob("segments/*/manifest")) for node in nodes
+    )
+
+
+def until_compacted(ours: SixfoldSide, longest_s: float) -> bool:
+    say("waiting for compaction")
+    deadline = time.monotonic() + longest_s
+    while not layers(ours, "image") and time.monotonic() < deadline:
+        time.sleep(0.5)
+    until_idle(ours.pids(), deadline - time.monotonic())
+    return time.monotonic() < deadline
+
+
+def cells(found: Sequence[Sample], theirs: Sequence[Sample], goal: float) -> list[str]:
+    ratios = [one.rate / other.rate for one, other in zip(found, theirs, strict=True)]
+    rates = (spread([each.rate for each in side], 0) for side in (found, theirs))
+    cpu = (f"{median(each.cpu_ms for each in side):.2f}" for side in (found, theirs))
+    return [spread(ratios), verdict(ratios, goal), *rates, *cpu]
+
+
+def measure_postgres(settings: argparse.Namespace, folder: Path) -> dict[ColdWork, list[Sample]]:
+    plain = PostgresSide(folder / "postgres", settings.base_port + POSTGRES_PORT_STEP, BUFFERS, standbys=())
     (folder / "postgres").mkdir()
     plain.make()
-    with sixfold_side(folder / "sixfold", port, BUFFERS) as ours:
-        ours.up()
+    with plain.running():
+        fill(plain, settings.size)
+    found: dict[ColdWork, list[Sample]] = {work: [] for work in WORKS}
+    for work in WORKS * settings.rounds:
+        forget_files(folder / "postgres")
         with plain.running():
-            fill(ours, size)
-            fill(plain, size)
-            until_idle(ours.pids(), SETTLE_S_MAX)
-        works: dict[str, Callable[[Side], float]] = {
-            "scan, MB a second": lambda side: scan(side) / 1e6,
-            f"reads by key a second, {CLIENTS} clients": lambda side: random_reads(
-                side, folder / "read.sql", seconds
-            ),
-        }
-        for name, work in works.items():
-            with cold_postgres(plain) as side:
-                theirs = work(side)
-            with cold_sixfold(ours) as side:
-                found = work(side)
-            say(f"{name}: {found:,.0f}, {theirs:,.0f}")
-            table.add(name, f"{found / theirs:.2f}", f"{found:,.0f}", f"{theirs:,.0f}")
+            found[work].append(work.run(plain, folder))
+    return found
+
+
+def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
+    def add_rows(state: str, *, cached: bool = False) -> None:
+        for work in WORKS:
+            found = []
+            for _ in range(settings.rounds):
+                restart(ours, cached=cached)
+                found.append(work.run(ours, folder))
+                say(f"{state}: {work.name}: {found[-1].rate:,.0f}")
+            goal = work.cached_goal if cached else work.goal
+            counts = f"{layers(ours, 'delta')} + {layers(ours, 'image')}"
+            table.add(work.name, state, counts, *cells(found, theirs[work], goal))
+
+    theirs = measure_postgres(settings, folder)
+    with sixfold_side(folder / "sixfold", settings.base_port, BUFFERS, settings.code.resolve()) as ours:
+        ours.up()
+        fill(ours, settings.size)
+        add_rows("soon after the load")
+        fill_cache(ours)
+        add_rows("from the local cache", cached=True)
+        if settings.wait:
+            add_rows("compacted" if until_compacted(ours, settings.wait) else "not compacted in time")
 
 
 def main() -> int:
     parser = parser_of("bench.cold", __doc__)
     parser.add_argument("--size", type=parse_size, default="2GB", help="of the table (default %(default)s)")
-    parser.add_argument("--seconds", type=int, default=20, help="of random reads (default %(default)s)")
-    settings = parser.parse_args()
-    table = TextTable(("cold table", "ratio", "Sixfold", "PostgreSQL"))
-    return report(
-        "Cold reads",
-        table,
-        settings.dir,
-        lambda folder: measure(settings.size, settings.seconds, settings.base_port, table, folder),
+    parser.add_argument("--rounds", type=int, choices=range(1, 10), default=3, help="default %(default)s")
+    parser.add_argument(
+        "--wait",
+        type=int,
+        default=300,
+        help="seconds for compaction at most; 0 leaves that state out (default %(default)s)",
     )
+    parser.add_argument("--code", type=Path, default=REPOSITORY, help="measure another checkout of Sixfold")
+    settings = parser.parse_args()
+    table = TextTable(COLUMNS)
+    return report("Cold reads", table, settings.dir, lambda folder: measure(settings, table, folder))
 
 
 if __name__ == "__main__":

@@ -81,6 +81,7 @@ class ControlServer:
             epoch=volume.epoch,
             writer=volume.writer,
             segment_size=volume.segment_size,
+            first_opened_us=volume.first_opened_us,
             group=[
                 pb.Group(
                     group=group.id,

@@ -65,7 +65,7 @@ class Volumes:
         appointed = await self._metadata.appointments(name)
         if appointed and appointed[0].writer != instance:
             raise StaleEpoch(f"open volume {name}: {appointed[0].writer} writes it, not {instance}")
-        granted = await self._metadata.grant_epoch(name, instance)
+        granted = await self._metadata.grant_epoch(name, instance, int(1e6 * self._clock.now()))
         events.info("epoch.granted", volume=name, epoch=granted.epoch, writer=instance)
         return granted
 

@@ -19,6 +19,7 @@ from runtime.clock import RealClock
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
+from volume_client.local.files import CacheFolder
 
 _LOOK_S: Final = 0.01
 
@@ -32,7 +33,8 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
             log.info("instance.waits", reason="the engine of a killed predecessor is still ending")
         while engine_lock.is_held(config.dir) and not stopping.is_set():
             await asyncio.sleep(_LOOK_S)
-        instance = DbInstance(config, transport, RealClock(), random.Random(), POSTGRES, Mount)
+        cache_files = CacheFolder(config.dir / "cache")
+        instance = DbInstance(config, transport, RealClock(), random.Random(), POSTGRES, Mount, cache_files)
         server = await transport.serve(config.listen, InstanceService(instance).handlers())
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))
         try:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from runtime.addresses import address_argument
-from volume.limits import MIB
+from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +29,7 @@ class InstanceConfig:
     password: str
     """The first password of PostgreSQL's user `sixfold`. Empty if only clients on this machine may connect."""
     locale: str = ""
+    local_cache_bytes: int = LOCAL_CACHE_BYTES
 
 
 def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
@@ -37,7 +38,11 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
     cache_mib = found.pop("cache_mib")
     if cache_mib < 1:
         parser.error("--cache-mib must be above zero")
+    local_cache_bytes = found.pop("local_cache_mib") * MIB
+    if not 0 <= local_cache_bytes <= LOCAL_CACHE_BYTES_MAX:
+        parser.error(f"--local-cache-mib must be from 0 to {LOCAL_CACHE_BYTES_MAX // MIB}")
     found |= {
+        "local_cache_bytes": local_cache_bytes,
         "dir": found["dir"].resolve(),
         "settings": dict(found["settings"]),
         "cache_bytes": cache_mib * MIB,
@@ -86,6 +91,12 @@ def _parser() -> argparse.ArgumentParser:
         type=int,
         default=64,
         help="memory for pages, in addition to PostgreSQL's buffers (default %(default)s)",
+    )
+    parser.add_argument(
+        "--local-cache-mib",
+        type=int,
+        default=LOCAL_CACHE_BYTES // MIB,
+        help="disk space in --dir for pages that were read; 0 turns the cache off (default %(default)s)",
     )
     parser.add_argument(
         "--password-file",

@@ -25,6 +25,8 @@ from db_instance.writer import Writer
 from runtime.clock import Clock
 from runtime.transport import Transport
 from volume.errors import VolumeError
+from volume_client.local.cache import LocalCache
+from volume_client.local.files import CacheFiles
 
 
 class DbInstance:
@@ -36,8 +38,10 @@ class DbInstance:
         dice: random.Random,
         kind: Kind[Any],
         new_mount: NewMount,
+        cache_files: CacheFiles,
     ) -> None:
         self.config = config
+        self.local_cache = LocalCache(cache_files, config.local_cache_bytes)
         self.orders = Orders()
         """The newest ones."""
         self.life: Life | None = None
@@ -52,7 +56,16 @@ class DbInstance:
         kind.check_settings(programs, config.settings)
         lease = LeaseFile(config.dir / "lease")
         self._around = Surroundings(
-            config, transport, clock, dice, kind, programs, new_mount, lease, self._on_change
+            config,
+            transport,
+            clock,
+            dice,
+            kind,
+            programs,
+            new_mount,
+            lease,
+            self.local_cache,
+            self._on_change,
         )
 
     @property
@@ -93,6 +106,7 @@ class DbInstance:
         except (EngineError, CannotMount) as error:
             self._failure_file.write_text(str(error))
             raise
+        await self.local_cache.close()
 
     async def try_start(self, files: Mapping[str, bytes]) -> None:
         """Raise EngineError if this instance could not start a writer. `files`: from the present writer's engine."""

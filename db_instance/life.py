@@ -20,6 +20,7 @@ from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from runtime.transport import Transport
 from volume.errors import VolumeError
+from volume_client.local.cache import LocalCache
 
 events = get_logger("instance")
 
@@ -38,6 +39,7 @@ class Surroundings:
     programs: object
     new_mount: NewMount
     lease: LeaseFile
+    local_cache: LocalCache
     on_change: Callable[[], None]
     """Called when `phase` has changed."""
 

@@ -9,6 +9,7 @@ from db_instance.instance import DbInstance
 from db_instance.reader import Reader
 from db_instance.writer import Writer
 from runtime.metrics import memory_metrics
+from volume_client.local.cache import LocalCache
 
 
 class _InstanceCollector:
@@ -17,6 +18,7 @@ class _InstanceCollector:
 
     def collect(self) -> Iterator[Metric]:
         yield from memory_metrics()
+        yield from _cache_metrics(self._instance.local_cache)
         if (life := self._instance.life) is None:
             return
         activity = life.activity
@@ -40,6 +42,19 @@ class _InstanceCollector:
                 value=len(activity.stale_indexes),
             )
             yield from volume.metrics()
+
+
+def _cache_metrics(cache: LocalCache) -> Iterator[Metric]:
+    yield GaugeMetricFamily("sixfold_local_cache_bytes", "Pages in the local cache", value=cache.size_bytes)
+    yield CounterMetricFamily("sixfold_local_cache_hits", "Pages read from the local cache", value=cache.hits)
+    yield CounterMetricFamily(
+        "sixfold_local_cache_misses", "Pages that the local cache lacked", value=cache.misses
+    )
+    yield GaugeMetricFamily(
+        "sixfold_local_cache_paused",
+        "1 while the local cache's disk is full or fails",
+        value=bool(cache.problem),
+    )
 
 
 def registry_of(instance: DbInstance) -> CollectorRegistry:

@@ -43,6 +43,31 @@ class PrivateLayer:
         viewed = dict(zip(seen, await self._view.read(seen), strict=True)) if seen else {}
         return [self._newest(page, viewed) for page in pages]
 
+    @property
+    def runs(self) -> "PrivateLayer":
+        return self
+
+    def get_run(self, run: range) -> bytes | bytearray | None:
+        if self._is_unchanged(run):
+            return self._view.runs.get_run(run)
+        found = [data for page in run if (data := self.get(PageNumber(page)))]
+        return b"".join(found) if len(found) == len(run) else None
+
+    async def read_run(self, run: range) -> bytes:
+        if self._is_unchanged(run):
+            data = await self._view.runs.read_run(run)
+            if self._is_unchanged(run):
+                return data
+        return b"".join(await self.read([PageNumber(page) for page in run]))
+
+    def prefetch(self, run: range, *, keep: bool) -> None:
+        seen = range(run.start, min(run.stop, self._view.size_pages + 1))
+        if any(page not in self._places for page in seen):
+            self._view.runs.prefetch(seen, keep=keep)
+
+    def _is_unchanged(self, run: range) -> bool:
+        return run[-1] <= self._view.size_pages and self._places.keys().isdisjoint(run)
+
     def _newest(self, page: PageNumber, viewed: Mapping[PageNumber, bytes]) -> bytes:
         """Looks for a local copy again: the page may have been written while other pages were read from the view."""
         place = self._places.get(page)

@@ -104,6 +104,7 @@ class Reader(Life):
         async with ending_in_order() as stack:
             view = await self._open_view(point)
             stack.push_async_callback(view.close)
+            view.use(self.around.local_cache)
             start(stack, view.read(self.start_pages.recall(view.size_pages)))
             self._layer = layer = PrivateLayer(view, config.dir)
             stack.callback(layer.close)

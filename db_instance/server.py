@@ -14,6 +14,7 @@ from volume.database import Database
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import VolumeId
 from volume.limits import PAGE_SIZE_BYTES
+from volume_client.local.cache import LocalCache
 
 
 class InstanceService:
@@ -96,6 +97,7 @@ class InstanceService:
             cpus=os.cpu_count() or 1,
             term=instance.orders.term,
             failure=instance.failure,
+            local_cache=_cache_status(instance.local_cache),
         )
         if (life := instance.life) is not None:
             reply.serves = instance.serves
@@ -123,3 +125,14 @@ class InstanceService:
             for node in volume.nodes_seen():
                 reply.node.add(node=node.node, read_us=node.read_us, lost_log=node.lost_log)
         return reply
+
+
+def _cache_status(cache: LocalCache) -> pb.LocalCacheStatus:
+    return pb.LocalCacheStatus(
+        state=cache.state,
+        problem=cache.problem,
+        size_bytes=cache.size_bytes,
+        limit_bytes=cache.limit_bytes,
+        hits=cache.hits,
+        misses=cache.misses,
+    )

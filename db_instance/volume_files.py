@@ -14,6 +14,7 @@ import os
 import tempfile
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, ParamSpec, Protocol, TypeVar
 
@@ -68,6 +69,14 @@ class LocalPages:
             self._file = -1
 
 
+class PageRuns(Protocol):
+    """Reads the newest committed content of neighbouring pages in one piece."""
+
+    def get_run(self, run: range) -> bytes | bytearray | None: ...
+    async def read_run(self, run: range) -> bytes: ...
+    def prefetch(self, run: range, *, keep: bool) -> None: ...
+
+
 class PageStore(Protocol):
     """Where files are kept: a Volume, or a reader's own changes on top of a view."""
 
@@ -75,6 +84,8 @@ class PageStore(Protocol):
     def size_pages(self) -> int: ...
     @property
     def vdl(self) -> Lsn: ...
+    @property
+    def runs(self) -> PageRuns: ...
     @property
     def lacks_room(self) -> bool:
         """Are the storage nodes' disks nearly full?"""
@@ -152,12 +163,30 @@ class VolumeFiles:
             # No other task runs between this read's end and the next try, so these pages are still the newest.
             fetched = dict(zip(wanted, await self.volume.read(wanted), strict=True))
 
-    async def fetch(self, ino: int, offset: int, size: int) -> None:
-        """Read a part of a file into memory, if the file's inode is already there."""
+    def read_now(self, ino: int, offset: int, size: int) -> bytes | bytearray | None:
+        """A part of a file, if it can be read without waiting."""
         try:
-            self.tree.read(ino, offset, size)
-        except PagesMissing as missing:
-            await self.volume.read(missing.pages)
+            run = self.tree.run_of(ino, offset, size)
+            return self.volume.runs.get_run(run) if run else self.tree.read(ino, offset, size)
+        except PagesMissing:
+            return None
+
+    async def read(self, ino: int, offset: int, size: int) -> bytes:
+        """A part of a file, as it is at the moment of return."""
+        with suppress(PagesMissing):
+            if run := self.tree.run_of(ino, offset, size):
+                data = await self.volume.runs.read_run(run)
+                if run == self.tree.run_of(
+                    ino, offset, size
+                ):  # else a program has changed the file meanwhile
+                    return data
+        return await self.call(self.tree.read, ino, offset, size)
+
+    def prefetch(self, ino: int, offset: int, size: int, *, keep: bool) -> None:
+        """Begin to fetch a part of a file, if the file's inode is in memory. `keep`: store it in the local cache."""
+        with suppress(PagesMissing):
+            for run in self.tree.runs_in(ino, offset, size):
+                self.volume.runs.prefetch(run, keep=keep)
 
     async def read_file(self, path: str) -> bytes | None:
         """The whole content of a small file; None if there is none."""

@@ -83,6 +83,7 @@ class Writer(Life):
             if volume.id != self.database.volume:
                 await self.around.clock.sleep(_OPEN_RETRY_S[0])  # new orders are on their way
                 raise VolumeBusy(f"volume {volume.id} has taken the place of volume {self.database.volume}")
+            volume.use(self.around.local_cache)
             renewing = start(stack, self._renew(volume))
             start(stack, volume.read(self.start_pages.recall(volume.size_pages)))
             await self._until_leased(volume)

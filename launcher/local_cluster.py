@@ -26,7 +26,7 @@ from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
 FORMAT: Final = 3
-"""Format 2 has no locale, and no endpoints of clones."""
+"""Format 2 has no locale, no size of the local cache, and no endpoints of clones."""
 
 MODULES: Final = {
     "control": "control_plane",
@@ -75,6 +75,8 @@ class ClusterSpec:
     """PostgreSQL's settings for every instance. Each is NAME=VALUE."""
     locale: str = ""
     """What `up --locale` has chosen when the cluster was made."""
+    local_cache_mib: int | None = None
+    """What `up --local-cache` has chosen for every instance; None: the default."""
 
     def process(self, id: str) -> ProcessSpec:
         return next(process for process in self.processes if process.id == id)
@@ -147,6 +149,7 @@ class ClusterSpec:
                 str(found["postgres"]),
                 tuple(str(setting) for setting in found["settings"]),
                 str(found.get("locale", "")),
+                None if (mib := found.get("local_cache_mib")) is None else int(mib),
             )
         except (KeyError, TypeError, ValueError) as error:
             raise LocalClusterError(f"cluster.json is damaged: {type(error).__name__}: {error}") from error
@@ -241,6 +244,8 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
             words += ["--volume", process.cluster]
             words += ["--postgres", spec.postgres] if spec.postgres else []
             words += ["--locale", spec.locale] if spec.locale else []
+            if spec.local_cache_mib is not None:
+                words += ["--local-cache-mib", str(spec.local_cache_mib)]
             for setting in spec.settings:
                 words += ["--set", setting]
         case "control":

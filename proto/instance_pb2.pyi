@@ -441,6 +441,7 @@ class StatusReply(_message.Message):
     STALE_INDEXES_FIELD_NUMBER: _builtins.int
     STANDS_BY_FIELD_NUMBER: _builtins.int
     FELL_BEHIND_FIELD_NUMBER: _builtins.int
+    LOCAL_CACHE_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first orders"""
@@ -488,6 +489,8 @@ class StatusReply(_message.Message):
     def stale_indexes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StaleIndex]:
         """of a writer"""
 
+    @_builtins.property
+    def local_cache(self) -> Global___LocalCacheStatus: ...
     def __init__(
         self,
         *,
@@ -517,14 +520,54 @@ class StatusReply(_message.Message):
         stale_indexes: _abc.Iterable[Global___StaleIndex] | None = ...,
         stands_by: _builtins.bool = ...,
         fell_behind: _builtins.str = ...,
+        local_cache: Global___LocalCacheStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["local_cache", b"local_cache", "login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "login", b"login", "node", b"node", "private_bytes", b"private_bytes", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "node", b"node", "private_bytes", b"private_bytes", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class LocalCacheStatus(_message.Message):
+    """The pages that an instance keeps on its own disk."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    HITS_FIELD_NUMBER: _builtins.int
+    MISSES_FIELD_NUMBER: _builtins.int
+    state: _builtins.str
+    """"off", "waiting" for a volume, "checking" what has changed, "ok", or "paused" """
+    problem: _builtins.str
+    """why it is paused"""
+    size_bytes: _builtins.int
+    limit_bytes: _builtins.int
+    hits: _builtins.int
+    """pages, since the process has started"""
+    misses: _builtins.int
+    def __init__(
+        self,
+        *,
+        state: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        size_bytes: _builtins.int = ...,
+        limit_bytes: _builtins.int = ...,
+        hits: _builtins.int = ...,
+        misses: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hits", b"hits", "limit_bytes", b"limit_bytes", "misses", b"misses", "problem", b"problem", "size_bytes", b"size_bytes", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocalCacheStatus: _TypeAlias = LocalCacheStatus  # noqa: Y015
 
 @_typing.final
 class NodeSeen(_message.Message):

@@ -31,6 +31,7 @@ class Settings:
     readers: int = 0
     """The cluster gets at least this many."""
     locale: str | None = None
+    local_cache_mib: int | None = None
 
 
 def fetch_postgres() -> None:
@@ -93,6 +94,9 @@ def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
         here,
         processes=tuple(replace(process, wanted=Wanted.RUNNING) for process in here.processes),
         postgres=before.postgres if settings.postgres is None else settings.postgres,
+        local_cache_mib=before.local_cache_mib
+        if settings.local_cache_mib is None
+        else settings.local_cache_mib,
         settings=_merged(before.settings, settings.postgres_settings),
     )
 

@@ -191,7 +191,7 @@ def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -
 
 def instances_table(instances: Sequence[pb.Instance]) -> Table:
     names = ("instance", "role", "tier", "SQL", "connections", "lag", "own changes", "WAL since checkpoint")
-    table = Table(*names, box=box.SIMPLE_HEAD)
+    table = Table(*names, "local cache", box=box.SIMPLE_HEAD)
     for each in instances:
         if not each.HasField("report"):
             table.add_row(each.id, Text(each.state, style="yellow"), str(each.tier))
@@ -206,8 +206,16 @@ def instances_table(instances: Sequence[pb.Instance]) -> Table:
             _lag(each.report) if reads else "-",
             size_text(each.report.private_bytes) if reads else "-",
             size_text(each.report.wal_bytes),
+            _local_cache(each.report),
         )
     return table
+
+
+def _local_cache(instance: InstanceReport) -> Text:
+    cache = instance.local_cache
+    if cache.problem:
+        return Text(f"{cache.state}: {cache.problem}", style="yellow")
+    return Text(size_text(cache.size_bytes) if cache.state == "ok" else cache.state or "-")
 
 
 def _lag(instance: InstanceReport) -> str:

@@ -29,7 +29,7 @@ from sixfold.status import status_of, warnings
 from sixfold.stop import kill_moved, running, stop
 from volume.database import Login
 from volume.errors import VolumeError
-from volume.limits import PAGE_SIZE_BYTES
+from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
 
 READY_S_MAX: Final = 180.0
 SQL_CONNECT_S_MAX: Final = 2
@@ -46,6 +46,16 @@ def _segment_size(text: str) -> int:
             f"{text}: at least {SEGMENT_BYTES_MIN} bytes, in whole pages of {PAGE_SIZE_BYTES}"
         )
     return size
+
+
+def _local_cache_mib(text: str) -> int:
+    try:
+        size = 0 if text.strip().lower() == "off" else parse_size(text)
+    except ValueError as error:
+        raise typer.BadParameter(f"{error}, or off") from error
+    if size and not MIB <= size <= LOCAL_CACHE_BYTES_MAX:
+        raise typer.BadParameter(f"{text}: choose from 1MiB to {LOCAL_CACHE_BYTES_MAX // GIB}GiB, or off")
+    return size // MIB
 
 
 def up(
@@ -77,6 +87,15 @@ def up(
             help="How a new cluster sorts text: as a language does (sv-SE), or by bytes (C). By default as most languages do.",
         ),
     ] = None,
+    local_cache: Annotated[
+        int | None,
+        typer.Option(
+            parser=_local_cache_mib,
+            metavar="SIZE",
+            help="Disk space in which each instance keeps pages that it has read, or off."
+            f" It is remembered; {LOCAL_CACHE_BYTES // GIB}GiB by default.",
+        ),
+    ] = None,
     base_port: Annotated[
         int | None,
         typer.Option(
@@ -98,6 +117,7 @@ def up(
         tuple(set or []),
         readers,
         locale and parse_locale(locale),
+        local_cache,
     )
     started = start(folder, settings)
     spec = folder.load()

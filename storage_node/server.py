@@ -10,6 +10,7 @@ from proto import storage_pb2 as pb
 from runtime.storage_messages import membership_of, pages_message
 from runtime.transport import Handlers, Stream
 from runtime.uninterrupted import uninterrupted
+from storage_node.changed_pages import pages_changed
 from storage_node.connected_writer import ConnectedWriter
 from storage_node.forking import SegmentOrigin
 from storage_node.history import CommitBound, last_commit, newest_time_us
@@ -133,6 +134,13 @@ class StorageService:
             end=end,
             retained=segment.layers.retains(lsn),
         )
+
+    async def changed_pages(self, request: pb.ChangedPagesRequest) -> pb.ChangedPagesReply:
+        segment = self._segment(request.volume, request.group)
+        segment.check_timeline(Epoch(request.timeline_epoch))
+        with segment.noticing_damage():
+            pages = await pages_changed(segment, Lsn(request.since), Lsn(request.required_scl))
+        return pb.ChangedPagesReply(page=pages)
 
     async def pin(self, request: pb.PinRequest) -> pb.PinReply:
         volume = VolumeId(request.volume)

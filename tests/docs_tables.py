@@ -22,6 +22,7 @@ from sixfold.endpoints import ADDED_PORTS
 from storage_node import compactor, hot_log, manifest, scrub
 from storage_node.layers import layer_file
 from volume import frame, limits, timeline
+from volume_client.local import index
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 PLACE: Final = re.compile(r"(<!-- make docs: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -91,6 +92,7 @@ def format_rows() -> Rows:
         ("frame of records", "hot log, network", frame, "FRAME_FORMAT"),
         ("timeline", "manifest, network", timeline, "TIMELINE_FORMAT"),
         ("file system", "pages of the volume", superblock, "_VERSION"),
+        ("local cache; dropped if its format differs", "`db1/cache/`", index, "INDEX_FORMAT"),
         ("stream", "network", socket_stream, "STREAM_FORMAT"),
         ("messages of `proto/`", "network", socket_transport, "PROTOCOL"),
     ):

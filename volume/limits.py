@@ -49,6 +49,10 @@ WAITING_BYTES_MAX: Final = 8 * MIB
 READ_PAGES_MAX: Final = 256
 """Pages one ReadPages may ask for: 1 MiB."""
 
+LOCAL_CACHE_BYTES: Final = 4 * GIB
+LOCAL_CACHE_BYTES_MAX: Final = 64 * GIB
+"""An instance's local cache, by default and at most. Its index takes 3.3 MB of memory for each GiB, and is saved whole."""
+
 LEASE_S: Final = 6.0
 """A writer answers reads for this long after storage last confirmed its epoch. A newer writer waits as long, unless all
 processes of the older one are known to have ended. An overloaded machine sometimes stands still for three or four seconds,

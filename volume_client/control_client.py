@@ -28,6 +28,8 @@ class VolumeLayout:
     groups: dict[GroupId, QuorumSet]
     lease_left_s: float = 0.0
     """How long an older writer may still answer reads, since the control plane has confirmed its epoch."""
+    first_opened_us: int = 0
+    """Tells this volume from another cluster's volume with the same number. 0 if it is not known."""
 
 
 class VolumeControl:
@@ -76,4 +78,5 @@ def _layout(volume: control_pb2.Volume) -> VolumeLayout:
             for each in volume.group
         },
         volume.lease_left_ms / 1000,
+        volume.first_opened_us,
     )

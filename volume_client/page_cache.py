@@ -6,8 +6,8 @@ older content arrives from storage, and the older content is dropped.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple, cast
 
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
@@ -17,6 +17,7 @@ BYTES_PER_PAGE: Final = PAGE_SIZE_BYTES + 200
 """The size of a page and its Python objects: bytes, tuple, dictionary entry."""
 
 _PAGES_MIN: Final = 16
+_SCAN_PAGES: Final = 16
 _TRIES: Final = 64
 """`trim` gives up after this many pages that must stay. The next commit or read trims again."""
 
@@ -46,6 +47,16 @@ class PageCache:
         if version is not None:
             self._pages.move_to_end(page)
         return version
+
+    def get_run(self, run: range) -> bytes | None:
+        """The content of neighbouring pages, if all are in memory. The pages of a scan do not count as used."""
+        pages = cast(Sequence[PageNumber], run)
+        if pages[0] not in self._pages:
+            return None
+        found = [
+            each.data for each in map(self.get if len(run) < _SCAN_PAGES else self._pages.get, pages) if each
+        ]
+        return b"".join(found) if len(found) == len(run) else None
 
     def held(self, page: PageNumber) -> bytes:
         """The content of a page that is held and in memory."""

@@ -6,9 +6,10 @@ from clients.storage import StorageClient
 from proto import storage_pb2 as pb
 from runtime.storage_messages import tail_of
 from runtime.transport import Stream, Transport
-from volume.ids import Epoch, GroupId, Lsn, VolumeId
+from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.quorum_set import Member
+from volume.read_point import ReadPoint
 from volume.recovery import SegmentTail
 from volume.timeline import Timeline
 
@@ -67,6 +68,20 @@ class SegmentCalls:
     def open_log(self, address: str) -> Stream:
         """Open the stream that carries the log for all segments of a node."""
         return self._node(address).open_stream(pb.AppendRequest)
+
+    async def changed_pages(
+        self, address: str, group: GroupId, since: Lsn, at: ReadPoint
+    ) -> list[PageNumber]:
+        """At least the group's pages that have changed after `since`, up to `at`."""
+        request = pb.ChangedPagesRequest(
+            volume=self._volume,
+            group=group,
+            since=since,
+            required_scl=at.group_ends[group],
+            timeline_epoch=at.timeline_epoch,
+        )
+        reply = await self._node(address).ask(request, pb.ChangedPagesReply)
+        return list(map(PageNumber, reply.page))
 
     async def pin(self, address: str, holder: str, lsn: Lsn) -> frozenset[GroupId]:
         """Keep the LSN readable for PIN_S. Returns the groups that the node can read at this LSN."""

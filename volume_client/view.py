@@ -14,13 +14,15 @@ from volume.ids import GroupId, PageNumber, VolumeId
 from volume.read_point import ReadPoint
 from volume_client.control_client import VolumeControl
 from volume_client.lifetime import Lifetime
+from volume_client.local.cache import LocalCache
+from volume_client.local.source import CacheSource
 from volume_client.page_cache import PageCache, Version
 from volume_client.pins import Pin
 from volume_client.reading.node_stream import NodeStream
 from volume_client.reading.read_batcher import ReadBatcher
 from volume_client.reading.read_plan import GroupRead, ReadCandidate
 from volume_client.reading.segment_chooser import SegmentChooser
-from volume_client.segment_calls import NO_EPOCH
+from volume_client.segment_calls import NO_EPOCH, SegmentCalls
 
 
 class View:
@@ -52,6 +54,7 @@ class View:
         self.id: VolumeId = pin.layout.volume
         self.at = at
         self._pin = pin
+        self._calls = SegmentCalls(control.transport, self.id)
         self._lifetime = Lifetime(dice, ends_with=LsnCollected)
         stream_to = partial(NodeStream, control.transport, self.id, NO_EPOCH, at.timeline_epoch)
         self._chooser = SegmentChooser(stream_to, clock, az, self._candidates)
@@ -73,6 +76,17 @@ class View:
     def pages_in_memory(self) -> list[PageNumber]:
         """The most recently used page comes first."""
         return self._cache.pages()
+
+    @property
+    def runs(self) -> ReadBatcher:
+        """Reads neighbouring pages in one piece."""
+        return self._batcher
+
+    def use(self, local: LocalCache) -> None:
+        """Read through the local cache from now on."""
+        self._batcher.use(
+            local, CacheSource(self._pin.layout, self._calls, lambda: self.at, self._candidates)
+        )
 
     def get(self, page: PageNumber) -> bytes | None:
         """The page, if it is in memory."""

@@ -28,6 +28,8 @@ from volume.page import ZERO_PAGE
 from volume.read_point import ReadPoint
 from volume_client.control_client import VolumeControl
 from volume_client.lifetime import Lifetime
+from volume_client.local.cache import LocalCache
+from volume_client.local.source import CacheSource
 from volume_client.metrics import metrics_of
 from volume_client.opening import Opened, open_volume
 from volume_client.page_cache import PageCache, Version
@@ -162,6 +164,19 @@ class Volume:
 
     # Reading
 
+    @property
+    def runs(self) -> ReadBatcher:
+        """Reads neighbouring pages in one piece."""
+        return self._batcher
+
+    def use(self, local: LocalCache) -> None:
+        """Read through the local cache from now on. Call this before the first commit."""
+        assert not self._log.commits
+        calls = SegmentCalls(self._control.transport, self.id)
+        self._batcher.use(
+            local, CacheSource(self._opened.layout, calls, self.read_point, self._nodes.candidates)
+        )
+
     def get(self, page: PageNumber) -> bytes | None:
         """The page's newest committed content, if it is in memory."""
         version = self._cache.get(page)
@@ -212,6 +227,8 @@ class Volume:
             lsn += 1
             self._cache.commit(change.page, Version(Lsn(lsn), pages[change.page]))
         self._cache.trim()
+        if self._batcher.local:
+            self._batcher.local.forget(pages)
         return last
 
     def empty(self, pages: Sequence[PageNumber]) -> None:

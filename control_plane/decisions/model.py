@@ -141,6 +141,8 @@ class PlacedVolume:
     """Of a fork."""
     window_s: int = 0
     """How long it keeps its history, as far as the disks allow."""
+    first_opened_us: int = 0
+    """When a writer first opened it. Local caches tell it by this from another cluster's volume with the same id."""
 
 
 def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:

@@ -186,8 +186,9 @@ def _with_volume(state: State, volume: PlacedVolume) -> State:
 # Writers
 
 
-def grant_epoch(state: State, name: str, writer: str) -> State:
+def grant_epoch(state: State, name: str, writer: str, now_us: int = 0) -> State:
     volume = state.volume(name)
+    volume = replace(volume, first_opened_us=volume.first_opened_us or now_us)
     return _with_volume(state, replace(volume, epoch=Epoch(volume.epoch + 1), writer=writer))
 
 

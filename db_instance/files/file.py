@@ -18,7 +18,7 @@ from db_instance.files.body import EXTENTS_MAX, Body
 from db_instance.files.extents import BLOCKS_MAX
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.new_blocks import NewBlocks
-from db_instance.files.pages import PAGE, Pages, PagesMissing
+from db_instance.files.pages import PAGE, TEMPORARY_FIRST, Pages, PagesMissing
 from volume.ids import LSN_ZERO, PageNumber
 from volume.page import ZERO_PAGE
 
@@ -78,6 +78,30 @@ class RegularFile:
         first, skip = divmod(offset, PAGE)
         data = b"".join(self._read_blocks(first, (skip + size + PAGE - 1) // PAGE))
         return data if len(data) == size else data[skip : skip + size]
+
+    def run_of(self, offset: int, size: int) -> range | None:
+        """The neighbouring pages of the volume whose committed content is exactly this part of the file, if there are such."""
+        if offset % PAGE or size % PAGE or not 0 < size <= self.size - offset:
+            return None
+        first, count = offset // PAGE, size // PAGE
+        page, length = self.body.extents.find(first)
+        if not 0 < page < TEMPORARY_FIRST or length < count:
+            return None
+        return (
+            None
+            if self._new and self._new.has_any(range(first, first + count))
+            else range(page, page + count)
+        )
+
+    def runs_in(self, offset: int, size: int) -> list[range]:
+        """The pages of the volume that hold committed content of this part of the file."""
+        found, block, end = [], offset // PAGE, -(-min(offset + size, self.size) // PAGE)
+        while block < end:
+            page, length = self.body.extents.find(block)
+            if 0 < page < TEMPORARY_FIRST:
+                found.append(range(page, page + min(length, end - block)))
+            block += length
+        return found
 
     def write(self, offset: int, data: bytes) -> None:
         end = offset + len(data)

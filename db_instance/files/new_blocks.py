@@ -37,6 +37,9 @@ class NewBlocks:
         self._written.update(fresh)
         self._unsaved.blocks += len(self._written) - before
 
+    def has_any(self, blocks: range) -> bool:
+        return not (self._written.keys().isdisjoint(blocks) and self._frozen.keys().isdisjoint(blocks))
+
     def over(self, first: int, stored: list[bytes | None]) -> list[bytes | None]:
         """The content of blocks from `first` on: the new content, or the stored one if there is no new one."""
         for new in (self._frozen, self._written):

@@ -48,6 +48,8 @@ class _Stream:
 
 class ReadAhead:
     def __init__(self, cache_bytes: int) -> None:
+        self.log_bytes = min(AHEAD_BYTES_MAX, cache_bytes // 4)
+        """How much of an engine's log is fetched as soon as a read misses."""
         self._cache_bytes = cache_bytes
         self._streams: OrderedDict[int, _Stream] = OrderedDict()
         self._total = 0

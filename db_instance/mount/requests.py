@@ -1,4 +1,4 @@
-"""What the kernel asks of the mounted files. Each operation has a method with its name.
+"""What the kernel asks of the mounted files. Each operation has a method with its name; server.py reads and syncs.
 
 A method decodes the request's body, performs the operation and returns the answer's payload.
 It never waits, and it may raise:
@@ -143,10 +143,6 @@ class Requests:
         return protocol.room(self._files.space.size_pages)
 
     # Content
-
-    def read(self, header: Header, body: memoryview) -> bytes:
-        _, offset, size = protocol.READ.unpack_from(body)
-        return self._files.read(header.node, offset, size)
 
     def write(self, header: Header, body: memoryview) -> bytes:
         offset, data = protocol.decode_write(body)

@@ -111,6 +111,8 @@ class Mount:
             self._requests.thread_goes_on(header)
             if header.operation in _FSYNCS:
                 self._sync(header, body)
+            elif header.operation == Operation.READ:
+                self._read(header, body)
             elif header.operation in _FORGETS:
                 self._forget(header, body)
             elif header.operation == Operation.SYNCFS:
@@ -135,14 +137,24 @@ class Mount:
             payload = method(header, body)
         except (PagesMissing, VolumeTooSmall):
             self._later(self._perform_later(method, header, bytes(body)), header)
-            missed = True
         else:
             self._answer(header.unique, payload)
-            missed = False
-        if header.operation == Operation.READ:
-            _, offset, size = protocol.READ.unpack_from(body)
-            if part := self._read_ahead.on_read(header.node, offset, size, missed=missed):
-                self._later(self._files.fetch(header.node, *part))
+
+    def _read(self, header: Header, body: memoryview) -> None:
+        _, offset, size = protocol.READ.unpack_from(body)
+        data = self._files.read_now(header.node, offset, size)
+        if data is None:
+            self._later(self._read_later(header, offset, size), header)
+        else:
+            self._answer(header.unique, data)
+        if self._requests.is_log(header.node):
+            if data is None:  # a recovery reads its log once, to the end, and clients wait for that
+                self._files.prefetch(header.node, offset, self._read_ahead.log_bytes, keep=False)
+        elif part := self._read_ahead.on_read(header.node, offset, size, missed=data is None):
+            self._files.prefetch(header.node, *part, keep=True)
+
+    async def _read_later(self, header: Header, offset: int, size: int) -> None:
+        self._answer(header.unique, await self._files.read(header.node, offset, size))
 
     async def _perform_later(self, method: Method, header: Header, body: bytes) -> None:
         self._answer(header.unique, await self._files.call(method, header, memoryview(body)))
@@ -197,14 +209,14 @@ class Mount:
             _log.error("mount.request_failed", operation=header.operation, node=header.node, exc_info=error)
         self._send(protocol.refusal(header.unique, number))
 
-    def _answer(self, unique: int, payload: bytes) -> None:
+    def _answer(self, unique: int, payload: bytes | bytearray) -> None:
         header = protocol.answer_header(unique, len(payload))
         if len(payload) <= _ONE_PIECE_BYTES:
             self._send(header + payload)
         else:
             self._send(header, payload)
 
-    def _send(self, *parts: bytes) -> None:
+    def _send(self, *parts: bytes | bytearray) -> None:
         if self.device < 0:
             return
         try:

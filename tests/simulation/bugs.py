@@ -384,6 +384,36 @@ def old_content_arrives_over_new() -> None:
     PageCache.arrived = arrived  # type: ignore[method-assign]
 
 
+def local_cache_trusted_after_a_restart() -> None:
+    from volume_client.local.source import CacheSource
+
+    async def nothing(self: Any, group: Any, since: Any, point: Any) -> Any:
+        return []
+
+    CacheSource._ask = nothing  # type: ignore[method-assign]
+
+
+def changed_pages_without_deltas() -> None:
+    from storage_node import changed_pages
+
+    async def nothing(segment: Any, name: Any, since: Any) -> Any:
+        return set()
+
+    changed_pages._in_delta = nothing
+
+
+def local_cache_ignores_commits() -> None:
+    from volume_client.local.cache import LocalCache
+
+    LocalCache.forget = lambda self, pages: None  # type: ignore[method-assign]
+
+
+def local_cache_trusts_its_disk() -> None:
+    from volume_client.local.index import CacheIndex
+
+    CacheIndex.confirms = lambda self, run, data: True  # type: ignore[method-assign]
+
+
 def commits_in_halves() -> None:
     """The first half of the pages of a commit ends a commit of its own."""
     from volume_client.volume import Volume
@@ -542,6 +572,10 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     commits_answered_at_once,
     evicted_above_the_vdl,
     old_content_arrives_over_new,
+    local_cache_trusted_after_a_restart,
+    changed_pages_without_deltas,
+    local_cache_ignores_commits,
+    local_cache_trusts_its_disk,
     commits_in_halves,
     half_a_block_committed,
     size_without_content,

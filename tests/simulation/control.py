@@ -39,8 +39,8 @@ class _Metadata(Metadata):
 
     newest_epoch = 0
 
-    async def grant_epoch(self, name: str, writer: str) -> PlacedVolume:
-        volume = await super().grant_epoch(name, writer)
+    async def grant_epoch(self, name: str, writer: str, now_us: int = 0) -> PlacedVolume:
+        volume = await super().grant_epoch(name, writer, now_us)
         self.newest_epoch = volume.epoch
         return volume
 

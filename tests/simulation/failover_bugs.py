@@ -68,6 +68,15 @@ def timelines_used_again() -> None:
     State.database = forgetful  # type: ignore[method-assign]
 
 
+def local_cache_trusted_in_a_new_role() -> None:
+    from volume_client.local.source import CacheSource
+
+    async def nothing(self: Any, group: Any, since: Any, point: Any) -> Any:
+        return []
+
+    CacheSource._ask = nothing  # type: ignore[method-assign]
+
+
 FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     a_new_writer_does_not_wait_for_the_old_one,
     told_to_be_alone_too_early,
@@ -75,6 +84,7 @@ FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     the_old_volume_keeps_its_writer_after_a_backtrack,
     a_writer_stays_on_the_volume_that_was_left,
     timelines_used_again,
+    local_cache_trusted_in_a_new_role,
 )
 
 

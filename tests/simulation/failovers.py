@@ -43,6 +43,7 @@ from tests.simulation.lineage import Append, Lineage, Past
 from tests.simulation.log_server import LogServer, ServerGone, Site, lsn_of
 from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.process import Process
+from tests.simulation.sim_cache import SimCacheFiles
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
@@ -68,6 +69,7 @@ class Machine:
     az: str
     port: int
     folder: Path
+    cache_files: SimCacheFiles
     clock: SimClock = field(default_factory=SimClock)
     process: Process = field(init=False)
     instance: DbInstance | None = None
@@ -81,7 +83,7 @@ class FailoverWorld(UnwatchedWorld):
         super().__init__(seed, trace)
         folder = Path(self.control._folder.name)
         self.machines = [
-            Machine(name, az, 5432 + number, folder / name)
+            Machine(name, az, 5432 + number, folder / name, SimCacheFiles(self.caches.dice))
             for number, (name, az) in enumerate(_INSTANCES.items())
         ]
         self.control.instances = [
@@ -134,9 +136,12 @@ class FailoverWorld(UnwatchedWorld):
             settings={},
             cache_bytes=self._cache_mib * MIB,
             password="",
+            local_cache_bytes=self.caches.limit_bytes,
         )
         host = self.network.host(machine.name, machine.process)
-        machine.instance = DbInstance(config, host, machine.clock, self.dice, self.site.kind, self.site.mount)
+        machine.instance = DbInstance(
+            config, host, machine.clock, self.dice, self.site.kind, self.site.mount, machine.cache_files
+        )
         await host.serve(config.listen, InstanceService(machine.instance).handlers())
         await machine.instance.run(asyncio.Event())
 

@@ -136,6 +136,18 @@ def lsns_of_the_source_used_again() -> None:
     opening.recover = reusing  # type: ignore[assignment]
 
 
+def local_cache_of_another_volume() -> None:
+    """Storage cannot tell what has changed since a moment of another volume, and that counts as no change."""
+    from volume_client.local.source import CacheSource
+
+    changed_since = CacheSource.changed_since
+
+    async def careless(self: Any, stamp: Any) -> Any:
+        return await changed_since(self, stamp) if stamp.volume == self.layout.volume else set()
+
+    CacheSource.changed_since = careless  # type: ignore[method-assign]
+
+
 FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     fork_opened_with_empty_segments,
     the_sources_later_records_count_in_the_fork,
@@ -149,6 +161,7 @@ FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     copies_forget_how_far_back_they_reach,
     deleting_a_volume_clears_what_forks_share,
     lsns_of_the_source_used_again,
+    local_cache_of_another_volume,
 )
 
 

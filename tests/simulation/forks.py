@@ -204,6 +204,7 @@ class ForkWorld(UnwatchedWorld):
             try:
                 volume = await Volume.open(client, writer.clock, self.dice, VolumeSettings("az1", 1 << 20))
                 writer.instance.volume = volume
+                await self.caches.give_to(volume)
                 await volume.alone()
                 recovered = volume._opened.recovered
                 past.check_acknowledged(volume.vdl, recovered.timeline)

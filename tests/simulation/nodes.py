@@ -37,6 +37,7 @@ import storage_node.volume_retention
 import volume.frame
 import volume.page_parts
 import volume.recovery
+import volume_client.local.cache
 import volume_client.pins
 import volume_client.reading.read_batcher
 import volume_client.volume
@@ -115,6 +116,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.volumes: {"LEASE_S": LEASE_S},
     control_plane.decisions.rules: {"WINDOW_S": WINDOW_S},
     control_plane.decisions.kept_history: {"_NOTE_EVERY_S": 0.2},
+    volume_client.local.cache: {"_SAVE_S": 0.5},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_TRY_AGAIN_S": PIN_S / 20},
     volume_client.volume: {"BEAT_S": 0.5},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},

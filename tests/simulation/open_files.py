@@ -101,7 +101,11 @@ class OpenFiles:
         return attributes.size
 
     async def read(self, inode: int, offset: int, size: int) -> bytes:
-        return await self._volume_files.call(self._tree.read, inode, offset, size)
+        files = self._volume_files
+        if (data := files.read_now(inode, offset, size)) is not None:
+            return bytes(data)
+        files.prefetch(inode, offset + size, size, keep=True)
+        return await files.read(inode, offset, size)
 
     async def write(self, inode: int, offset: int, data: bytes) -> None:
         if self._volume_files.is_full:

@@ -20,6 +20,7 @@ from tests.simulation.notes import Notes
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
+from tests.simulation.sim_cache import LeftCaches
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.sim_transport import Network
@@ -149,6 +150,7 @@ class World:
         """The last LSN that was acknowledged when the members were last looked at."""
         self._newest = Timeline(Epoch(0))
         """The newest timeline that any segment has had: those that run may all be behind."""
+        self.caches = LeftCaches(seed)
         self._cache_mib = self.dice.choice([0, 1])
         self._pages_per_group = self.dice.choice([128, 256, 512])
         self.control = Control(
@@ -315,6 +317,7 @@ class World:
         try:
             volume = await instance.open_volume()
             self._check_what_was_recovered(volume)
+            await self.caches.give_to(volume)
             found = await _examine_files(volume)
             assert not found, f"the file system contradicts itself: {found[:3]}"
             await instance.open_files()

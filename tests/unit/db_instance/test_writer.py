@@ -11,9 +11,11 @@ from db_instance.orders import Orders
 from db_instance.writer import Writer
 from tests.simulation.log_server import LogServer, Site
 from tests.simulation.process import Process
+from tests.simulation.sim_cache import SimCacheFiles
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import CONTROL, VOLUME, World, in_world
 from volume.database import Database
+from volume_client.local.cache import LocalCache
 
 
 def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
@@ -54,6 +56,7 @@ def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
             site,
             site.mount,
             lease,
+            LocalCache(SimCacheFiles(world.dice), 1 << 20),
             lambda: None,
         )  # type: ignore[arg-type]
         orders = Orders(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))

@@ -30,6 +30,8 @@ class Kernel:
     def ask(self, operation: Operation, node: int, body: bytes = b"", thread: int = WRITER) -> bytes:
         header = Header(40 + len(body), operation, 1, node, 0, 0, thread)
         self.requests.thread_goes_on(header)
+        if operation == Operation.READ:
+            return b""  # the server answers it
         method = self.requests.methods[operation]
         return self.volume.call(self.files, lambda: method(header, memoryview(body)))
 

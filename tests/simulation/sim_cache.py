@@ -1,0 +1,103 @@
+"""The files of a local cache on a simulated disk, which is slow, loses writes, damages bytes and fails."""
+
+import asyncio
+import errno
+import random
+from collections.abc import Sequence
+
+from volume.limits import GIB, PAGE_SIZE_BYTES
+from volume.page import ZERO_PAGE
+from volume_client.local.cache import CacheState, LocalCache
+from volume_client.local.files import Piece
+from volume_client.volume import Volume
+
+
+class SimCacheFiles:
+    def __init__(self, dice: random.Random, fault_rate: float = 0.02) -> None:
+        self.pages: dict[int, bytes] = {}
+        """By offset."""
+        self.index = b""
+        self.free = 100 * GIB
+        self.fails = False
+        self.writes = 0
+        self._dice = dice
+        self._fault_rate = fault_rate
+
+    def copy(self) -> "SimCacheFiles":
+        """The files as another process would find them, if their process died now."""
+        found = SimCacheFiles(self._dice, self._fault_rate)
+        found.pages, found.index = dict(self.pages), self.index
+        return found
+
+    def _is_unlucky(self) -> bool:
+        return self._dice.random() < self._fault_rate
+
+    async def _wait(self) -> None:
+        await asyncio.sleep(self._dice.expovariate(500.0))
+        if self.fails or (self._is_unlucky() and self._is_unlucky()):
+            raise OSError(errno.EIO, "Input/output error")
+
+    def _read(self, offset: int, size: int) -> bytes:
+        return b"".join(self.pages.get(at, ZERO_PAGE) for at in range(offset, offset + size, PAGE_SIZE_BYTES))
+
+    async def open(self) -> None:
+        await self._wait()
+
+    def read_now(self, offset: int, size: int) -> bytes | None:
+        return None if self.fails or self._dice.random() < 0.5 else self._read(offset, size)
+
+    async def read(self, offset: int, size: int) -> bytes:
+        data = self._read(offset, size)
+        await self._wait()
+        return data
+
+    async def write(self, pieces: Sequence[Piece]) -> None:
+        await self._wait()
+        self.writes += 1
+        for offset, pages in pieces:
+            for at, page in enumerate(pages):
+                if not self._is_unlucky():
+                    self.pages[offset + at * PAGE_SIZE_BYTES] = page
+
+    async def load_index(self) -> bytes:
+        await self._wait()
+        return self.index
+
+    async def save_index(self, parts: Sequence[bytes]) -> None:
+        await self._wait()
+        self.writes += 1
+        if not self._is_unlucky():
+            self.index = b"".join(parts)[: -12 if self._is_unlucky() else None]
+
+    async def erase(self) -> None:
+        await self._wait()
+        if not self._is_unlucky():
+            self.pages, self.index = {}, b""
+
+    async def free_bytes(self) -> int:
+        return self.free
+
+
+async def until_checked(cache: LocalCache) -> None:
+    while cache.state in (CacheState.WAITING, CacheState.CHECKING):
+        await asyncio.sleep(0.01)
+
+
+class LeftCaches:
+    """Each new writer finds the cache that one of the last writers has left, whichever volume that one wrote."""
+
+    def __init__(self, seed: int) -> None:
+        self.dice = random.Random(seed)
+        self.limit_bytes = self.dice.choice([50, 4096, 4096]) * PAGE_SIZE_BYTES
+        self._left = [SimCacheFiles(self.dice)]
+
+    async def give_to(self, volume: Volume) -> None:
+        """Most writers wait a moment for the check, so that their first reads meet the cache."""
+        self._left = [*self._left[-2:], self.dice.choice(self._left).copy()]
+        cache = LocalCache(self._left[-1], self.limit_bytes)
+        volume.use(cache)
+        try:
+            async with asyncio.timeout(self.dice.choice([0.0, 0.1, 0.1, 0.1])):
+                await until_checked(cache)
+        except TimeoutError:
+            return

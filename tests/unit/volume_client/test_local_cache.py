@@ -1,0 +1,233 @@
+"""The local cache answers only with a page's newest content, whatever has happened while it was not in use."""
+
+import asyncio
+import random
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from storage_node.layers.layer_map import LayerMap
+from storage_node.server import StorageService
+from tests.simulation.sim_cache import SimCacheFiles, until_checked
+from tests.simulation.sim_clock import SimClock
+from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world, page, soon
+from volume.ids import Lsn, PageNumber
+from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
+from volume.page import checksum
+from volume_client.local.cache import CacheState, LocalCache
+from volume_client.local.files import CacheFolder
+from volume_client.local.index import NO_STAMP, CacheIndex
+from volume_client.view import View
+from volume_client.volume import Volume
+
+RUN = range(1, 41)
+PAGES = [PageNumber(number) for number in RUN]
+OLD = [page(f"old {number}") for number in RUN]
+NEW = page("new")
+
+
+async def _open(world: World, files: SimCacheFiles) -> tuple[Volume, LocalCache]:
+    volume, cache = await world.open("w", cache_bytes=0, alone=False), LocalCache(files, MIB)
+    volume.use(cache)
+    await until_checked(cache)
+    return volume, cache
+
+
+async def _write(world: World, contents: list[bytes]) -> None:
+    """A writer without the cache changes the first pages."""
+    volume = await world.open("other", alone=False)
+    await volume.durable(volume.commit(dict(zip(PAGES, contents, strict=False))))
+    await volume.close()
+
+
+async def _filled(world: World) -> SimCacheFiles:
+    await _write(world, OLD)
+    files = SimCacheFiles(random.Random(1), fault_rate=0.0)
+    volume, cache = await _open(world, files)
+    await volume.read(PAGES)
+    await volume.close()
+    await cache.close()
+    return files
+
+
+async def _hits(world: World, files: SimCacheFiles, expected: list[bytes]) -> int:
+    volume, cache = await _open(world, files)
+    assert await volume.read(PAGES) == expected
+    await volume.close()
+    return cache.hits
+
+
+@pytest.mark.parametrize(("log", "hits"), [("in memory", 39), ("in deltas", 39), ("gone", 0)])
+def test_a_restart_keeps_the_pages_that_are_known_to_be_unchanged(
+    monkeypatch: pytest.MonkeyPatch, log: str, hits: int
+) -> None:
+    async def scene(world: World) -> None:
+        files = await _filled(world)
+        await _write(world, [NEW])
+        await asyncio.sleep(0.1)
+        for name in "abcdef" if log != "in memory" else "":
+            segment = world.nodes[name].host.segment(VOLUME, GROUP)
+            await world.nodes[name].flusher.flush(segment)
+        if log == "gone":
+            monkeypatch.setattr(LayerMap, "log_start", LayerMap.complete_lsn)
+        assert await _hits(world, files, [NEW, *OLD[1:]]) == hits
+
+    in_world(scene)
+
+
+def test_the_cache_of_another_cluster_is_dropped() -> None:
+    left = []
+
+    async def first(world: World) -> None:
+        left.append(await _filled(world))
+
+    async def second(world: World) -> None:
+        await asyncio.sleep(0.01)
+        await _write(world, [NEW] * 40)
+        assert await _hits(world, left[0], [NEW] * 40) == 0
+
+    in_world(first)
+    in_world(second)
+
+
+def test_a_cache_of_an_annulled_lsn_is_dropped() -> None:
+    """This happens if storage was put back from a copy, and the instance's folder was not."""
+
+    async def scene(world: World) -> None:
+        files = await _filled(world)
+        index, stamp = CacheIndex.decode(files.index, MIB // PAGE_SIZE_BYTES)
+        files.index = b"".join(index.encode(stamp._replace(lsn=Lsn(stamp.lsn + 5))))
+        await _write(world, [NEW])
+        assert await _hits(world, files, [NEW, *OLD[1:]]) == 0
+
+    in_world(scene)
+
+
+@pytest.mark.parametrize(("older", "hits"), [("abcde", 39), ("abcdef", 0)])
+def test_nodes_of_an_older_release(monkeypatch: pytest.MonkeyPatch, older: str, hits: int) -> None:
+    handlers = StorageService.handlers
+
+    def of_its_release(service: StorageService) -> object:
+        found = handlers(service)
+        known = {name: each for name, each in found.unary.items() if not name.endswith("/ChangedPages")}
+        return replace(found, unary=known) if service._node.id in older else found
+
+    async def scene(world: World) -> None:
+        files = await _filled(world)
+        await _write(world, [NEW])
+        assert await _hits(world, files, [NEW, *OLD[1:]]) == hits
+
+    monkeypatch.setattr(StorageService, "handlers", of_its_release)
+    in_world(scene)
+
+
+def test_a_reader_that_becomes_the_writer_keeps_its_cache() -> None:
+    async def scene(world: World) -> None:
+        cache = LocalCache(await _filled(world), MIB)
+        writer = await world.open("w", alone=False)
+        view = await View.open(
+            world.control_of("r")[0], SimClock(), world.dice, writer.read_point(), "az1", 0
+        )
+        view.use(cache)
+        await until_checked(cache)
+        await writer.durable(writer.commit({PAGES[0]: NEW}))
+        assert await view.runs.read_run(RUN) == b"".join(OLD)
+        await view.close()
+        volume = await world.open("r", alone=False)
+        volume.use(cache)
+        world.cut("r", *"abcdef")
+        await asyncio.sleep(0.1)
+        volume.commit({PAGES[1]: NEW})  # during the check
+        world.network.heal("r")
+        await until_checked(cache)
+        volume.commit({PAGES[2]: NEW})
+        assert await cache.read(PAGES) == dict(zip(PAGES[3:], OLD[3:], strict=True))
+
+    in_world(scene)
+
+
+@pytest.mark.parametrize("from_storage", [False, True])
+def test_a_commit_overtakes_a_read(from_storage: bool) -> None:
+    async def scene(world: World) -> None:
+        files = await _filled(world)
+        if from_storage:
+            await files.erase()
+        volume, cache = await _open(world, files)
+        reading = asyncio.create_task(volume.runs.read_run(RUN))
+        await asyncio.sleep(1e-6)
+        volume.commit({PAGES[0]: NEW})
+        assert await reading == b"".join([NEW, *OLD[1:]])
+        assert cache.has(RUN[1:]) and not cache.has(RUN[:1])
+
+    in_world(scene)
+
+
+@pytest.mark.parametrize("problem", ["Input/output error", "the disk is nearly full"])
+def test_a_bad_disk_only_pauses_the_cache(problem: str) -> None:
+    async def scene(world: World) -> None:
+        files = await _filled(world)
+        volume, cache = await _open(world, files)
+        files.fails, files.free = "error" in problem, 3 * GIB
+        assert await volume.read(PAGES) == OLD
+        await soon(lambda: cache.problem == problem and (files.fails or not files.pages), 20.0)
+        await volume.durable(volume.commit({PAGES[0]: NEW}))
+        files.fails, files.free = False, 100 * GIB
+        await soon(lambda: cache.state is CacheState.OK, 20.0)
+        assert await volume.read(PAGES) == [NEW, *OLD[1:]]
+        assert cache.size_bytes
+
+    in_world(scene)
+
+
+def test_an_idle_cache_writes_nothing() -> None:
+    async def scene(world: World) -> None:
+        files = await _filled(world)
+        await _open(world, files)
+        await asyncio.sleep(16.0)
+        writes = files.writes
+        await asyncio.sleep(31.0)
+        assert files.writes == writes
+
+    in_world(scene)
+
+
+def test_versions_with_the_same_crc32c_are_told_apart() -> None:
+    old, new = (each[:-4] + checksum(each[:-4]).to_bytes(4, "little") for each in (OLD[0], NEW))
+    assert checksum(old) == checksum(new)
+    index = CacheIndex(8)
+    index.admit(RUN[:1], [new])
+    assert index.confirms(RUN[:1], new) and not index.confirms(RUN[:1], old)
+
+
+def test_a_page_in_use_keeps_its_slot_once() -> None:
+    index = CacheIndex(8)
+    assert list(index.runs_of([1, 2, 6, 7, 8, 9])) == [range(1, 3), range(6, 8), range(8, 10)]
+    assert [index.admit(range(first, first + 1), [NEW]) for first in (1, 9, 9)] == [True, False, True]
+    assert (index.among(RUN), index.count) == ([9], 1)
+
+
+def test_an_index_that_is_damaged_or_of_another_size_is_empty() -> None:
+    index = CacheIndex(8)
+    index.admit(RUN[:2], OLD[:2])
+    data = b"".join(index.encode(NO_STAMP))
+    assert [CacheIndex.decode(data, slots)[0].count for slots in (8, 9)] == [2, 0]
+    for at in range(len(data)):
+        for damaged in (data[:at], data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]):
+            assert CacheIndex.decode(damaged, 8)[0].count == 0
+
+
+async def test_files_on_a_real_disk(tmp_path: Path) -> None:
+    files = CacheFolder(tmp_path / "cache")
+    await files.open()
+    await files.write([(MIB, OLD[:2])])
+    await files.save_index([b"in", b"dex"])
+    await files.open()
+    assert await files.read(MIB, MIB) == OLD[0] + OLD[1]
+    assert files.read_now(MIB, PAGE_SIZE_BYTES) in (OLD[0], None)
+    assert files.read_now(MIB, MIB) is None
+    assert await files.load_index() == b"index"
+    await files.erase()
+    assert await files.load_index() == await files.read(0, MIB) == b""
+    with pytest.raises(NotADirectoryError):
+        await CacheFolder(tmp_path / "cache" / "pages" / "below").open()

@@ -1,0 +1,1 @@
+"""The local cache: pages of the volume on the disk of the instance."""

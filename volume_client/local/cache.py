@@ -1,0 +1,242 @@
+"""Keeps the pages that storage has sent on the instance's disk. The cache outlives roles and processes.
+
+    waiting ──> checking ──> ok <──> paused     and back to waiting when the volume or view closes
+
+What always holds:
+- In the state ok, the index names only pages whose newest committed content is durable and has the index's hash.
+- In the other states, the cache neither answers nor takes pages. Reads go to storage, so no start waits for the cache.
+- Bytes from the disk are compared with the index at every read. An error of the disk only pauses the cache.
+"""
+
+import asyncio
+import errno
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from enum import StrEnum
+from typing import Final
+
+from runtime.events import get_logger
+from volume.ids import PageNumber
+from volume.limits import GIB, MIB, PAGE_SIZE_BYTES, RESERVE_BYTES
+from volume_client.local.files import CacheFiles, Piece
+from volume_client.local.index import NO_STAMP, CacheIndex
+from volume_client.local.source import CacheSource
+
+events = get_logger("volume_client.local_cache")
+
+FREE_BYTES_MIN: Final = 4 * RESERVE_BYTES
+"""With less free space the cache gives its room back: before storage nodes on the same disk shorten their history."""
+
+_SAVE_S: Final = 15.0
+"""How often a changed index is saved, and a paused cache tries again."""
+
+_GATHER_S: Final = 0.02
+_UNWRITTEN_PAGES_MAX: Final = 32 * MIB // PAGE_SIZE_BYTES
+"""If the disk is slower than storage, further pages are left out."""
+
+_LAST_SAVE_S: Final = 1.0
+
+
+class CacheState(StrEnum):
+    OFF = "off"
+    WAITING = "waiting"
+    CHECKING = "checking"
+    OK = "ok"
+    PAUSED = "paused"
+
+
+class LocalCache:
+    """One volume or view at a time uses the cache."""
+
+    def __init__(self, files: CacheFiles, limit_bytes: int) -> None:
+        self.limit_bytes = limit_bytes
+        self.state = CacheState.WAITING if limit_bytes else CacheState.OFF
+        self.problem = ""
+        """Why the cache is paused."""
+        self.hits = self.misses = 0
+        """Pages that came from the cache, and from storage."""
+        self._files = files
+        self._index = CacheIndex(max(1, limit_bytes // PAGE_SIZE_BYTES))
+        self._stamp = NO_STAMP
+        """While the cache waits or checks: the moment for which the index is true."""
+        self._saved = NO_STAMP
+        """The stamp of the index on disk; NO_STAMP if pages have come since."""
+        self._committed: set[PageNumber] = set()
+        """Pages that commits have changed before the check was over."""
+        self._unwritten: list[Piece] = []
+        self._unwritten_pages = 0
+        self._has_work = asyncio.Event()
+
+    @property
+    def size_bytes(self) -> int:
+        return self._index.count * PAGE_SIZE_BYTES
+
+    # Reading
+
+    def has(self, run: range) -> bool:
+        return self.state is CacheState.OK and self._index.has(run)
+
+    def get_run(self, run: range) -> bytes | bytearray | None:
+        """The content of neighbouring pages, if all of them can be read without waiting."""
+        if not self.has(run):
+            return None
+        data = self._files.read_now(self._index.offset_of(run.start), len(run) * PAGE_SIZE_BYTES)
+        return data if data is not None and self._is_right(run, data) else None
+
+    async def read_run(self, run: range) -> bytes | None:
+        """The content of neighbouring pages at the moment of return, if the cache has all of them."""
+        if not self.has(run):
+            return None
+        try:
+            data = await self._files.read(self._index.offset_of(run.start), len(run) * PAGE_SIZE_BYTES)
+        except OSError as error:
+            if self.state is CacheState.OK:
+                self._pause(error)
+            return None
+        return data if self.has(run) and self._is_right(run, data) else None
+
+    async def read(self, pages: Sequence[PageNumber]) -> dict[PageNumber, bytes]:
+        """Those of the ascending pages that the cache has, each as it was at some moment of this call."""
+        found = {}
+        for run in self._index.runs_of(self._index.among(pages)):
+            if data := bytes(self.get_run(run) or await self.read_run(run) or b""):
+                for at, page in enumerate(run):
+                    found[PageNumber(page)] = data[at * PAGE_SIZE_BYTES : (at + 1) * PAGE_SIZE_BYTES]
+        return found
+
+    def _is_right(self, run: range, data: bytes | bytearray) -> bool:
+        if self._index.confirms(run, data):
+            self.hits += len(run)
+            return True
+        self._index.forget(run)
+        return False
+
+    # Changing
+
+    def keep(self, pages: Mapping[PageNumber, bytes]) -> None:
+        """Storage has sent these pages, ascending, and no commit has changed them since."""
+        self.misses += len(pages)
+        if self.state is not CacheState.OK or self._unwritten_pages > _UNWRITTEN_PAGES_MAX:
+            return
+        contents, at = list(pages.values()), 0
+        for run in self._index.runs_of(list(pages)):
+            piece, at = contents[at : at + len(run)], at + len(run)
+            if self._index.admit(run, piece):
+                self._unwritten.append((self._index.offset_of(run.start), piece))
+                self._unwritten_pages += len(run)
+                self._saved = NO_STAMP
+                self._has_work.set()
+
+    def forget(self, pages: Iterable[PageNumber]) -> None:
+        """A commit changes these pages."""
+        if self.state is CacheState.OK:
+            self._index.forget(pages)
+        elif self.state in (CacheState.WAITING, CacheState.CHECKING):
+            self._committed.update(pages)
+
+    # In the background
+
+    async def serve(self, source: CacheSource) -> None:
+        """Be the cache of this volume or view until cancelled."""
+        if self.state is CacheState.OFF:
+            with suppress(OSError):
+                await self._files.erase()
+            return
+        assert self.state is CacheState.WAITING
+        self.state = CacheState.CHECKING
+        try:
+            while True:
+                try:
+                    await self._step(source)
+                except OSError as error:
+                    self._pause(error)
+        finally:
+            if self.state is not CacheState.CHECKING:
+                self._stamp = source.stamp()
+            self.state, self.problem = CacheState.WAITING, ""
+
+    async def _step(self, source: CacheSource) -> None:
+        if self.state is CacheState.CHECKING:
+            await self._check(source)
+        elif self.state is CacheState.PAUSED:
+            await self._resume()
+        else:
+            await self._write_for(_SAVE_S)
+            if self._index.count:
+                await self._check_room(FREE_BYTES_MIN)
+                self._stamp = source.stamp()
+                await self._save()
+
+    async def _check(self, source: CacheSource) -> None:
+        """Drop the pages that have changed since the cache was last used."""
+        await self._files.open()
+        await self._check_room(FREE_BYTES_MIN)
+        if self._stamp == NO_STAMP:
+            self._index, self._stamp = CacheIndex.decode(await self._files.load_index(), self._index.slots)
+        before = self._index.count
+        changed = await source.changed_since(self._stamp) if before else None
+        if changed is None:
+            self._clear()
+            await self._files.erase()
+        else:
+            self._index.forget(changed | self._committed)
+        self._committed.clear()
+        self.state = CacheState.OK
+        events.info("local_cache.checked", pages_kept=self._index.count, pages_before=before)
+
+    async def _write_for(self, seconds: float) -> None:
+        """Write pages as they come."""
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + seconds
+        while self.state is CacheState.OK and loop.time() < until_s:
+            try:
+                async with asyncio.timeout_at(until_s):
+                    await self._has_work.wait()
+            except TimeoutError:
+                return
+            await asyncio.sleep(_GATHER_S)
+            await self._check_room(FREE_BYTES_MIN)
+            await self._write()
+
+    async def _write(self) -> None:
+        self._has_work.clear()
+        pieces, self._unwritten, self._unwritten_pages = self._unwritten, [], 0
+        await self._files.write(pieces)
+
+    async def _save(self) -> None:
+        if self._saved != self._stamp:
+            self._saved = self._stamp
+            await self._files.save_index(self._index.encode(self._stamp))
+
+    async def _check_room(self, needed: int) -> None:
+        if await self._files.free_bytes() < needed:
+            raise OSError(errno.ENOSPC, "the disk is nearly full")
+
+    def _clear(self) -> None:
+        self._index, self._unwritten, self._unwritten_pages = CacheIndex(self._index.slots), [], 0
+        self._committed.clear()
+
+    def _pause(self, error: OSError) -> None:
+        problem = error.strerror or str(error)
+        if problem != self.problem:
+            events.warning("local_cache.paused", reason=problem)
+        self.state, self.problem = CacheState.PAUSED, problem
+        self._clear()
+        self._has_work.set()
+
+    async def _resume(self) -> None:
+        with suppress(OSError):
+            await self._files.erase()
+        await asyncio.sleep(_SAVE_S)
+        await self._files.open()
+        await self._check_room(FREE_BYTES_MIN + GIB)
+        self.state, self.problem = CacheState.OK, ""
+        events.info("local_cache.resumed")
+
+    async def close(self) -> None:
+        """Save the index for the next process. Close the volume or view first."""
+        if self.state is CacheState.WAITING and self._index.count:
+            with suppress(OSError):
+                async with asyncio.timeout(_LAST_SAVE_S):
+                    await self._write()
+                    await self._save()

@@ -1,0 +1,148 @@
+"""The two files of the local cache: pages and index. The event loop never waits for their disk.
+
+Nothing is synced, and any write may be lost: the index's hashes show that. All errors are OSErrors.
+"""
+
+import asyncio
+import os
+import shutil
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, Final, Protocol, TypeVar
+
+T = TypeVar("T")
+
+Piece = tuple[int, Sequence[bytes]]
+"""An offset in the file of pages, and the pages from there on."""
+
+_READERS: Final = 8
+_READ_S: Final = 2.0
+_WRITE_S: Final = 60.0
+"""A disk that takes longer has failed."""
+
+
+class CacheFiles(Protocol):
+    async def open(self) -> None:
+        """Make the files ready for use. May be called again."""
+
+    def read_now(self, offset: int, size: int) -> bytes | bytearray | None:
+        """A part of the file of pages, if the kernel has all of it in memory. Raises nothing."""
+
+    async def read(self, offset: int, size: int) -> bytes: ...
+    async def write(self, pieces: Sequence[Piece]) -> None: ...
+    async def load_index(self) -> bytes:
+        """Empty if there is no index."""
+
+    async def save_index(self, parts: Sequence[bytes]) -> None: ...
+    async def erase(self) -> None:
+        """Give the room of both files back to the disk."""
+
+    async def free_bytes(self) -> int: ...
+
+
+class _DiskThreads:
+    """Runs calls in threads. Unlike those of an executor, these threads let the process end while a disk hangs."""
+
+    def __init__(self, count: int, timeout_s: float) -> None:
+        self._unstarted = count
+        self._timeout_s = timeout_s
+        self._calls: SimpleQueue[tuple[asyncio.Future[Any], Callable[[], Any]]] = SimpleQueue()
+
+    async def run(self, call: Callable[[], T]) -> T:
+        if self._unstarted:
+            with suppress(RuntimeError):  # without any thread, the call times out
+                threading.Thread(target=self._work, name="local cache", daemon=True).start()
+                self._unstarted -= 1
+        loop = asyncio.get_running_loop()
+        done: asyncio.Future[T | OSError] = loop.create_future()
+        timer = loop.call_later(self._timeout_s, _settle, done, TimeoutError("the disk does not answer"))
+        self._calls.put((done, call))
+        try:
+            result = await done
+        finally:
+            timer.cancel()
+        if isinstance(result, OSError):
+            raise result
+        return result
+
+    def _work(self) -> None:
+        while True:
+            _perform(*self._calls.get())
+
+
+def _perform(done: asyncio.Future[Any], call: Callable[[], Any]) -> None:
+    try:
+        result = call()
+    except OSError as error:
+        result = error
+    with suppress(RuntimeError):  # the event loop is closed
+        done.get_loop().call_soon_threadsafe(_settle, done, result)
+
+
+def _settle(done: asyncio.Future[Any], result: object) -> None:
+    if not done.done():
+        done.set_result(result)
+
+
+class CacheFolder:
+    """The files in a folder of this machine that only their owner may enter. They stay open until the process ends."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._pages = -1
+        self._readers = _DiskThreads(_READERS, _READ_S)
+        self._writer = _DiskThreads(1, _WRITE_S)
+
+    async def open(self) -> None:
+        await self._writer.run(self._open)
+
+    def _open(self) -> None:
+        self._folder.mkdir(mode=0o700, exist_ok=True)
+        opened = os.open(self._folder / "pages", os.O_RDWR | os.O_CREAT, 0o600)
+        if self._pages < 0:
+            self._pages = opened
+        else:  # other threads may be using the number
+            os.dup2(opened, self._pages, inheritable=False)
+            os.close(opened)
+
+    def read_now(self, offset: int, size: int) -> bytearray | None:
+        data = bytearray(size)
+        try:
+            return data if os.preadv(self._pages, [data], offset, os.RWF_NOWAIT) == size else None
+        except (OSError, AttributeError):  # some file systems and some builds of Python lack RWF_NOWAIT
+            return None
+
+    async def read(self, offset: int, size: int) -> bytes:
+        return await self._readers.run(lambda: os.pread(self._pages, size, offset))
+
+    async def write(self, pieces: Sequence[Piece]) -> None:
+        await self._writer.run(lambda: [os.pwrite(self._pages, b"".join(pages), at) for at, pages in pieces])
+
+    async def load_index(self) -> bytes:
+        try:
+            return await self._writer.run((self._folder / "index").read_bytes)
+        except FileNotFoundError:
+            return b""
+
+    async def save_index(self, parts: Sequence[bytes]) -> None:
+        await self._writer.run(lambda: self._save_index(parts))
+
+    def _save_index(self, parts: Sequence[bytes]) -> None:
+        with open(self._folder / "index.new", "wb") as file:
+            file.writelines(parts)
+        os.replace(self._folder / "index.new", self._folder / "index")
+
+    async def erase(self) -> None:
+        await self._writer.run(self._erase)
+
+    def _erase(self) -> None:
+        for name in ("index", "index.new"):
+            (self._folder / name).unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            os.truncate(self._folder / "pages", 0)
+
+    async def free_bytes(self) -> int:
+        return await self._writer.run(lambda: shutil.disk_usage(self._folder).free)

@@ -1,0 +1,40 @@
+"""The volume or view whose pages the local cache holds, and what has changed there since an earlier moment."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from volume.errors import VolumeError
+from volume.ids import GroupId, Lsn, PageNumber
+from volume.read_point import ReadPoint
+from volume_client.control_client import VolumeLayout
+from volume_client.local.index import CacheStamp
+from volume_client.reading.read_plan import ReadCandidate
+from volume_client.segment_calls import SegmentCalls
+
+
+@dataclass(frozen=True, slots=True)
+class CacheSource:
+    layout: VolumeLayout
+    calls: SegmentCalls
+    point: Callable[[], ReadPoint]
+    """The moment at which pages are read from storage now."""
+    candidates: Callable[[GroupId], Sequence[ReadCandidate]]
+
+    def stamp(self) -> CacheStamp:
+        return CacheStamp(self.layout.volume, self.layout.first_opened_us, self.point().lsn)
+
+    async def changed_since(self, stamp: CacheStamp) -> set[PageNumber] | None:
+        """At least the pages that have changed from that moment up to this call. None if any page may have changed."""
+        if not stamp.may_precede(self.stamp()):
+            return None
+        point = self.point()
+        answers = await asyncio.gather(*(self._ask(group, stamp.lsn, point) for group in point.group_ends))
+        return None if None in answers else set().union(*filter(None, answers))
+
+    async def _ask(self, group: GroupId, since: Lsn, point: ReadPoint) -> list[PageNumber] | None:
+        for each in sorted(self.candidates(group), key=lambda each: (not each.connected, -each.scl)):
+            with suppress(VolumeError):  # the node is down or behind, lacks the log, or runs an older release
+                return await self.calls.changed_pages(each.member.address, group, since, point)
+        return None
