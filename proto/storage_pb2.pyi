@@ -500,6 +500,64 @@ class LookBackReply(_message.Message):
 Global___LookBackReply: _TypeAlias = LookBackReply  # noqa: Y015
 
 @_typing.final
+class ChangedPagesRequest(_message.Message):
+    """Name the pages that have a record above an LSN. Refused with LsnCollected if that LSN is annulled, or the log since then
+    is gone or too long.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    REQUIRED_SCL_FIELD_NUMBER: _builtins.int
+    TIMELINE_EPOCH_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    group: _builtins.int
+    since: _builtins.int
+    required_scl: _builtins.int
+    """as in ReadPagesRequest"""
+    timeline_epoch: _builtins.int
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        group: _builtins.int = ...,
+        since: _builtins.int = ...,
+        required_scl: _builtins.int = ...,
+        timeline_epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "required_scl", b"required_scl", "since", b"since", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangedPagesRequest: _TypeAlias = ChangedPagesRequest  # noqa: Y015
+
+@_typing.final
+class ChangedPagesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def page(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """in any order; may include pages that have not changed"""
+
+    def __init__(
+        self,
+        *,
+        page: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangedPagesReply: _TypeAlias = ChangedPagesReply  # noqa: Y015
+
+@_typing.final
 class PinRequest(_message.Message):
     """Keep an LSN readable in all segments of the volume that the node has, for PIN_S (volume/limits.py) from now on."""
 
