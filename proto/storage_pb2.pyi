@@ -1094,16 +1094,24 @@ class GossipRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ASK_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    LAYER_FORMAT_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """the node that asks,"""
+    layer_format: _builtins.int
+    """and the newest format that it can read"""
     @_builtins.property
     def ask(self) -> _containers.RepeatedCompositeFieldContainer[Global___GossipAsk]: ...
     def __init__(
         self,
         *,
         ask: _abc.Iterable[Global___GossipAsk] | None = ...,
+        node: _builtins.str = ...,
+        layer_format: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ask", b"ask"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ask", b"ask", "layer_format", b"layer_format", "node", b"node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,7 +3,7 @@
 Four times a second, and less often while this brings nothing, a node asks one random peer about the segments that both
 have. The request tells the node's SCLs. The answer brings log above them, a newer timeline, a newer membership or a higher
 VDL. It brings no log for segments that a writer streams log to. While answers help, the node asks again at once.
-Each answer also says which layers the peer can read (peer_formats.py).
+Requests and answers also say which layers their sender can read (peer_formats.py).
 
 If the peer's log begins above our SCL, the peer's layers are copied (copying.py). Layers are also copied to fill a
 replacement and to replace damaged layers. Copies run beside the gossip, from several peers at a time.
@@ -198,7 +198,8 @@ class Gossip:
         ]
         if not asks and self._host.formats.has_heard(node):
             return False
-        reply = await self._call(address, pb.GossipRequest(ask=asks))
+        request = pb.GossipRequest(ask=asks, node=self._host.id, layer_format=LAYER_FORMAT)
+        reply = await self._call(address, request)
         self._gained |= not self._host.formats.has_heard(node)
         self._host.formats.hear(node, reply.layer_format)
         wanted = {(ask.volume, ask.group) for ask in asks if not ask.no_frames}
@@ -236,6 +237,11 @@ class Gossip:
         elif answer.frames:
             await self._host.take_from_peer(segment, split_frames(answer.frames))
         return bool(answer.frames) and segment.chain.scl > before
+
+    def hear_asker(self, node: str, layer_format: int) -> None:
+        """Learn a peer's format from its request. A peer that started after us counts as silent, and is seldom asked."""
+        if any(peer.node == node for s in self._host.segments.values() for peer in s.place.peers):
+            self._host.formats.hear(node, layer_format)
 
     def answer(self, asks: "list[pb.GossipAsk]") -> pb.GossipReply:
         """Answer a peer. The first segments get log, as much as fits into the reply. For the others, the peer only learns

@@ -1,7 +1,7 @@
 """Remembers which layer formats the other nodes can read. Pure.
 
 The members of a group copy layers from each other. So a segment writes a new format only if all members can read it,
-replacements included. Nodes name their newest format in each gossip reply. Nothing is stored: after a start, and with a
+replacements included. Nodes name their newest format in each gossip message. Nothing is stored: after a start, and with a
 new member, a segment writes the oldest format until it has heard from all members.
 """
 

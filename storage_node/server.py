@@ -206,6 +206,7 @@ class StorageService:
         return pb.ScrubReply(**asdict(self._node.scrub.report))
 
     async def gossip(self, request: pb.GossipRequest) -> pb.GossipReply:
+        self._node.gossip.hear_asker(request.node, request.layer_format)
         return self._node.gossip.answer(list(request.ask))
 
     async def list_layers(self, request: pb.ListLayersRequest) -> pb.ListLayersReply:

@@ -28,7 +28,7 @@ async def _compacted(new_peers: str) -> Wired:
     wired = Wired()
     await wired.start()
     for peer in new_peers:
-        wired.node.host.formats.hear(peer, BLOCKS_FORMAT)
+        await wired.ask("Gossip", pb.GossipRequest(node=peer, layer_format=BLOCKS_FORMAT))
     writer = Writer(wired)
     for _ in range(DELTAS_MAX):
         await writer.tell(pages=(1, 2, 3, 5, 6, 9))
