@@ -78,6 +78,8 @@ def seal_frames(
     volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence[bytes], vdl: Lsn
 ) -> list[tuple[Lsn, bytes]]:
     """Put encoded records into as many frames as they need. Returns the last LSN of each frame, and the frame."""
+    if 0 < sum(map(len, records)) <= FRAME_BYTES_MAX:
+        return [(lsn_of(records[-1]), seal_frame(volume, group, epoch, records, vdl))]
     return [
         (lsn_of(portion[-1]), seal_frame(volume, group, epoch, portion, vdl))
         for portion in portions(records, FRAME_BYTES_MAX, len)
