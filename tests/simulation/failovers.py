@@ -336,6 +336,7 @@ _FAULTS: Final[Sequence[tuple[Any, float]]] = (
     (operator_backtracks_while_one_hears_nothing, 5),
     (faults.node_dies, 2),
     (faults.node_loses_power, 2),
+    (faults.bulk_file_is_torn, 3),
     (faults.zone_loses_power, 1),
     (faults.hosts_are_cut_off, 3),
     (faults.network_is_bad, 2),

@@ -111,6 +111,18 @@ async def node_loses_power(m: Mischief) -> None:
     await m.restart([m.some_node()], power_cut=True)
 
 
+async def bulk_file_is_torn(m: Mischief) -> None:
+    """A node's power is cut while a bulk file has frames, or the index of its layer, that are not synced."""
+    for _ in range(500):
+        name = m.some_node()
+        node = m.world.nodes[name]
+        if node.process is not None and any(".bulk." in path for path in node.disk.unsynced()):
+            node.disk.faults.loses = m.dice.choice(["beginning", "end"])
+            await m.restart([name], power_cut=True)
+            return
+        await asyncio.sleep(0.002)
+
+
 async def zone_loses_power(m: Mischief) -> None:
     zone = m.dice.choice(["az1", "az2", "az3"])
     await m.restart([name for name, az in m.world.zones.items() if az == zone], power_cut=True)
@@ -599,6 +611,7 @@ def _all_others_hold_what_is_on(world: World, name: str) -> bool:
 FAULTS: Final[list[tuple[Fault, float]]] = [
     (node_dies, 3),
     (node_loses_power, 4),
+    (bulk_file_is_torn, 3),
     (zone_loses_power, 2),
     (zone_and_one_more_lose_power, 1),
     (everything_loses_power, 1),

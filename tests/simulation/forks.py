@@ -601,6 +601,7 @@ class ForkMischief(Mischief):
 _FAULTS: Final[Sequence[tuple[Fault, float]]] = (
     (faults.node_dies, 3),
     (faults.node_loses_power, 4),
+    (faults.bulk_file_is_torn, 3),
     (faults.zone_loses_power, 2),
     (faults.everything_loses_power, 1),
     (faults.writer_dies, 3),

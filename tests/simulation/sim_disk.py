@@ -273,6 +273,10 @@ class SimDisk:
         """How much of each file in the folder was promised."""
         return {path: inode.synced for path, inode in self._names.items() if _parent(path) == folder}
 
+    def unsynced(self) -> tuple[str, ...]:
+        """The files with bytes that no sync has covered."""
+        return tuple(path for path, inode in self._names.items() if inode.synced < len(inode.data))
+
     def unsync(self, folder: str, since: dict[str, int]) -> None:
         """The syncs of these files since then were lies: a power cut finds out."""
         for path in self.synced(folder):
