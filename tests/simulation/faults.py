@@ -113,14 +113,13 @@ async def node_loses_power(m: Mischief) -> None:
 
 async def bulk_file_is_torn(m: Mischief) -> None:
     """A node's power is cut while a bulk file has frames, or the index of its layer, that are not synced."""
-    for _ in range(500):
-        name = m.some_node()
-        node = m.world.nodes[name]
-        if node.process is not None and any(".bulk." in path for path in node.disk.unsynced()):
-            node.disk.faults.loses = m.dice.choice(["beginning", "end"])
-            await m.restart([name], power_cut=True)
-            return
-        await asyncio.sleep(0.002)
+    for _ in range(1000):
+        for name, node in m.world.nodes.items():
+            if node.process is not None and any(".bulk." in path for path in node.disk.unsynced()):
+                node.disk.faults.loses = m.dice.choice(["beginning", "end"])
+                await m.restart([name], power_cut=True)
+                return
+        await asyncio.sleep(0.003)
 
 
 async def zone_loses_power(m: Mischief) -> None:
