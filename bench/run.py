@@ -78,7 +78,6 @@ def _copy(size_bytes: int, side: Side) -> Sample:
         seconds = copy_rows(connection, size_bytes)
         cpu_s = cpu_seconds(side.pids()) - before
         connection.execute(f"DROP TABLE {TABLE}")
-    until_idle(side.pids())
     os.sync()  # the next database must not wait for this one's data
     return Sample(size_bytes / 1e6 / seconds, 1e9 * cpu_s / size_bytes)
 
@@ -131,7 +130,6 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
             say(f"filling pgbench's tables: {side.name}")
             pgbench.fill(side)
         os.sync()
-        until_idle([pid for side in sides for pid in side.pids()])
         for work in works(settings):
             if re.search(settings.only, work.name):
                 _add_lines(table, work, sides)
@@ -146,6 +144,8 @@ def _add_lines(table: TextTable, work: Work, sides: Sequence[Side]) -> None:
         for number in range(work.rounds):
             first = number % len(sides)
             for side in (*sides[first:], *sides[:first]):
+                # Compaction of one database must not take processor time from another.
+                until_idle([pid for each in sides for pid in each.pids()], look_s=0.2)
                 samples[side].append(work.sample(side))
     except (BenchFailed, psycopg.Error) as error:
         say(f"{work.name}: {error}")
