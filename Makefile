@@ -117,7 +117,7 @@ bench-idle: $(VENV)/dev-ready ## measure the processor time of an idle cluster
 bench-recovery: $(VENV)/dev-ready ## measure the time from kill -9 of the writer to the next commit
 	@$(BIN)/python -m bench.recovery $(ARGS)
 
-bench-cold: $(VENV)/dev-ready ## measure reads of a table that nobody has in memory, as root: make bench-cold ARGS="--size 200MB"
+bench-cold: $(VENV)/dev-ready ## measure reads of a table that nobody has in memory: make bench-cold ARGS="--size 200MB"
 	@$(BIN)/python -m bench.cold $(ARGS)
 
 bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-failover ARGS="--failovers 10 --sizes 10MB"

@@ -33,6 +33,7 @@ import volume_client.writing.lease_keeper
 from control_plane.decisions import model
 from db_instance.config import InstanceConfig
 from db_instance.instance import DbInstance
+from db_instance.private_layer import PrivateLayer
 from db_instance.server import InstanceService
 from proto import control_pb2
 from tests.simulation import control, faults
@@ -43,13 +44,14 @@ from tests.simulation.lineage import Append, Lineage, Past
 from tests.simulation.log_server import LogServer, ServerGone, Site, lsn_of
 from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.process import Process
-from tests.simulation.sim_cache import SimCacheFiles
+from tests.simulation.sim_cache import SimCacheFiles, compare_with_storage
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
 from volume.errors import VolumeError
 from volume.ids import Lsn, VolumeId
 from volume.limits import MIB
+from volume_client.local.cache import CacheState, LocalCache
 
 SECONDS: Final = 12.0
 _QUIET_S: Final = 120.0
@@ -143,7 +145,22 @@ class FailoverWorld(UnwatchedWorld):
             config, host, machine.clock, self.dice, self.site.kind, self.site.mount, machine.cache_files
         )
         await host.serve(config.listen, InstanceService(machine.instance).handlers())
+        watching = asyncio.create_task(self._watch_cache(machine, machine.instance.local_cache))
+        watching.add_done_callback(self._on_ended)
         await machine.instance.run(asyncio.Event())
+
+    async def _watch_cache(self, machine: Machine, cache: LocalCache) -> None:
+        """Once for each mount. The server itself has read its few pages before the cache is ready."""
+        judged = None
+        while True:
+            await asyncio.sleep(0.3)
+            mount = self.site.mounts.get(machine.folder / "volume")
+            if mount is not None and mount is not judged and cache.state is CacheState.OK:
+                judged = mount
+                store = mount.store._view if isinstance(mount.store, PrivateLayer) else mount.store
+                if store.runs.local is cache:
+                    with suppress(VolumeError):
+                        await compare_with_storage(cache, store)
 
     async def stop_writer(self, machine: Machine) -> None:  # type: ignore[override]
         """kill -9 of the instance; the watchdog ends its server."""

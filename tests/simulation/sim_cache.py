@@ -1,14 +1,16 @@
-"""The files of a local cache on a simulated disk, which is slow, loses writes, damages bytes and fails."""
+"""The files of a local cache on a simulated disk, which is slow, loses writes, tears the index and fails."""
 
 import asyncio
 import errno
 import random
 from collections.abc import Sequence
 
+from volume.ids import GroupId, PageNumber
 from volume.limits import GIB, PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
 from volume_client.local.cache import CacheState, LocalCache
 from volume_client.local.files import Piece
+from volume_client.view import View
 from volume_client.volume import Volume
 
 
@@ -20,13 +22,15 @@ class SimCacheFiles:
         self.free = 100 * GIB
         self.fails = False
         self.writes = 0
+        self.in_memory_rate = 0.5
         self._dice = dice
         self._fault_rate = fault_rate
 
     def copy(self) -> "SimCacheFiles":
-        """The files as another process would find them, if their process died now."""
+        """The files as another process would find them, if the power failed now."""
         found = SimCacheFiles(self._dice, self._fault_rate)
-        found.pages, found.index = dict(self.pages), self.index
+        found.pages = {at: page for at, page in self.pages.items() if self._dice.random() < 0.9}
+        found.index = self.index
         return found
 
     def _is_unlucky(self) -> bool:
@@ -44,7 +48,7 @@ class SimCacheFiles:
         await self._wait()
 
     def read_now(self, offset: int, size: int) -> bytes | None:
-        return None if self.fails or self._dice.random() < 0.5 else self._read(offset, size)
+        return None if self.fails or self._dice.random() >= self.in_memory_rate else self._read(offset, size)
 
     async def read(self, offset: int, size: int) -> bytes:
         data = self._read(offset, size)
@@ -81,6 +85,19 @@ class SimCacheFiles:
 async def until_checked(cache: LocalCache) -> None:
     while cache.state in (CacheState.WAITING, CacheState.CHECKING):
         await asyncio.sleep(0.01)
+
+
+async def compare_with_storage(cache: LocalCache, store: Volume | View) -> None:
+    """Judge the first pages in the cache, then read them, so that the next role finds some. Raises VolumeError."""
+    pages = [PageNumber(page) for page in range(1, 41)]
+    if cached := await cache.read(pages):
+        stored = await store._fetch(GroupId(0), list(cached))
+        still = await cache.read(pages)
+        for (page, data), version in zip(cached.items(), stored, strict=True):
+            if store.runs.local is cache and still.get(page) == data:
+                assert data == version.data, f"the local cache has an old page {page}"
+    await store.read(pages[::-1])
+    await store.read(pages)
 
 
 class LeftCaches:

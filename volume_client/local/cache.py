@@ -85,6 +85,9 @@ class LocalCache:
 
     async def read_run(self, run: range) -> bytes | None:
         """The content of neighbouring pages at the moment of return, if the cache has all of them."""
+        # An earlier `get_run` has made the kernel begin to read. If it is done by now, no thread is needed.
+        if ready := self.get_run(run):
+            return bytes(ready)
         if not self.has(run):
             return None
         try:
@@ -99,7 +102,7 @@ class LocalCache:
         """Those of the ascending pages that the cache has, each as it was at some moment of this call."""
         found = {}
         for run in self._index.runs_of(self._index.among(pages)):
-            if data := bytes(self.get_run(run) or await self.read_run(run) or b""):
+            if data := await self.read_run(run):
                 for at, page in enumerate(run):
                     found[PageNumber(page)] = data[at * PAGE_SIZE_BYTES : (at + 1) * PAGE_SIZE_BYTES]
         return found

@@ -1,7 +1,10 @@
 """Files on a volume: when they are durable."""
 
+import asyncio
 import stat
 from pathlib import Path
+
+import pytest
 
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT
@@ -9,7 +12,9 @@ from db_instance.private_layer import PrivateLayer
 from db_instance.volume_files import LocalPages, VolumeFiles
 from tests.simulation.sim_clock import SimClock
 from tests.unit.db_instance.test_private_layer import ViewInMemory
+from tests.unit.volume_client.volume_world import World, in_world, page
 from volume.ids import Lsn
+from volume_client.view import View
 
 
 class EmptyView(ViewInMemory):
@@ -33,3 +38,35 @@ async def test_a_flush_waits_for_what_the_background_has_committed_a_moment_ago(
     await files.flush()
     assert store.awaited >= committed
     store.close()
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_read_that_waits_for_storage_sees_a_write_that_overtakes_it(
+    tmp_path: Path, is_committed: bool
+) -> None:
+    old, new = page("old"), page("new")
+
+    async def scene(world: World) -> None:
+        volume = await world.open("w")
+        files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        await files.open(0, 0)
+        ino = await files.call(files.tree.names.create, ROOT, b"file", stat.S_IFREG | 0o600, 0, 0)
+        await files.call(files.tree.write, ino, 0, 4 * old)
+        await files.flush()
+        view = await View.open(
+            world.control_of("r")[0], SimClock(), world.dice, volume.read_point(), "az1", 1 << 20
+        )
+        layer = PrivateLayer(view, tmp_path)
+        files = VolumeFiles(layer, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        await files.open(0, 0)
+        await files.call(files.tree.read, ino, 0, 1)
+        assert files.tree.run_of(ino, 0, 4 * len(old))
+        reading = asyncio.create_task(files.read(ino, 0, 4 * len(old)))
+        await asyncio.sleep(1e-6)
+        files.tree.write(ino, 0, 2 * new)
+        if is_committed:
+            await files.sync(ino)
+        assert await reading == files.read_now(ino, 0, 4 * len(old)) == 2 * new + 2 * old
+        layer.close()
+
+    in_world(scene)

@@ -154,6 +154,7 @@ def test_a_commit_overtakes_a_read(from_storage: bool) -> None:
         if from_storage:
             await files.erase()
         volume, cache = await _open(world, files)
+        files.in_memory_rate = 0.0
         reading = asyncio.create_task(volume.runs.read_run(RUN))
         await asyncio.sleep(1e-6)
         volume.commit({PAGES[0]: NEW})
