@@ -70,6 +70,26 @@ class VolumeBusy(VolumeError):
     """The request is refused for now, because a limit is reached."""
 
 
+class StoreUnavailable(VolumeError):
+    """An object store cannot be reached, or refuses the request."""
+
+
+class ObjectMissing(VolumeError):
+    """The object store has no object of that name."""
+
+
+class ObjectExists(VolumeError):
+    """The object store has an object of that name already, and keeps it."""
+
+
+class ArchiveDamaged(VolumeError):
+    """An object of a backup is missing, or does not match its checksum."""
+
+
+class NotRestorable(VolumeError):
+    """The backup does not have what was asked for."""
+
+
 class Internal(VolumeError):
     """The other process has a bug. Its log has the traceback."""
 

@@ -12,6 +12,7 @@ _PACKAGES: Final = (
     "volume",
     "runtime",
     "clients",
+    "archive",
     "volume_client",
     "storage_node",
     "db_instance",
@@ -24,6 +25,9 @@ _SERVICES: Final = {"storage_node", "db_instance", "endpoints", "control_plane"}
 
 PURE: Final = (
     "volume/",
+    "archive/contents.py",
+    "archive/envelope.py",
+    "archive/pieces.py",
     "storage_node/segment/",
     "control_plane/decisions/",
     "endpoints/choice.py",
@@ -82,13 +86,14 @@ MAY_IMPORT: Final = {
     "volume": set[str](),
     "runtime": {"volume", "proto"},
     "clients": {"volume", "runtime", "proto"},
-    "storage_node": {"volume", "runtime", "proto", "clients"},
+    "archive": {"volume", "runtime"},
+    "storage_node": {"archive", "volume", "runtime", "proto", "clients"},
     "volume_client": {"volume", "runtime", "proto", "clients"},
     "db_instance": {"volume", "volume_client", "runtime", "proto", "clients"},
     "endpoints": {"volume", "runtime", "proto", "clients"},
     "launcher": {"volume", "runtime", "proto", "clients"},
-    "control_plane": {"volume", "runtime", "proto", "clients", "launcher"},
-    "sixfold": {"volume", "runtime", "proto", "clients", "launcher", "control_plane", "endpoints"},
+    "control_plane": {"archive", "volume", "runtime", "proto", "clients", "launcher"},
+    "sixfold": {"archive", "volume", "runtime", "proto", "clients", "launcher", "control_plane", "endpoints"},
 }
 """The command line asks the control plane. It shares the words for the answers, and the rule where an endpoint leads."""
 

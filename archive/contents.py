@@ -1,0 +1,164 @@
+"""What an archive contains, and under which names. Pure.
+
+    index/NUMBER        the index; the highest number counts
+    log/SPAN/LSN        a piece: the log of all groups above this LSN (pieces.py)
+    bases/VOLUME-LSN-*  a base: the list of layers that hold the volume as of one commit
+    layers/IDENTITY.N   a part of a layer file; bases share layers
+
+An object is written after everything that it names, and only if its name is free. So of two uploaders one wins, and the
+other goes on from there.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
+from volume.limits import MIB
+from volume.timeline import Timeline
+
+PART_BYTES: Final = 16 * MIB
+"""A layer is stored in parts of this size, so an upload needs little memory and can be continued."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """A durable place in a volume's log."""
+
+    lsn: Lsn
+    time_us: int
+    """Of the last commit up to here."""
+    timeline: Timeline
+    """Final up to `lsn`."""
+    ends: tuple[Lsn, ...]
+    """By group: its last record up to here; 0 if it has none."""
+
+    def end_of(self, group: int) -> Lsn:
+        return self.ends[group] if group < len(self.ends) else LSN_ZERO
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """What a restore needs besides the pages."""
+
+    segment_size: int
+    window_s: int = 0
+    engine: str = "postgres"
+    settings: tuple[str, ...] = ()
+    """The engine's, each NAME=VALUE."""
+    locale: str = ""
+    owner: int = 0
+    """As in Database. A restored cluster needs another number."""
+    history: int = 0
+    """The highest history number that the cluster's engine has used."""
+
+
+@dataclass(frozen=True, slots=True)
+class ArchivedLayer:
+    """A layer file. The fields from `kind` to `emptied` are those of a storage node's LayerInfo."""
+
+    kind: str
+    lsn_from: Lsn
+    lsn_to: Lsn
+    page_count: int
+    size_bytes: int
+    crc: int
+    commit_lsn: Lsn
+    commit_us: int
+    emptied: int
+    head: bytes = b""
+    tail: bytes = b""
+    """The first and the last bytes of the file: all that a node reads to open it."""
+
+    @property
+    def name(self) -> str:
+        return f"layers/{self.kind}-{self.lsn_from:x}-{self.lsn_to:x}-{self.size_bytes}-{self.crc:08x}"
+
+    @property
+    def parts(self) -> list[str]:
+        return [f"{self.name}.{number}" for number in range(-(-self.size_bytes // PART_BYTES))]
+
+
+@dataclass(frozen=True, slots=True)
+class Base:
+    mark: Mark
+    """A commit. The layers can be read as of it. As in a fork, the newest ones may also have later or annulled log."""
+    layers: tuple[tuple[ArchivedLayer, ...], ...]
+    """By group, newest first."""
+    nodes: tuple[str, ...] = ()
+    """By group: the node whose layers these are."""
+
+    def layers_of(self, group: GroupId) -> tuple[ArchivedLayer, ...]:
+        return self.layers[group] if group < len(self.layers) else ()
+
+    def complete(self, group: GroupId) -> Lsn:
+        """The layers have every record of the group up to here. This LSN itself may be annulled."""
+        return max((layer.lsn_to for layer in self.layers_of(group)), default=LSN_ZERO)
+
+
+@dataclass(frozen=True, slots=True)
+class BaseEntry:
+    name: str
+    lsn: Lsn
+    time_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class Span:
+    """Unbroken log of one volume. A backtrack begins a new span, and so does log that the nodes have lost."""
+
+    number: int
+    volume: VolumeId
+    since_us: int
+    """Times after this one belong to the span, until the next span begins."""
+    start: Mark
+    """Where its log began. Retention may have deleted the log below its first base."""
+    facts: Facts
+    bases: tuple[BaseEntry, ...] = ()
+    """Ascending. The span can be restored from the first one on."""
+    whole: bool = False
+    """It has all log until the next span begins."""
+
+    @property
+    def folder(self) -> str:
+        return f"log/{self.number}"
+
+    def piece_name(self, after: Lsn) -> str:
+        return f"{self.folder}/{after:016x}"
+
+
+@dataclass(frozen=True, slots=True)
+class KeptSnapshot:
+    """A base that stays until a user deletes it. It needs no log."""
+
+    name: str
+    base: BaseEntry
+    facts: Facts
+
+
+@dataclass(frozen=True, slots=True)
+class ArchiveIndex:
+    identity: str
+    """Random. Only the cluster that knows it writes here; a restored one does not."""
+    cluster: str
+    number: int = 1
+    spans: tuple[Span, ...] = ()
+    """Oldest first."""
+    snapshots: tuple[KeptSnapshot, ...] = ()
+
+    def span(self, number: int) -> Span | None:
+        return next((each for each in self.spans if each.number == number), None)
+
+    def with_span(self, span: Span) -> "ArchiveIndex":
+        spans = {each.number: each for each in (*self.spans, span)}
+        return replace(self, spans=tuple(spans.values()))
+
+    @property
+    def bases(self) -> list[BaseEntry]:
+        return [
+            *(base for span in self.spans for base in span.bases),
+            *(each.base for each in self.snapshots),
+        ]
+
+
+def index_name(number: int) -> str:
+    return f"index/{number:016x}"

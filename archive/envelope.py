@@ -1,0 +1,45 @@
+"""The bytes of an index, a base, or a piece's head. Pure.
+
+"SXARCHIV", u16 format, u16 cipher (0: none), u32 size of the JSON, u32 crc32c of the JSON; then the JSON
+"""
+
+import json
+import struct
+from typing import Final, TypeVar, cast
+
+from volume.errors import ArchiveDamaged, UnknownFormat
+from volume.page import checksum
+from volume.typed_json import MALFORMED, as_json, typed
+
+T = TypeVar("T")
+
+ARCHIVE_FORMAT: Final = 1
+_MAGIC: Final = b"SXARCHIV"
+_HEADER: Final = struct.Struct("<8sHHII")
+
+
+def wrap(value: object) -> bytes:
+    body = as_json(value)
+    return _HEADER.pack(_MAGIC, ARCHIVE_FORMAT, 0, len(body), checksum(body)) + body
+
+
+def wrapped_size(data: bytes, name: str) -> int:
+    """The size of the envelope with which the data begins. Raises ArchiveDamaged, UnknownFormat."""
+    if len(data) < _HEADER.size or not data.startswith(_MAGIC):
+        raise ArchiveDamaged(f"read {name}: it is damaged, or no part of a backup of Sixfold")
+    _, format, cipher, size, _ = _HEADER.unpack_from(data)
+    if format != ARCHIVE_FORMAT or cipher:
+        raise UnknownFormat(f"read {name}: format {format} with cipher {cipher} needs a later release")
+    return _HEADER.size + int(size)
+
+
+def unwrap(kind: type[T], data: bytes, name: str) -> T:
+    """Raises ArchiveDamaged, UnknownFormat."""
+    size = wrapped_size(data, name)
+    body = data[_HEADER.size : size]
+    if len(data) < size or checksum(body) != _HEADER.unpack_from(data)[-1]:
+        raise ArchiveDamaged(f"read {name}: it is damaged, its checksum differs")
+    try:
+        return cast(T, typed(kind, json.loads(body)))
+    except (*MALFORMED, AssertionError):
+        raise UnknownFormat(f"read {name}: this release does not know its fields") from None

@@ -1,0 +1,164 @@
+"""Finds out what makes the volume as of a time, the archive's end, or a kept snapshot."""
+
+import asyncio
+from bisect import bisect_right
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+from archive.contents import ArchivedLayer, ArchiveIndex, Base, Facts, Mark, Span
+from archive.pieces import Piece, Section
+from archive.store import Archive
+from volume.errors import ArchiveDamaged, NotRestorable
+from volume.ids import Epoch, GroupId, Lsn
+from volume.redo_record import commit_of, lsn_of
+from volume.timeline import Timeline
+
+_END_US: Final = 2**63 - 1
+_HEADS_AT_ONCE: Final = 16
+_ROOM: Final = 1 << 40
+"""As after a fork, the restored volume's own log begins far above its source's."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupRecipe:
+    """A group is its layers, and those records of the sections that lie in (complete, end]."""
+
+    layers: tuple[ArchivedLayer, ...]
+    complete: Lsn
+    """As in Base: it may be annulled, or above `end`."""
+    end: Lsn
+    sections: tuple[Section, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Recipe:
+    mark: Mark
+    """The last commit that is restored."""
+    facts: Facts
+    base: Base
+    pieces: tuple[Piece, ...] = ()
+    is_end: bool = False
+    """The archive has no later commit. If a later time was asked for, the cluster may have had more by then."""
+
+    @property
+    def groups(self) -> list[GroupId]:
+        return [GroupId(group) for group in range(len(self.mark.ends))]
+
+    @property
+    def timeline(self) -> Timeline:
+        """The restored volume's first timeline, in which nothing above the commit counts."""
+        lsn, old = self.mark.lsn, self.mark.timeline
+        top = max([lsn, *map(self.base.complete, self.groups), *(up_to for _, up_to in old.annulled)])
+        return old.annul(Epoch(old.epoch + 1), lsn, Lsn(top + _ROOM))
+
+    def of_group(self, group: GroupId) -> GroupRecipe:
+        complete, end = self.base.complete(group), self.mark.end_of(group)
+        needed = (each for each in self.pieces if complete < min(end, each.head.end.end_of(group)))
+        sections = tuple(section for each in needed if (section := each.sections.get(group)))
+        return GroupRecipe(self.base.layers_of(group), complete, end, sections)
+
+
+async def recipe_of_snapshot(archive: Archive, index: ArchiveIndex, name: str) -> Recipe:
+    """Raises NotRestorable."""
+    for snapshot in index.snapshots:
+        if snapshot.name == name:
+            base = await archive.base(snapshot.base)
+            return Recipe(base.mark, snapshot.facts, base)
+    kept = ", ".join(each.name for each in index.snapshots) or "none"
+    raise NotRestorable(f"{archive.url} keeps no snapshot called {name!r}; it keeps: {kept}")
+
+
+async def recipe_at(archive: Archive, index: ArchiveIndex, time_us: int | None = None) -> Recipe:
+    """The last commit up to that time in the volume that clients used then; without a time, the archive's last one.
+
+    Raises NotRestorable, ArchiveDamaged.
+    """
+    span = _span_at(archive.url, index, time_us)
+    until_us = _END_US if time_us is None else time_us
+    base = await archive.base([each for each in span.bases if each.time_us <= until_us][-1])
+    pieces: list[Piece] = []
+    async for piece in pieces_from(archive, span, base.mark.lsn, until_us):
+        pieces.append(piece)
+    is_last = not pieces or pieces[-1].head.end.time_us <= until_us
+    mark = await _last_commit(archive, base.mark, pieces, until_us)
+    if is_last and not span.whole and span != index.spans[-1] and time_us not in (None, mark.time_us):
+        raise NotRestorable(f"the backup at {archive.url} has a gap after {_text(mark.time_us)}")
+    needed = tuple(each for each in pieces if each.head.after < mark.lsn)
+    return Recipe(mark, span.facts, base, needed, is_last and (time_us is None or span == index.spans[-1]))
+
+
+def earliest_us(span: Span) -> int:
+    """The first time that can be restored from a span with a base."""
+    return max(span.since_us + 1, span.bases[0].time_us)
+
+
+def _span_at(url: str, index: ArchiveIndex, time_us: int | None) -> Span:
+    usable = [span for span in index.spans if span.bases]
+    if not usable:
+        raise NotRestorable(f"the backup at {url} is not restorable yet: its first copy is not complete")
+    if time_us is None:
+        return usable[-1]
+    begun = [span for span in index.spans if span.since_us < time_us]
+    if begun and begun[-1].bases and earliest_us(begun[-1]) <= time_us:
+        return begun[-1]
+    later = [earliest_us(span) for span in usable if earliest_us(span) > time_us]
+    advice = f"the next time that it has is {_text(later[0] + 999_999)}" if later else "it ends before"
+    raise NotRestorable(f"the backup at {url} does not have {_text(time_us)}; {advice}")
+
+
+async def pieces_from(
+    archive: Archive, span: Span, lsn: Lsn, until_us: int = _END_US
+) -> AsyncIterator[Piece]:
+    """The chain of pieces from a base's LSN on, to the first one with a commit after that time. Raises ArchiveDamaged."""
+    starts = await archive.piece_starts(span)
+    ahead: dict[Lsn, Piece | None] = {}
+    while True:
+        if lsn not in ahead:
+            at = bisect_right(starts, lsn)
+            wanted = [lsn, *starts[at : at + _HEADS_AT_ONCE - 1]]
+            heads = await asyncio.gather(
+                *(archive.piece(span, each) for each in wanted), return_exceptions=True
+            )
+            if isinstance(heads[0], BaseException):
+                raise heads[0]
+            ahead = {
+                a: head for a, head in zip(wanted, heads, strict=True) if not isinstance(head, BaseException)
+            }
+        if (piece := ahead[lsn]) is None:
+            break
+        yield piece
+        if piece.head.end.time_us > until_us:
+            return
+        lsn = piece.head.end.lsn
+    if (starts and starts[-1] >= lsn) or any(base.lsn > lsn for base in span.bases):
+        raise ArchiveDamaged(f"the backup at {archive.url} is damaged: {span.piece_name(lsn)} is missing")
+
+
+async def _last_commit(archive: Archive, start: Mark, pieces: list[Piece], until_us: int) -> Mark:
+    marks = [start, *(each.head.end for each in pieces)]
+    for before, piece in reversed(list(zip(marks, pieces, strict=False))):
+        head = piece.head
+        if head.commit_lsn == head.end.lsn and head.end.time_us <= until_us:
+            return head.end
+        if head.commit_lsn and (found := await _commit_within(archive, before, piece, until_us)):
+            return found
+    return start
+
+
+async def _commit_within(archive: Archive, before: Mark, piece: Piece, until_us: int) -> Mark | None:
+    log = {group: await archive.records(section) for group, section in piece.sections.items()}
+    commits = (commit_of(record) for records in log.values() for _, record in records)
+    last = max((each for each in commits if each and each.time_us <= until_us), default=None)
+    if last is None:
+        return None
+    ends = []
+    for group in map(GroupId, range(len(piece.head.end.ends))):
+        lsns = (lsn_of(record) for _, record in log.get(group, ()))
+        ends.append(max((lsn for lsn in lsns if lsn <= last.lsn), default=before.end_of(group)))
+    return Mark(last.lsn, last.time_us, piece.head.end.timeline, tuple(ends))
+
+
+def _text(time_us: int) -> str:
+    return f"{datetime.fromtimestamp(time_us // 10**6, UTC):%Y-%m-%d %H:%M:%S} UTC"

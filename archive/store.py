@@ -1,0 +1,125 @@
+"""Reads an archive's objects and checks them, and changes its index.
+
+Every method raises StoreUnavailable, ArchiveDamaged and UnknownFormat. A listing only says where to look: each index and
+each piece leads to the name of the next one.
+"""
+
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, Base, BaseEntry, Span, index_name
+from archive.envelope import unwrap, wrap, wrapped_size
+from archive.pieces import Piece, Section, decode_piece
+from runtime.objects import Objects
+from volume.errors import (
+    ArchiveDamaged,
+    InvalidRequest,
+    NotRestorable,
+    ObjectExists,
+    ObjectMissing,
+    VolumeBusy,
+)
+from volume.ids import Lsn, PageNumber
+
+_HEAD_BYTES: Final = 4096
+"""Most heads of pieces are shorter."""
+
+_INDEXES_KEPT: Final = 16
+"""Old indexes keep their names taken, so a slow uploader cannot write one of them again."""
+
+_TRIES: Final = 8
+
+
+class Archive:
+    def __init__(self, objects: Objects) -> None:
+        self.objects: Final = objects
+        self.url: Final = objects.url
+
+    async def index(self) -> ArchiveIndex:
+        """The newest index. Raises NotRestorable if there is none."""
+        number, data = max(await self._numbers("index"), default=1) - 1, None
+        with suppress(ObjectMissing):
+            while True:
+                data = await self.objects.get(index_name(number + 1))
+                number += 1
+        if data is None:
+            raise NotRestorable(f"there is no backup at {self.url}")
+        return replace(unwrap(ArchiveIndex, data, f"{self.url}/{index_name(number)}"), number=number)
+
+    async def claim(self, identity: str, cluster: str) -> ArchiveIndex:
+        """Begin an archive in an empty place, or find our own there. Raises InvalidRequest."""
+        with suppress(NotRestorable):
+            return await self.own_index(identity)
+        if any((await self.objects.sizes()).values()):
+            raise InvalidRequest(f"{self.url} is not empty, and is no whole backup; choose an empty place")
+        with suppress(ObjectExists):
+            await self.objects.put(index_name(1), wrap(ArchiveIndex(identity, cluster)))
+        return await self.own_index(identity)
+
+    async def own_index(self, identity: str) -> ArchiveIndex:
+        """Raises InvalidRequest if the archive is another cluster's."""
+        index = await self.index()
+        if index.identity != identity:
+            raise InvalidRequest(f"{self.url} holds the backup of another cluster; choose an empty place")
+        return index
+
+    async def change(self, identity: str, rule: Callable[[ArchiveIndex], ArchiveIndex]) -> ArchiveIndex:
+        """Apply a rule to the newest index. If somebody else is quicker, apply it to theirs."""
+        for _ in range(_TRIES):
+            old = await self.own_index(identity)
+            if (new := rule(old)) == old:
+                return old
+            new = replace(new, number=old.number + 1)
+            with suppress(ObjectExists):
+                await self.objects.put(index_name(new.number), wrap(new))
+                if new.number > _INDEXES_KEPT:
+                    await self.objects.delete([index_name(new.number - _INDEXES_KEPT)])
+                return new
+        raise VolumeBusy(f"change the index of {self.url}: others change it all the time")
+
+    async def base(self, entry: BaseEntry) -> Base:
+        return unwrap(Base, await self._needed(entry.name), f"{self.url}/{entry.name}")
+
+    async def piece_starts(self, span: Span) -> list[Lsn]:
+        """The LSNs after which the listed pieces begin, ascending."""
+        return [Lsn(each) for each in await self._numbers(span.folder)]
+
+    async def piece(self, span: Span, after: Lsn) -> Piece | None:
+        """The head of the piece that begins after this LSN; None if there is none."""
+        name = span.piece_name(after)
+        try:
+            data = await self.objects.get(name, 0, _HEAD_BYTES)
+        except ObjectMissing:
+            return None
+        if (size := wrapped_size(data, name)) > len(data):
+            data = await self._needed(name, 0, size)
+        return decode_piece(name, data)
+
+    async def records(self, section: Section) -> list[tuple[PageNumber, bytes]]:
+        """Each record's page and bytes, ascending by LSN."""
+        return list(section.records(await self._needed(section.name, section.offset, section.size)))
+
+    async def layer_bytes(self, layer: ArchivedLayer, offset: int, size: int) -> bytes:
+        """A range of a layer file; fewer bytes at its end. The reader checks them: the file has checksums of its own."""
+        found, end = [], min(offset + size, layer.size_bytes)
+        while offset < end:
+            number, within = divmod(offset, PART_BYTES)
+            wanted = min(end - offset, PART_BYTES - within)
+            found.append(await self._needed(layer.parts[number], within, wanted))
+            if len(found[-1]) != wanted:
+                raise ArchiveDamaged(f"the backup at {self.url} is damaged: {layer.parts[number]} is cut off")
+            offset += wanted
+        return b"".join(found)
+
+    async def _needed(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
+        try:
+            return await self.objects.get(name, offset, size)
+        except ObjectMissing:
+            raise ArchiveDamaged(f"the backup at {self.url} is damaged: {name} is missing") from None
+
+    async def _numbers(self, folder: str) -> list[int]:
+        names = (name.removeprefix(f"{folder}/") for name in await self.objects.sizes(folder))
+        return sorted(int(name, 16) for name in names if re.fullmatch("[0-9a-f]{16}", name))

@@ -1,0 +1,92 @@
+"""A bucket of S3, Google Cloud Storage or Azure as Objects (objects.py). obstore is loaded with the first bucket."""
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from typing import Any, Final
+
+from runtime.object_access import MACHINE_ROLE, Access
+from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
+
+_CLIENT: Final = {"timeout": "120s", "connect_timeout": "5s"}
+_RETRIES: Final = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
+"""Few, so that `status` soon names the trouble. Callers try again."""
+
+
+class Bucket:
+    def __init__(self, access: Access) -> None:
+        access.check()
+        from obstore import exceptions, store
+
+        self.url = access.url
+        self._access = access
+        self._errors = exceptions
+        options: dict[str, Any] = {
+            "config": {name: value for name, value in access.keys.items() if name != MACHINE_ROLE},
+            "client_options": {**_CLIENT, "allow_http": access.keys.get("endpoint", "").startswith("http:")},
+            "retry_config": _RETRIES,
+        }
+        try:
+            with _hidden_variables(() if MACHINE_ROLE in access.keys else ("AWS_", "GOOGLE_", "AZURE_")):
+                self._store = store.from_url(access.url, **options)
+        except (exceptions.BaseError, ValueError):  # the text may quote a part of a key
+            raise InvalidRequest(f"open {self.url}: its keys are incomplete or malformed") from None
+
+    async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
+        with self._doing(f"write {name}"):
+            await self._store.put_async(
+                name, data, mode="overwrite" if replace else "create", use_multipart=False
+            )
+
+    async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
+        with self._doing(f"read {name}"), suppress(FileNotFoundError):
+            if size is not None:
+                return bytes(await self._store.get_range_async(name, start=offset, length=size))
+            return bytes(await (await self._store.get_async(name)).bytes_async())[offset:]
+        raise ObjectMissing(f"{self.url} has no {name}")
+
+    async def sizes(self, folder: str = "") -> dict[str, int]:
+        with self._doing("list objects"):
+            listed = self._store.list(folder or None, chunk_size=1000)
+            return {each["path"]: each["size"] async for page in listed for each in page}
+
+    async def delete(self, names: Sequence[str]) -> None:
+        with self._doing("delete objects"):
+            try:
+                await self._store.delete_async(list(names))
+            except FileNotFoundError:  # some stores stop at an object that is gone
+                for name in names:
+                    with suppress(FileNotFoundError):
+                        await self._store.delete_async(name)
+
+    @contextmanager
+    def _doing(self, doing: str) -> Iterator[None]:
+        try:
+            yield
+        except self._errors.AlreadyExistsError:
+            raise ObjectExists(f"{doing} in {self.url}: it exists") from None
+        except (self._errors.BaseError, OSError, ValueError, NotImplementedError) as error:
+            reason = _reason(self._access.without_secrets(str(error)))
+            raise StoreUnavailable(f"{doing} in {self.url}: {reason}") from None
+
+
+def _reason(text: str) -> str:
+    """One line of obstore's long text. Of a server's answer only the codes stay: the rest may quote the request."""
+    if status := re.search(r"status code: (\d{3}[A-Za-z ]*)", text):
+        code = re.search(r"<Code>(\w+)</Code>", text)
+        return f"the store answers {status[1].strip()}" + (f" ({code[1]})" if code else "")
+    if "error sending request" in text:
+        return "the store cannot be reached, or does not answer"
+    return text.partition("\n")[0][:200]
+
+
+@contextmanager
+def _hidden_variables(prefixes: tuple[str, ...]) -> Iterator[None]:
+    """obstore would mix the given keys with those that the process has inherited, such as an old session token."""
+    hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith(prefixes)}
+    try:
+        yield
+    finally:
+        os.environ.update(hidden)

@@ -1,0 +1,58 @@
+"""Keeps the keys of object stores across restarts. Everything else that a service stores names only the URL."""
+
+import json
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Final
+
+from runtime.object_access import Access
+from runtime.objects import Objects, open_objects, write_privately
+from volume.errors import StoreUnavailable
+
+KEYS_FILE: Final = "object-keys.json"
+_FORMAT: Final = 1
+
+
+class Keyring:
+    def __init__(self, folder: Path | None, connect: Callable[[Access], Objects] = open_objects) -> None:
+        """`folder`: the service's own; None keeps the keys in memory only."""
+        self.connect: Final = connect
+        """Opens a store without remembering its keys."""
+        self._path = folder / KEYS_FILE if folder else None
+        self._keys = self._load()
+        self._open: dict[str, Objects] = {}
+
+    def remember(self, access: Access) -> None:
+        if self._keys.get(access.url) != access.keys:
+            self._save({**self._keys, access.url: dict(access.keys)})
+            self._open.pop(access.url, None)
+
+    def keep_only(self, urls: Collection[str]) -> None:
+        if any(url not in urls for url in self._keys):
+            self._save({url: keys for url, keys in self._keys.items() if url in urls})
+            self._open.clear()
+
+    def access(self, url: str) -> Access:
+        return Access(url, self._keys.get(url, {}))
+
+    def open(self, url: str) -> Objects:
+        """Raises InvalidRequest if the keys are missing."""
+        if url not in self._open:
+            self._open[url] = self.connect(self.access(url))
+        return self._open[url]
+
+    def _load(self) -> dict[str, dict[str, str]]:
+        """A damaged file must not stop the service. `open` then asks for the keys."""
+        try:
+            stored = json.loads(self._path.read_bytes()) if self._path else {}
+            return dict(stored["keys"]) if stored["format"] == _FORMAT else {}
+        except (OSError, ValueError, KeyError, TypeError):
+            return {}
+
+    def _save(self, keys: dict[str, dict[str, str]]) -> None:
+        try:
+            if self._path:
+                write_privately(self._path, json.dumps({"format": _FORMAT, "keys": keys}).encode())
+        except OSError as error:
+            raise StoreUnavailable(f"write {self._path}: {error.strerror}") from None
+        self._keys = keys

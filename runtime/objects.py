@@ -1,0 +1,129 @@
+"""Access to an object store: a folder, or a bucket (bucket.py). The simulation has a store of its own.
+
+Names are relative to the store's URL, with "/" between their parts. An object appears whole or not at all. Every method
+has a deadline and raises StoreUnavailable. After that error, a write may still have happened.
+"""
+
+import asyncio
+import os
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, Protocol, TypeVar
+
+from runtime.bucket import Bucket
+from runtime.object_access import Access
+from volume.errors import ObjectExists, ObjectMissing, StoreUnavailable
+
+T = TypeVar("T")
+
+_UNFINISHED: Final = ".unfinished-"
+_FOLDER_S: Final = 60.0
+"""A folder may be on a file server that does not answer."""
+
+
+class Objects(Protocol):
+    url: str
+    """Without secrets."""
+
+    async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
+        """Store an object durably. Raises ObjectExists if the name is taken, unless `replace` is set."""
+        ...
+
+    async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
+        """The object, or a range that begins within it. Fewer bytes at its end. Raises ObjectMissing."""
+        ...
+
+    async def sizes(self, folder: str = "") -> dict[str, int]:
+        """The full names and the sizes of all objects below the folder."""
+        ...
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """Delete those of the objects that exist."""
+        ...
+
+
+def open_objects(access: Access) -> Objects:
+    """Sends no request. Raises InvalidRequest."""
+    return ObjectFolder(Path(access.url)) if access.is_folder else Bucket(access)
+
+
+class ObjectFolder:
+    """Each object is a file that only its owner can read. obstore's folder would not sync it."""
+
+    def __init__(self, root: Path) -> None:
+        self.url = str(root)
+        self._root = root
+
+    async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
+        await self._do(f"write {name}", lambda: write_privately(self._root / name, data, replace=replace))
+
+    async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
+        def read() -> bytes:
+            try:
+                with (self._root / name).open("rb") as file:
+                    file.seek(offset)
+                    return file.read(size)
+            except FileNotFoundError:
+                raise ObjectMissing(f"{self.url} has no {name}") from None
+
+        return await self._do(f"read {name}", read)
+
+    async def sizes(self, folder: str = "") -> dict[str, int]:
+        return await self._do("list files", lambda: self._sizes(self._root / folder))
+
+    def _sizes(self, path: Path) -> dict[str, int]:
+        try:
+            if not path.is_dir():
+                return {str(path.relative_to(self._root)): path.stat().st_size}
+            inside = [
+                each for each in path.iterdir() if not each.name.startswith((_UNFINISHED, "lost+found"))
+            ]
+        except FileNotFoundError:
+            return {}
+        return {name: size for each in inside for name, size in self._sizes(each).items()}
+
+    async def delete(self, names: Sequence[str]) -> None:
+        def remove() -> None:
+            for name in names:
+                (self._root / name).unlink(missing_ok=True)
+
+        await self._do("delete files", remove)
+
+    async def _do(self, doing: str, work: Callable[[], T]) -> T:
+        try:
+            return await asyncio.wait_for(asyncio.to_thread(work), _FOLDER_S)
+        except OSError as error:
+            raise StoreUnavailable(f"{doing} in {self.url}: {error.strerror or 'no answer'}") from None
+
+
+def write_privately(path: Path, data: bytes, *, replace: bool = True) -> None:
+    """Write a whole file of mode 0600 durably, and its folders. Raises ObjectExists, OSError."""
+    _make_folder(path.parent)
+    fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=path.parent)
+    try:
+        with open(fd, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(fd)
+        (os.replace if replace else os.link)(unfinished, path)
+    except FileExistsError:
+        raise ObjectExists(f"write {path}: it exists") from None
+    finally:
+        Path(unfinished).unlink(missing_ok=True)
+        _sync_folder(path.parent)
+
+
+def _make_folder(path: Path) -> None:
+    if not path.is_dir():
+        _make_folder(path.parent)
+        path.mkdir(exist_ok=True)
+        _sync_folder(path.parent)
+
+
+def _sync_folder(path: Path) -> None:
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)

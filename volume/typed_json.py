@@ -1,0 +1,38 @@
+"""Dataclasses as JSON, by the names of their fields. So a new field with a default needs no migration."""
+
+import json
+from base64 import b64decode, b64encode
+from dataclasses import fields, is_dataclass
+from functools import cache
+from types import NoneType
+from typing import Any, Final, get_args, get_origin, get_type_hints
+
+MALFORMED: Final = (ValueError, TypeError, KeyError, AttributeError)
+"""What `typed` raises."""
+
+_field_types: Final = cache(get_type_hints)
+
+
+def as_json(value: Any) -> bytes:
+    return json.dumps(value, default=_plain, separators=(",", ":")).encode()
+
+
+def as_object(value: Any) -> dict[str, Any]:
+    return {field.name: getattr(value, field.name) for field in fields(value)}
+
+
+def _plain(value: Any) -> Any:
+    return b64encode(value).decode() if isinstance(value, bytes) else as_object(value)
+
+
+def typed(kind: Any, value: Any) -> Any:
+    """Turn parsed JSON into an `X | None`, a tuple, a dataclass, an enum, bytes or a plain value."""
+    inner = get_args(kind)
+    if NoneType in inner:
+        return None if value is None else typed(inner[0], value)
+    if get_origin(kind) is tuple:
+        kinds = inner[:1] * len(value) if inner[-1] is ... else inner
+        return tuple(typed(*pair) for pair in zip(kinds, value, strict=True))
+    if not is_dataclass(kind):
+        return b64decode(value) if kind is bytes else kind(value)
+    return kind(**{name: typed(_field_types(kind)[name], each) for name, each in value.items()})  # type: ignore[operator, arg-type]
