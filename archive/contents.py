@@ -1,9 +1,10 @@
 """What an archive contains, and under which names. Pure.
 
-    index/NUMBER        the index; the highest number counts
-    log/SPAN/LSN        a piece: the log of all groups above this LSN (pieces.py)
-    bases/VOLUME-LSN-*  a base: the list of layers that hold the volume as of one commit
-    layers/IDENTITY.N   a part of a layer file; bases share layers
+    index/NUMBER                   the index; the highest number counts
+    log/SPAN/LSN                   a piece: the log of all groups above this LSN (pieces.py)
+    joined/SPAN-END/LSN            a piece that was made of many small ones (joining.py)
+    bases/GENERATION/VOLUME-LSN-*  a base: the list of layers that hold the volume as of one commit
+    layers/GENERATION/IDENTITY.N   a part of a layer file; bases share layers
 
 An object is written after everything that it names, and only if its name is free. So of two uploaders one wins, and the
 other goes on from there.
@@ -68,10 +69,16 @@ class ArchivedLayer:
     head: bytes = b""
     tail: bytes = b""
     """The first and the last bytes of the file: all that a node reads to open it."""
+    generation: int = 0
+    """That of the index when the layer was uploaded."""
+
+    @property
+    def identity(self) -> str:
+        return f"{self.kind}-{self.lsn_from:x}-{self.lsn_to:x}-{self.size_bytes}-{self.crc:08x}"
 
     @property
     def name(self) -> str:
-        return f"layers/{self.kind}-{self.lsn_from:x}-{self.lsn_to:x}-{self.size_bytes}-{self.crc:08x}"
+        return f"layers/{self.generation}/{self.identity}"
 
     @property
     def parts(self) -> list[str]:
@@ -117,12 +124,16 @@ class Span:
     """Ascending. The span can be restored from the first one on."""
     whole: bool = False
     """It has all log until the next span begins."""
+    joined: tuple[tuple[Lsn, Lsn], ...] = ()
+    """Ascending ranges (after, up_to]. One joined piece has replaced the small pieces of each range."""
 
     @property
     def folder(self) -> str:
         return f"log/{self.number}"
 
     def piece_name(self, after: Lsn) -> str:
+        if up_to := dict(self.joined).get(after):
+            return f"joined/{self.number}-{up_to:x}/{after:016x}"
         return f"{self.folder}/{after:016x}"
 
 
@@ -144,6 +155,12 @@ class ArchiveIndex:
     spans: tuple[Span, ...] = ()
     """Oldest first."""
     snapshots: tuple[KeptSnapshot, ...] = ()
+    snapshots_seen: tuple[VolumeId, ...] = ()
+    """The cluster's snapshots that were copied. One that a user deletes here is not copied again."""
+    generation: int = 0
+    """Grows whenever a base is dropped. A base enters the index only in the generation in which its copy began."""
+    holds: tuple[tuple[str, int], ...] = ()
+    """Who reads the archive, and until when (seconds since 1970). Nothing is deleted meanwhile."""
 
     def span(self, number: int) -> Span | None:
         return next((each for each in self.spans if each.number == number), None)

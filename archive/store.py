@@ -20,6 +20,7 @@ from volume.errors import (
     NotRestorable,
     ObjectExists,
     ObjectMissing,
+    StoreUnavailable,
     VolumeBusy,
 )
 from volume.ids import Lsn, PageNumber
@@ -28,7 +29,11 @@ _HEAD_BYTES: Final = 4096
 """Most heads of pieces are shorter."""
 
 _INDEXES_KEPT: Final = 16
-"""Old indexes keep their names taken, so a slow uploader cannot write one of them again."""
+"""Older ones are dropped in their order. A very slow uploader may write a dropped one again, so an index counts only
+while the one before it exists."""
+
+_OUTDATED: Final = b"outdated"
+"""Replaces the first index. So an incomplete listing cannot make the place look free."""
 
 _TRIES: Final = 8
 
@@ -40,14 +45,32 @@ class Archive:
 
     async def index(self) -> ArchiveIndex:
         """The newest index. Raises NotRestorable if there is none."""
-        number, data = max(await self._numbers("index"), default=1) - 1, None
+        listed = max(await self._numbers("index"), default=1)
+        number, data = max(0, listed - 2), None
         with suppress(ObjectMissing):
             while True:
                 data = await self.objects.get(index_name(number + 1))
                 number += 1
-        if data is None:
+        if data is None and listed == 1:
             raise NotRestorable(f"there is no backup at {self.url}")
+        if data is None or number < listed or (number <= 2 and not await self._has_index(1)):
+            raise StoreUnavailable(f"read {self.url}: an index is missing, or the store has not listed it")
         return replace(unwrap(ArchiveIndex, data, f"{self.url}/{index_name(number)}"), number=number)
+
+    async def is_newest(self, index: ArchiveIndex) -> bool:
+        return not await self._has_index(index.number + 1) and await self._has_index(index.number)
+
+    async def _has_index(self, number: int) -> bool:
+        try:
+            return await self.objects.get(index_name(number), 0, len(_OUTDATED)) != _OUTDATED
+        except ObjectMissing:
+            return False
+
+    async def _drop_index(self, number: int) -> None:
+        if number == 1:
+            await self.objects.put(index_name(number), _OUTDATED, replace=True)
+        elif number > 1:
+            await self.objects.delete([index_name(number)])
 
     async def claim(self, identity: str, cluster: str) -> ArchiveIndex:
         """Begin an archive in an empty place, or find our own there. Raises InvalidRequest."""
@@ -73,11 +96,12 @@ class Archive:
             if (new := rule(old)) == old:
                 return old
             new = replace(new, number=old.number + 1)
+            await self._drop_index(new.number - _INDEXES_KEPT)
             with suppress(ObjectExists):
                 await self.objects.put(index_name(new.number), wrap(new))
-                if new.number > _INDEXES_KEPT:
-                    await self.objects.delete([index_name(new.number - _INDEXES_KEPT)])
-                return new
+                if await self._has_index(old.number):
+                    return new
+                await self._drop_index(new.number)
         raise VolumeBusy(f"change the index of {self.url}: others change it all the time")
 
     async def base(self, entry: BaseEntry) -> Base:
@@ -85,7 +109,7 @@ class Archive:
 
     async def piece_starts(self, span: Span) -> list[Lsn]:
         """The LSNs after which the listed pieces begin, ascending."""
-        return [Lsn(each) for each in await self._numbers(span.folder)]
+        return sorted({*map(Lsn, await self._numbers(span.folder)), *dict(span.joined)})
 
     async def piece(self, span: Span, after: Lsn) -> Piece | None:
         """The head of the piece that begins after this LSN; None if there is none."""

@@ -1,0 +1,44 @@
+"""A restore or a check holds the archive while it reads. Retention deletes nothing while a hold lasts."""
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from archive.contents import ArchiveIndex
+from archive.store import Archive
+from runtime.events import get_logger
+from volume.errors import StoreUnavailable, VolumeBusy
+
+events = get_logger("archive.holds")
+
+HOLD_S: Final = 24 * 3600
+"""A restore that is stopped for longer may have to begin again."""
+
+RENEW_S: Final = 3600
+
+
+async def hold(archive: Archive, holder: str, now_s: float) -> ArchiveIndex:
+    """Take or renew a hold. Returns an index whose objects all stay.
+
+    A reader that cannot write gets the index without a hold: a restore must also work from a read-only or full store.
+    """
+
+    def held(index: ArchiveIndex) -> ArchiveIndex:
+        return replace(index, holds=(*_without(index, holder).holds, (holder, int(now_s + HOLD_S))))
+
+    index = await archive.index()
+    try:
+        return await archive.change(index.identity, held)
+    except StoreUnavailable as error:
+        events.warning("backup.not_held", holder=holder, reason=str(error))
+        return index
+
+
+async def release(archive: Archive, holder: str) -> None:
+    """If the store fails, the hold ends by itself."""
+    with suppress(StoreUnavailable, VolumeBusy):
+        await archive.change((await archive.index()).identity, lambda index: _without(index, holder))
+
+
+def _without(index: ArchiveIndex, holder: str) -> ArchiveIndex:
+    return replace(index, holds=tuple(each for each in index.holds if each[0] != holder))
