@@ -2,6 +2,10 @@
 
 from collections.abc import Mapping
 
+from archive.envelope import wrap
+from archive.recipes import Recipe
+from proto.archive_pb2 import ObjectAccess
+from runtime.object_access import Access
 from clients.instance import INSTANCE
 from clients.storage import StorageClient
 from control_plane.decisions.fork_points import Bound, Found
@@ -44,15 +48,25 @@ class Agents:
     ) -> None:
         """Make a segment: an empty one, or for a fork one with the source's layers. Safe to repeat: a node that already has
         the segment just answers."""
-        request = pb.CreateSegmentRequest(
-            volume=volume.id,
-            group=group.id,
-            slot=member.slot,
-            membership_epoch=group.membership_epoch,
-            member=member_messages(group, nodes),
-            origin=None if member.filling else _origin(volume, group),
-        )
+        request = _segment_request(volume, group, member, nodes)
         await self._node(nodes[member.node].address).ask(request, pb.CreateSegmentReply)
+
+    async def restore_segment(
+        self, volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node], access: Access, recipe: Recipe
+    ) -> bool:
+        """Make a segment from a backup. False if the node still works on it."""
+        request = pb.RestoreSegmentRequest(
+            segment=_segment_request(volume, group, member, nodes),
+            access=ObjectAccess(url=access.url, keys=access.keys),
+            recipe=wrap(recipe.of_group(group.id)),
+            lsn=recipe.mark.lsn,
+            timeline=recipe.timeline.encode(),
+        )
+        return (await self._node(nodes[member.node].address).ask(request, pb.RestoreSegmentReply)).made
+
+    async def set_keys(self, access: Access, address: str) -> None:
+        request = pb.SetKeysRequest(access=ObjectAccess(url=access.url, keys=access.keys))
+        await self._node(address).ask(request, pb.SetKeysReply)
 
     async def tell_tail(self, volume: VolumeId, group: GroupId, address: str) -> SegmentTail:
         """What the segment at this address has of the log's end."""
@@ -185,6 +199,17 @@ def member_messages(group: Group, nodes: Mapping[NodeId, Node]) -> list[pb.Membe
     ]
 
 
+def _segment_request(volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node]) -> pb.CreateSegmentRequest:
+    return pb.CreateSegmentRequest(
+        volume=volume.id,
+        group=group.id,
+        slot=member.slot,
+        membership_epoch=group.membership_epoch,
+        member=member_messages(group, nodes),
+        origin=None if member.filling else _origin(volume, group),
+    )
+
+
 def _origin(volume: PlacedVolume, group: Group) -> pb.Origin | None:
     """None for a group that began empty: in a volume that is no fork, or one by which a fork has grown."""
     origin = volume.origin
@@ -220,6 +245,9 @@ def _segment_report(told: pb.SegmentStatus) -> SegmentReport:
         window_from=Lsn(told.window_from),
         hears_writer=told.hears_writer,
         failure=told.failure,
+        remote_bytes=told.remote_bytes,
+        remote_problem=told.remote_problem,
+        remote_damaged=told.remote_damaged,
     )
 
 

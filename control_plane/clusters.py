@@ -14,7 +14,8 @@ from control_plane.agents import Agents
 from control_plane.decisions.choosing_writer import Appoint
 from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
 from control_plane.decisions.kept_history import is_pending
-from control_plane.decisions.model import Appointment, Instance
+from control_plane.decisions.model import RESTORING, Appointment, Instance
+from control_plane.decisions.restoring import give_name
 from control_plane.failover import Failover
 from control_plane.forks import Forks
 from control_plane.machines import Machines, start_instance
@@ -131,8 +132,19 @@ class Clusters:
         self.wake()
         return landing, instance
 
+    async def adopt_restored(self, name: str) -> None:
+        """Make a cluster of the volume that a restore has prepared. The first cluster has its instances already."""
+        if name == MAIN_VOLUME:
+            await self._metadata.change(lambda state: give_name(state, name))
+        else:
+            await start_instance(self._metadata, self._machines, name, fork=name + RESTORING)
+        self.wake()
+
     async def delete(self, name: str) -> None:
         """End the cluster's instances and delete its volumes, or delete a snapshot. Safe to repeat."""
+        if (await self._metadata.state()).has_volume(name + RESTORING):
+            await self._metadata.delete_volume(name + RESTORING)
+            return
         if name in ("", MAIN_VOLUME):
             raise InvalidRequest("the first cluster stays; `sixfold down` stops it")
         await self._refuse_if_being_copied(name)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from control_plane.decisions.membership import Patience
 from control_plane.decisions.model import Instance, Node, NodeId
-from launcher.local_cluster import ProcessSpec
+from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
 from volume.limits import SEGMENT_SIZE_BYTES
 
@@ -26,6 +26,7 @@ class Config:
     replace_after_s: float
     reader_endpoint: str | None
     """Where the endpoints' process listens for clients that read, if there is one."""
+    awaits_restore: bool = False
 
 
 def parse(words: Sequence[str] | None = None) -> Config:
@@ -65,6 +66,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
         metavar="HOST:PORT",
         help="where the endpoints' process listens for clients that read",
     )
+    parser.add_argument(AWAITS_RESTORE, action="store_true", help="make no empty first cluster: a restore makes it")
     return Config(**vars(parser.parse_args(words)))
 
 

@@ -17,6 +17,7 @@ from control_plane.decisions.status import StatusSources, describe
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
+from control_plane.restore_edge import restore_status
 from control_plane.volume_edge import VolumeEdge
 from control_plane.volumes import Volumes
 from launcher.plan import ProcessFacts, Wanted
@@ -243,6 +244,9 @@ class ControlServer:
             trouble=self._clusters.trouble_of(cluster),
         )
         status = describe(view)
+        reports = (seen.report for seen in view.node_reports.values())
+        if restore := restore_status(await self._metadata.state(), cluster, reports):
+            status.restore.CopyFrom(restore)
         status.endpoint = await self._clusters.directory.writer_address(cluster)
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
 

@@ -22,6 +22,8 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.observer import Observer
 from control_plane.own_machine import OwnMachine, endpoints_of
 from control_plane.repairs import Repairs
+from control_plane.restore_edge import RestoreEdge
+from control_plane.restores import Restores
 from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import Supervisor
 from control_plane.volumes import Volumes
@@ -30,6 +32,7 @@ from launcher.nursery import Nursery
 from runtime import events, lifecycle
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
+from runtime.keyring import Keyring
 from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
 from volume.endpoint import READER_ENDPOINT, Endpoint
@@ -56,15 +59,19 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     repairs = Repairs(metadata, agents, observer, clock, patience, volumes.is_asking)
     registry = CollectorRegistry()
     gauges = Gauges(registry, metadata)
-    supervisor = Supervisor(observer, volumes, repairs, machines, gauges, segment_size, clock, dice)
+    first_size = None if config.awaits_restore else segment_size
+    supervisor = Supervisor(observer, volumes, repairs, machines, gauges, first_size, clock, dice)
     own = own_facts(config.id, config.listen)
 
     clusters = Clusters(agents, metadata, observer, Forks(metadata, agents, volumes), machines, clock)
     control = ControlServer(own, cluster, metadata, volumes, observer, agents, clusters, machines, stop.set)
-    server = await transport.serve(config.listen, control.handlers())
+    # Keys that may only read must not replace those of a backup to the same place.
+    restore_keys = Keyring(config.dir / "restore")
+    restores = Restores(metadata, agents, observer, restore_keys, clock, dice, clusters.adopt_restored)
+    server = await transport.serve(config.listen, RestoreEdge(restores).beside(control.handlers()))
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
-    supervising = asyncio.gather(supervisor.run(), clusters.run())
+    supervising = asyncio.gather(supervisor.run(), clusters.run(), restores.run())
     try:
         return await _until_stopped(supervising, stop)
     finally:

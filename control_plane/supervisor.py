@@ -40,10 +40,11 @@ class Supervisor:
         repairs: Repairs,
         machines: Machines,
         gauges: Gauges,
-        segment_size: int,
+        segment_size: int | None,
         clock: Clock,
         dice: random.Random,
     ) -> None:
+        """`segment_size`: of the first cluster's volume; None if a restore makes that volume."""
         self._observer = observer
         self._volumes = volumes
         self._repairs = repairs
@@ -84,7 +85,8 @@ class Supervisor:
     async def act(self) -> None:
         """One round of actions, based on the last answers."""
         await self._tell_health()
-        await self._volumes.create_main(self._segment_size)
+        if self._segment_size is not None:
+            await self._volumes.create_main(self._segment_size)
         await self._volumes.create_missing()
         await self._repairs.act()
         await self._volumes.windows.act()

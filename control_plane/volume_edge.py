@@ -1,23 +1,19 @@
 """The gRPC edge for requests about whole clusters and their volumes: copy, list, keep history, backtrack, delete."""
 
 import math
-import re
 from collections.abc import Iterable
-from typing import Final
 
 from control_plane.clusters import Clusters
 from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound, Landing
 from control_plane.decisions.kept_history import Moment, forkable_from, time_of
 from control_plane.decisions.model import PlacedVolume, SegmentReport
+from control_plane.decisions.rules import check_name
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
-from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, Lsn
 from volume.quorum import WRITE_QUORUM
-
-_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 
 
 class VolumeEdge:
@@ -71,10 +67,7 @@ class VolumeEdge:
 def _checked(request: pb.ForkVolumeRequest) -> tuple[str, str, Bound | None]:
     """Source, name and moment of a fork."""
     source = request.volume or MAIN_VOLUME
-    if not _NAME.fullmatch(request.name):
-        raise InvalidRequest(
-            f"copy {source}: {request.name!r} is no name; use up to 63 letters, digits, `_`, `.` and `-`"
-        )
+    check_name(request.name, f"copy {source}")
     return source, request.name, _bound(request.at)
 
 

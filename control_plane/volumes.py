@@ -147,6 +147,8 @@ class Volumes:
     async def ensure_created(self, name: str, group: GroupId) -> PlacedVolume:
         """If the group has no write quorum yet, make its missing segments. Raises QuorumLost if there are still too few."""
         volume = await self._metadata.volume(name)
+        if volume.is_being_prepared:
+            raise InvalidRequest(f"open volume {name}: it is not restored yet")
         found = volume.groups[group]
         if found.created_count < WRITE_QUORUM:
             missing = [

@@ -28,6 +28,9 @@ from volume.limits import TIER_USUAL
 FORMAT: Final = 3
 """Format 2 has no locale, no size of the local cache, and no endpoints of clones."""
 
+AWAITS_RESTORE: Final = "--awaits-restore"
+"""An option of the control plane: the first cluster comes from a backup."""
+
 MODULES: Final = {
     "control": "control_plane",
     "storage": "storage_node",
@@ -95,6 +98,14 @@ class ClusterSpec:
     @property
     def zones(self) -> list[str]:
         return sorted({process.az for process in self.processes if process.az})
+
+    @property
+    def awaits_restore(self) -> bool:
+        return AWAITS_RESTORE in self.control.options
+
+    def cluster_called(self, name: str) -> str:
+        """The first cluster is `main`, and also has the name that its restore gave it."""
+        return MAIN_VOLUME if name == self.name and not self.instances_of(name) else name
 
     def instances_of(self, cluster: str) -> tuple[ProcessSpec, ...]:
         return tuple(process for process in self.instances if process.cluster == cluster)

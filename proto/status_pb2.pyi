@@ -33,6 +33,7 @@ class ClusterStatus(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     SEGMENTS_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
+    RESTORE_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
     WITHOUT_READ_QUORUM_FIELD_NUMBER: _builtins.int
     CONTROL_PLANE_FIELD_NUMBER: _builtins.int
@@ -60,6 +61,10 @@ class ClusterStatus(_message.Message):
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
     @_builtins.property
+    def restore(self) -> Global___RestoreStatus:
+        """if the cluster comes from a backup"""
+
+    @_builtins.property
     def without_read_quorum(self) -> _containers.RepeatedCompositeFieldContainer[Global___LostGroup]: ...
     def __init__(
         self,
@@ -74,14 +79,15 @@ class ClusterStatus(_message.Message):
         nodes: _abc.Iterable[Global___Node] | None = ...,
         segments: _abc.Iterable[Global___Segment] | None = ...,
         changes: _abc.Iterable[Global___Change] | None = ...,
+        restore: Global___RestoreStatus | None = ...,
         trouble: _builtins.str = ...,
         without_read_quorum: _abc.Iterable[Global___LostGroup] | None = ...,
         control_plane: _builtins.str = ...,
         endpoint: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "epoch", b"epoch", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "epoch", b"epoch", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
@@ -151,6 +157,47 @@ class VolumeSize(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__used_up_to) -> _WhichOneofReturnType__used_up_to | None: ...
 
 Global___VolumeSize: _TypeAlias = VolumeSize  # noqa: Y015
+
+@_typing.final
+class RestoreStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    TIME_US_FIELD_NUMBER: _builtins.int
+    BYTES_DONE_FIELD_NUMBER: _builtins.int
+    BYTES_TOTAL_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    DAMAGED_FIELD_NUMBER: _builtins.int
+    state: _builtins.str
+    """preparing, fetching, complete, failed"""
+    url: _builtins.str
+    time_us: _builtins.int
+    """of the last commit that was restored"""
+    bytes_done: _builtins.int
+    """of all copies"""
+    bytes_total: _builtins.int
+    problem: _builtins.str
+    damaged: _builtins.bool
+    """the problem is a damaged layer in the backup"""
+    def __init__(
+        self,
+        *,
+        state: _builtins.str = ...,
+        url: _builtins.str = ...,
+        time_us: _builtins.int = ...,
+        bytes_done: _builtins.int = ...,
+        bytes_total: _builtins.int = ...,
+        problem: _builtins.str = ...,
+        damaged: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_done", b"bytes_done", "bytes_total", b"bytes_total", "damaged", b"damaged", "problem", b"problem", "state", b"state", "time_us", b"time_us", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreStatus: _TypeAlias = RestoreStatus  # noqa: Y015
 
 @_typing.final
 class Process(_message.Message):

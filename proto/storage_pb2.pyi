@@ -13,6 +13,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from proto import archive_pb2 as _archive_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -838,6 +839,100 @@ class CreateSegmentReply(_message.Message):
 Global___CreateSegmentReply: _TypeAlias = CreateSegmentReply  # noqa: Y015
 
 @_typing.final
+class RestoreSegmentRequest(_message.Message):
+    """Make a segment from a backup. Repeat the request until the segment is made."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEGMENT_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
+    RECIPE_FIELD_NUMBER: _builtins.int
+    LSN_FIELD_NUMBER: _builtins.int
+    TIMELINE_FIELD_NUMBER: _builtins.int
+    recipe: _builtins.bytes
+    """a GroupRecipe (archive/recipes.py) in an envelope"""
+    lsn: _builtins.int
+    """the last commit that is restored"""
+    timeline: _builtins.bytes
+    """the new volume's"""
+    @_builtins.property
+    def segment(self) -> Global___CreateSegmentRequest: ...
+    @_builtins.property
+    def access(self) -> _archive_pb2.ObjectAccess: ...
+    def __init__(
+        self,
+        *,
+        segment: Global___CreateSegmentRequest | None = ...,
+        access: _archive_pb2.ObjectAccess | None = ...,
+        recipe: _builtins.bytes = ...,
+        lsn: _builtins.int = ...,
+        timeline: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "segment", b"segment"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "lsn", b"lsn", "recipe", b"recipe", "segment", b"segment", "timeline", b"timeline"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreSegmentRequest: _TypeAlias = RestoreSegmentRequest  # noqa: Y015
+
+@_typing.final
+class RestoreSegmentReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MADE_FIELD_NUMBER: _builtins.int
+    made: _builtins.bool
+    def __init__(
+        self,
+        *,
+        made: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["made", b"made"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreSegmentReply: _TypeAlias = RestoreSegmentReply  # noqa: Y015
+
+@_typing.final
+class SetKeysRequest(_message.Message):
+    """Renew the keys of a backup from which the node still fetches layers."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCESS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def access(self) -> _archive_pb2.ObjectAccess: ...
+    def __init__(
+        self,
+        *,
+        access: _archive_pb2.ObjectAccess | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetKeysRequest: _TypeAlias = SetKeysRequest  # noqa: Y015
+
+@_typing.final
+class SetKeysReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetKeysReply: _TypeAlias = SetKeysReply  # noqa: Y015
+
+@_typing.final
 class SetMembershipRequest(_message.Message):
     """Make a newer membership durable, and raise the promise. An older membership is refused with StaleMembership."""
 
@@ -1271,19 +1366,23 @@ class CopyLayerRequest(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    ONLY_LOCAL_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     name: _builtins.str
+    only_local: _builtins.bool
+    """refuse if the node would have to read the layer from a backup"""
     def __init__(
         self,
         *,
         volume: _builtins.int = ...,
         group: _builtins.int = ...,
         name: _builtins.str = ...,
+        only_local: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "only_local", b"only_local", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1369,6 +1468,9 @@ class SegmentStatus(_message.Message):
     SHARED_BYTES_FIELD_NUMBER: _builtins.int
     HEARS_WRITER_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    REMOTE_BYTES_FIELD_NUMBER: _builtins.int
+    REMOTE_PROBLEM_FIELD_NUMBER: _builtins.int
+    REMOTE_DAMAGED_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     slot: _builtins.int
@@ -1392,6 +1494,12 @@ class SegmentStatus(_message.Message):
     """the volume's writer is connected here, and has a lease"""
     failure: _builtins.str
     """why it has failed, if it has"""
+    remote_bytes: _builtins.int
+    """of layer_bytes: still in the backup that the volume is restored from"""
+    remote_problem: _builtins.str
+    """why they do not come"""
+    remote_damaged: _builtins.bool
+    """the reason is damage to the backup"""
     @_builtins.property
     def fill(self) -> Global___Fill:
         """while it copies a peer's layers"""
@@ -1418,10 +1526,13 @@ class SegmentStatus(_message.Message):
         shared_bytes: _builtins.int = ...,
         hears_writer: _builtins.bool = ...,
         failure: _builtins.str = ...,
+        remote_bytes: _builtins.int = ...,
+        remote_problem: _builtins.str = ...,
+        remote_damaged: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fill", b"fill"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delta_layers", b"delta_layers", "failure", b"failure", "fill", b"fill", "group", b"group", "hears_writer", b"hears_writer", "hot_bytes", b"hot_bytes", "image_layers", b"image_layers", "known_vdl", b"known_vdl", "layer_bytes", b"layer_bytes", "membership_epoch", b"membership_epoch", "promised_epoch", b"promised_epoch", "retained_from", b"retained_from", "scl", b"scl", "shared_bytes", b"shared_bytes", "slot", b"slot", "state", b"state", "timeline_epoch", b"timeline_epoch", "volume", b"volume", "window_from", b"window_from"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delta_layers", b"delta_layers", "failure", b"failure", "fill", b"fill", "group", b"group", "hears_writer", b"hears_writer", "hot_bytes", b"hot_bytes", "image_layers", b"image_layers", "known_vdl", b"known_vdl", "layer_bytes", b"layer_bytes", "membership_epoch", b"membership_epoch", "promised_epoch", b"promised_epoch", "remote_bytes", b"remote_bytes", "remote_damaged", b"remote_damaged", "remote_problem", b"remote_problem", "retained_from", b"retained_from", "scl", b"scl", "shared_bytes", b"shared_bytes", "slot", b"slot", "state", b"state", "timeline_epoch", b"timeline_epoch", "volume", b"volume", "window_from", b"window_from"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

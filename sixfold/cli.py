@@ -29,7 +29,7 @@ COMMANDS: Final = {
         "endpoints": ["endpoints"],
     },
     "Copies and the past": {
-        "clusters": ["clone", "backtrack", "snapshot", "restore", "clusters", "delete", "window"]
+        "clusters": ["clone", "backtrack", "snapshot", "clusters", "delete", "window"], "restore": ["restore"]
     },
     "Storage nodes": {
         "nodes": ["add-node", "drain", "remove-node"],

@@ -1,4 +1,4 @@
-"""`sixfold clone`, `snapshot`, `restore`, `backtrack`, `window`, `clusters` and `delete`: copies and the past.
+"""`sixfold clone`, `snapshot`, `backtrack`, `window`, `clusters` and `delete`: copies and the past.
 
 A copy is a new volume that begins as another one was at some moment. The control plane makes it.
 """
@@ -55,20 +55,10 @@ def clone(
             raise CommandFailed(
                 f"{error}; `{command('delete', new, dir=dir, control=control)}` removes {new}"
             ) from error
-    landed, took_s = _to_millisecond(made.landed.time_us), time.monotonic() - began_s
+    landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
     console.out(f"{new} begins as {cluster} was at {landed}; it answers after {took_s:.1f} s.")
     for line in how_to_connect(found.endpoint, login_of(found.instances)):
         console.out(line)
-
-
-def restore(
-    snapshot: Annotated[str, typer.Argument(metavar="SNAPSHOT", help="Its name.")],
-    new: NewName,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
-) -> None:
-    """Start a new cluster from a snapshot. The snapshot stays."""
-    clone(new, None, dir, snapshot, control)
 
 
 @contextmanager
@@ -82,7 +72,7 @@ def past(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
             with redirect_stdout(sys.stderr):
                 wait_until_ready(ClusterFolder(dir), made.instance, client, name)
                 if console.is_terminal:
-                    console.out(f"This is {source} as it was at {_to_millisecond(made.landed.time_us)}.")
+                    console.out(f"This is {source} as it was at {to_millisecond(made.landed.time_us)}.")
             yield name
         finally:
             with suppress(VolumeError):
@@ -99,7 +89,7 @@ def snapshot(
     """Keep the cluster's present or past state until the snapshot is deleted."""
     with ControlClient(control_address(dir, control)) as client, _explaining_early_times(client, cluster):
         landed = client.fork(cluster, name, moment_us(at))
-    console.out(f"{name} keeps {cluster} as it was at {_to_millisecond(landed)}.")
+    console.out(f"{name} keeps {cluster} as it was at {to_millisecond(landed)}.")
 
 
 def delete(
@@ -131,14 +121,14 @@ def backtrack(
         with _explaining_early_times(client, cluster):
             if dry_run:
                 landed = client.find_point(cluster, time_us)
-                console.out(f"{cluster} would go on as it was at {_to_millisecond(landed)}.")
+                console.out(f"{cluster} would go on as it was at {to_millisecond(landed)}.")
                 return
             done = client.backtrack(cluster, time_us)
         until_writer_serves(client, done.term, cluster)
     took_s = time.monotonic() - began_s
     back = command("backtrack", _with_offset(int(done.left_s)), dir=dir, control=control, cluster=cluster)
     console.out(
-        f"{cluster} goes on as it was at {_to_millisecond(done.landed.time_us)}, after {took_s:.1f} s."
+        f"{cluster} goes on as it was at {to_millisecond(done.landed.time_us)}, after {took_s:.1f} s."
     )
     console.out(f"To come back to where it was: {back}")
 
@@ -221,5 +211,5 @@ def _to_second(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s):%Y-%m-%d %H:%M:%S}"
 
 
-def _to_millisecond(time_us: int) -> str:
+def to_millisecond(time_us: int) -> str:
     return f"{datetime.fromtimestamp(time_us / 1e6):%Y-%m-%d %H:%M:%S.%f}"[:-3]

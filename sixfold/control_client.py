@@ -10,6 +10,10 @@ from google.protobuf.message import Message
 
 from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
+from clients.restores import RESTORES
+from proto.archive_pb2 import ObjectAccess
+from proto.restore_pb2 import RestoreReply, RestoreRequest
+from runtime.object_access import Access
 from clients.service import Reply
 from control_plane.decisions.model import Appointment, Instance, InstanceReport
 from launcher.plan import Wanted
@@ -93,6 +97,12 @@ class ControlClient:
         self.status()  # raises if the control plane is too old for this
         fork = pb.ForkVolumeRequest(volume=source, name=name, at=pb.Moment(time_us=time_us))
         return self._call(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
+
+    def restore(self, access: Access, name: str, time_us: int | None, snapshot: str) -> None:
+        self.status()  # raises if the control plane is too old for this
+        keys = ObjectAccess(url=access.url, keys=access.keys)
+        request = RestoreRequest(access=keys, name=name, time_us=time_us, snapshot=snapshot)
+        self._run(lambda transport: RESTORES.ask(transport, self._address, request, RestoreReply, SLOW_S_MAX))
 
     def remove_instance(self, id: str) -> None:
         self._call(pb.RemoveInstanceRequest(instance=id), pb.RemoveInstanceReply, SLOW_S_MAX)

@@ -1,18 +1,20 @@
 """Options that several commands have."""
 
 import os
+import sys
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
 from launcher.local_cluster import ClusterFolder
+from volume.ids import MAIN_VOLUME
 
 DEFAULT_DIR: Final = Path(".sixfold")
 INTERRUPTED: Final = 130
 """The exit status of a command that Ctrl-C has ended, by custom."""
 
-Dir = Annotated[Path, typer.Option(metavar="DIR", envvar="SIXFOLD_DIR", help="The cluster's folder.")]
+Dir = Annotated[Path, typer.Option(metavar="DIR", envvar="SIXFOLD_DIR", is_eager=True, help="The cluster's folder.")]
 
 
 def _unless_dir_is_typed(context: typer.Context, address: str | None) -> str | None:
@@ -31,8 +33,23 @@ Control = Annotated[
         help="The control plane of a cluster on other machines.",
     ),
 ]
+
+
+def _is_elsewhere(context: typer.Context) -> bool:
+    """--control may stand after the option that is being read."""
+    typed = any(word.startswith("--control") for word in sys.argv)
+    return typed or bool(_unless_dir_is_typed(context, os.environ.get("SIXFOLD_CONTROL")))
+
+
+def _own_name(context: typer.Context, name: str) -> str:
+    folder = ClusterFolder(Path(context.params.get("dir", DEFAULT_DIR)))
+    if name == MAIN_VOLUME or _is_elsewhere(context) or not folder.exists():
+        return name
+    return folder.load().cluster_called(name)
+
+
 Cluster = Annotated[
-    str, typer.Option(metavar="NAME", envvar="SIXFOLD_CLUSTER", help="The cluster: `main`, or a clone.")
+    str, typer.Option(metavar="NAME", envvar="SIXFOLD_CLUSTER", callback=_own_name, help="The cluster: `main`, or a clone.")
 ]
 
 

@@ -87,6 +87,10 @@ def prepare(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
     return folder.change(lambda before: _renewed(before, settings))
 
 
+def changes(spec: ClusterSpec, settings: Settings) -> bool:
+    return _renewed(spec, settings) != _renewed(spec, Settings())
+
+
 def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
     """The same processes, all of them wanted, with the new settings."""
     here = with_readers(moved(before, settings.base_port or before.base_port), settings.readers)

@@ -145,6 +145,7 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
     lines += [without_read_quorum(group) for group in found.without_read_quorum]
     lines += [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
     texts = [Text(line, style="red") for line in lines]
+    texts += _restore_lines(found.restore)
     for each in found.instances:
         if each.report.fell_behind:
             texts.append(Text(f"{each.id} had to begin again: {each.report.fell_behind}", style="dim"))
@@ -160,6 +161,17 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
         line = f"history begins at {since:%Y-%m-%d %H:%M:%S}, although {volume.window_s / 3600:g} hours are wanted"
         texts.append(Text(line, style="yellow"))
     return texts
+
+
+def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
+    if restore.state in ("", "complete"):
+        return []
+    how_far = {
+        "preparing": "storage nodes read its log; there is no cluster yet",
+        "failed": "failed; there is no cluster",
+    }.get(restore.state, f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} are here; keep that backup")
+    problem = [Text(restore.problem, style="red")] if restore.problem else []
+    return [Text(f"restore from {restore.url}: {how_far}", style="yellow"), *problem]
 
 
 def without_read_quorum(group: pb.LostGroup) -> str:

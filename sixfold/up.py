@@ -4,6 +4,7 @@ import shlex
 import signal
 import sys
 import time
+from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated, Final
@@ -24,7 +25,7 @@ from sixfold.locales import parse_locale
 from sixfold.options import DEFAULT_DIR, Dir
 from sixfold.psql import how_to_connect, how_to_type, login_of
 from sixfold.ready import did_not_start, problem_of
-from sixfold.settings import Settings, check_ports, check_postgres, prepare
+from sixfold.settings import Settings, changes, check_ports, check_postgres, prepare
 from sixfold.status import status_of, warnings
 from sixfold.stop import kill_moved, running, stop
 from volume.database import Login
@@ -58,6 +59,34 @@ def _local_cache_mib(text: str) -> int:
     return size // MIB
 
 
+Set = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=VALUE",
+        help="A setting of PostgreSQL; may be repeated. It is remembered until NAME= removes it."
+        " \"NAME=''\" sets an empty value.",
+    ),
+]
+Postgres = Annotated[
+    str | None,
+    typer.Option(metavar="BINDIR", help="A folder with other PostgreSQL binaries, version 15 or newer."),
+]
+BasePort = Annotated[
+    int | None,
+    typer.Option(
+        min=1024, max=BASE_PORT_MAX, help=f"SQL port; all others follow it. {BASE_PORT} by default."
+    ),
+]
+
+
+def checked_settings(set: list[str] | None) -> tuple[str, ...]:
+    for setting in set or []:
+        name, equals, _ = setting.partition("=")
+        if not equals or not name.strip():
+            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, as in work_mem=64MB")
+    return tuple(set or [])
+
+
 def up(
     dir: Dir = DEFAULT_DIR,
     readers: Annotated[int, typer.Option(min=0, max=15, help="Have at least this many readers.")] = 0,
@@ -68,18 +97,8 @@ def up(
             parser=_segment_size, metavar="SIZE", help="Size of a protection group; 10GiB by default."
         ),
     ] = None,
-    set: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="NAME=VALUE",
-            help="A setting of PostgreSQL; may be repeated. It is remembered until NAME= removes it."
-            " \"NAME=''\" sets an empty value.",
-        ),
-    ] = None,
-    postgres: Annotated[
-        str | None,
-        typer.Option(metavar="BINDIR", help="A folder with other PostgreSQL binaries, version 15 or newer."),
-    ] = None,
+    set: Set = None,
+    postgres: Postgres = None,
     locale: Annotated[
         str | None,
         typer.Option(
@@ -96,25 +115,16 @@ def up(
             f" It is remembered; {LOCAL_CACHE_BYTES // GIB}GiB by default.",
         ),
     ] = None,
-    base_port: Annotated[
-        int | None,
-        typer.Option(
-            min=1024, max=BASE_PORT_MAX, help=f"SQL port; all others follow it. {BASE_PORT} by default."
-        ),
-    ] = None,
+    base_port: BasePort = None,
 ) -> None:
     """Start a local cluster: six storage nodes in three zones, a control plane and a writer."""
-    for setting in set or []:
-        name, equals, _ = setting.partition("=")
-        if not equals or not name.strip():
-            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, as in work_mem=64MB")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
     folder = ClusterFolder(dir)
     settings = Settings(
         segment_size,
         base_port,
         postgres and str(Path(postgres).resolve()),
-        tuple(set or []),
+        checked_settings(set),
         readers,
         locale and parse_locale(locale),
         local_cache,
@@ -136,22 +146,36 @@ def up(
 
 def start(folder: ClusterFolder, settings: Settings) -> bool:
     """Start the cluster. False if it ran already."""
+    return _start_alone(folder, settings, _wait_until_ready)
+
+
+def start_processes(folder: ClusterFolder, settings: Settings) -> None:
+    """Return once the control plane answers. A restore needs no more: the first cluster may be missing or lost."""
+    if _already_runs(folder) and not changes(folder.load(), settings):
+        settings = Settings()
+    _start_alone(folder, settings, _wait_for_control)
+
+
+_Wait = Callable[[ClusterFolder, pids.Child | None], None]
+
+
+def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
     try:
         with folder.lock("up.lock", wait=False):
-            return _start(folder, settings)
+            return _start(folder, settings, wait)
     except BlockingIOError as error:
         raise CommandFailed(f"another `sixfold up` is starting the cluster in {folder.path}") from error
     except OSError as error:
         raise CommandFailed(f"start a cluster in {folder.path}: {error}") from error
 
 
-def _start(folder: ClusterFolder, settings: Settings) -> bool:
+def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
     if _already_runs(folder):
         if settings != Settings(readers=settings.readers):
             raise CommandFailed(
                 "the cluster runs already: `sixfold down` first, then `up` with other settings"
             )
-        _wait_until_ready(folder, None)
+        wait(folder, None)
         return False
     check_postgres(folder, settings)
     spec = prepare(folder, settings)
@@ -159,7 +183,7 @@ def _start(folder: ClusterFolder, settings: Settings) -> bool:
     check_ports(spec, ran_before)
     control = pids.start(folder, spec.control.id, command_line(folder, spec, spec.control))
     try:
-        _wait_until_ready(folder, control)
+        wait(folder, control)
     except CommandFailed:
         if not ran_before:
             stop(folder, spec)
@@ -180,6 +204,24 @@ def _already_runs(folder: ClusterFolder) -> bool:
     return alive is not None
 
 
+def _wait_for_control(folder: ClusterFolder, control: pids.Child | None) -> None:
+    process, give_up_at = folder.load().control, time.monotonic() + READY_S_MAX
+    with ControlClient(process.address) as client:
+        while _status(client) is None:
+            if (control is not None and control.poll() is not None) or time.monotonic() >= give_up_at:
+                raise did_not_start(folder, process.id, "it does not answer")
+            client.until_news()
+
+
+def _check_restored(folder: ClusterFolder, found: pb.ClusterStatus) -> None:
+    if not found.HasField("volume") and found.restore.state != "preparing":
+        why = found.restore.problem or "it was interrupted"
+        raise CommandFailed(
+            f"{folder.path} has no cluster, because its restore did not finish: {why}."
+            " Repeat `sixfold restore --from`, or delete the folder"
+        )
+
+
 def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None:
     """Show each process once it can be used, and return when a statement runs. Raises CommandFailed if a process does
     not start. `control`: the control plane's process, if it was started just now.
@@ -192,6 +234,8 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                 raise did_not_start(folder, spec.control.id, f"ended with status {control.returncode}")
             problems = {spec.control.id: "starting"}
             if (found := _status(client)) is not None:
+                if spec.awaits_restore:
+                    _check_restored(folder, found)
                 import_module("psycopg")  # this takes a moment, in which the other processes start
                 problems = {each.id: problem_of(folder, each, found) for each in found.processes}
             for process in spec.processes:

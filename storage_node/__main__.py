@@ -12,6 +12,7 @@ from runtime import events
 from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.disk import RealDisk, held
+from runtime.keyring import Keyring
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
@@ -43,7 +44,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
             # Lock first: opening removes unfinished files, and a node that still runs may be writing them.
             until_stopped.enter_context(held(arguments.dir))
             disk = RealDisk(arguments.dir)
-            node = StorageNode(arguments.id, arguments.az, disk, transport, RealClock(), random.Random())
+            node = StorageNode(arguments.id, arguments.az, disk, transport, RealClock(), random.Random(), Keyring(arguments.dir))
             await node.open()
             server = await transport.serve(arguments.listen, StorageService(node).handlers())
             metrics = await serve_metrics(*host_and_port(arguments.metrics), registry_of(node))

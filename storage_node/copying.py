@@ -17,7 +17,7 @@ from proto import storage_pb2 as pb
 from runtime.disk import File, UncachedFile
 from runtime.events import get_logger
 from runtime.transport import Stream, Transport
-from storage_node.layers.coverage import Identity, Reach
+from storage_node.layers.coverage import Identity, LayerInfo, Reach
 from storage_node.layers.layer_file import LAYER_FORMAT
 from storage_node.layers.layer_map import LayerMap, Sealed
 from storage_node.segment_host import SegmentHost
@@ -86,6 +86,15 @@ class Copier:
             return False
         events.info("segment.mended", segment=str(segment.id), source=source.node, layers=len(copied))
         return True
+
+    async def copy_one(self, source: Member, segment: SegmentStore, info: LayerInfo, file: File) -> None:
+        """Copy a layer that the peer has on its own disk, under the same name."""
+        stream = StorageClient(self._transport, source.address).open_stream(pb.CopyLayerRequest)
+        layer = pb.Layer(name=info.name, size=info.size_bytes, crc=info.crc)
+        try:
+            await self._copy_layer(stream, segment, layer, file, CopyProgress(source.node, 0, 0.0), only_local=True)
+        finally:
+            stream.cancel()
 
     async def count_serving_copies(self, segment: SegmentStore) -> int:
         """In how many other slots of the group a voting member serves."""
@@ -190,16 +199,16 @@ class Copier:
             for offset in range(0, file.size, LAYER_CHUNK_BYTES):
                 began = loop.time()
                 found = extend_checksum(found, on_disk.read(offset, LAYER_CHUNK_BYTES))
-                await self._give_way(loop.time() - began)
+                await self.give_way(loop.time() - began)
         finally:
             file.close()
         return found == crc
 
     async def _copy_layer(
-        self, stream: Stream, segment: SegmentStore, layer: pb.Layer, file: File, fill: CopyProgress
+        self, stream: Stream, segment: SegmentStore, layer: pb.Layer, file: File, fill: CopyProgress, *, only_local: bool = False
     ) -> None:
         """Copy one layer. Raises CorruptPage if it arrives damaged: damage must not spread."""
-        request = pb.CopyLayerRequest(volume=segment.volume, group=segment.id.group, name=layer.name)
+        request = pb.CopyLayerRequest(volume=segment.volume, group=segment.id.group, name=layer.name, only_local=only_local)
         loop = asyncio.get_running_loop()
         crc = 0
         portions = _Portions(file)
@@ -216,7 +225,7 @@ class Copier:
                 fill.bytes_done += len(chunk)
                 await portions.sync_if_due(served=self._busy)
                 fill.bytes_per_s = round(fill.bytes_done / max(loop.time() - fill.started_s, 0.001))
-                await self._give_way(loop.time() - began)
+                await self.give_way(loop.time() - began)
         except TimeoutError:
             raise DeadlineExceeded(
                 f"copy layer {layer.name}: nothing came for {CALL_TIMEOUT_S:.0f} s"
@@ -232,7 +241,7 @@ class Copier:
         finally:
             file.close()
 
-    async def _give_way(self, worked_s: float) -> None:
+    async def give_way(self, worked_s: float) -> None:
         """Rest while clients are served. This node and the peer may even share a machine."""
         served = self._host.served
         self._busy, self._served_before = served != self._served_before, served

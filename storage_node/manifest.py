@@ -11,8 +11,11 @@ from volume.page import checksum
 MANIFEST: Final = "manifest"
 """Its name in the segment's folder. A folder without a manifest has no segment."""
 
-MANIFEST_FORMAT: Final = 3
-"""Format 2 had layers with changes packed as an XOR."""
+MANIFEST_FORMAT: Final = 4
+"""It names remote layers (layers/remote.py)."""
+
+_LOCAL_FORMAT: Final = 3
+"""For a segment without remote layers. Format 2 had layers with changes packed as an XOR."""
 
 
 def read_manifest(disk: Disk, folder: str) -> dict[str, Any]:
@@ -30,7 +33,7 @@ def read_manifest(disk: Disk, folder: str) -> dict[str, Any]:
     if rest != b"%08x\n" % checksum(line):
         raise CorruptRecord(f"open {folder}/manifest: checksum differs")
     fields: dict[str, Any] = json.loads(line)
-    if fields["format"] != MANIFEST_FORMAT:
+    if fields["format"] not in (_LOCAL_FORMAT, MANIFEST_FORMAT):
         raise UnknownFormat(
             f"open {folder}/manifest: format {fields['format']}, this release knows {MANIFEST_FORMAT}"
         )
@@ -39,7 +42,7 @@ def read_manifest(disk: Disk, folder: str) -> dict[str, Any]:
 
 async def write_manifest(disk: Disk, folder: str, fields: dict[str, Any]) -> None:
     """Replace the manifest. It is durable when this returns. Raises OSError."""
-    line = json.dumps({"format": MANIFEST_FORMAT, **fields}).encode()
+    line = json.dumps({"format": MANIFEST_FORMAT if "remote" in fields else _LOCAL_FORMAT, **fields}).encode()
     await disk.replace(f"{folder}/{MANIFEST}", b"%s\n%08x\n" % (line, checksum(line)))
 
 

@@ -12,8 +12,12 @@ from typing import Final
 from runtime.clock import Clock, until_tick
 from runtime.disk import Disk
 from runtime.events import get_logger
+from runtime.keyring import Keyring
 from runtime.transport import Transport
 from runtime.uninterrupted import runs_to_its_end
+from storage_node.backup_reads import BackupReads
+from storage_node.fetching import LayerFetcher
+from storage_node.restoring import Restorer
 from storage_node.compactor import Compactor
 from storage_node.flusher import Flusher
 from storage_node.forking import SegmentOrigin, prepare_source
@@ -41,7 +45,7 @@ _IDLE_TICK_S: Final = 1.0
 
 class StorageNode:
     def __init__(
-        self, id: str, az: str, disk: Disk, transport: Transport, clock: Clock, dice: random.Random
+        self, id: str, az: str, disk: Disk, transport: Transport, clock: Clock, dice: random.Random, keyring: Keyring | None = None
     ) -> None:
         self.id = id
         self.az = az
@@ -53,6 +57,9 @@ class StorageNode:
         self.compactor = Compactor(host, self.flusher)
         self.leases = Leases(host)
         self.retention = VolumeRetention(host)
+        self.backup_reads = BackupReads(keyring or Keyring(None))
+        self.restorer = Restorer(host, self.backup_reads, self._add)
+        self.fetcher = LayerFetcher(host, self.backup_reads, self.restorer, self.gossip.copier, dice)
         self.must_restart = asyncio.Event()
         """Set when a restart of this process would help."""
         self.restarts_because = ""
@@ -99,7 +106,7 @@ class StorageNode:
     def start(self) -> None:
         self.flusher.on_start()
         work = [self._housekeeping(), self.compactor.run(), self.gossip.run(), self.gossip.run_copies()]
-        for each in [*work, self.scrub.run()]:
+        for each in [*work, self.scrub.run(), self.fetcher.run()]:
             task = asyncio.ensure_future(each)
             task.add_done_callback(self._on_ended)
             self._tasks.append(task)
@@ -115,6 +122,8 @@ class StorageNode:
         self.must_restart.set()
 
     async def stop(self) -> None:
+        self.restorer.close()
+        self.backup_reads.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -127,6 +136,8 @@ class StorageNode:
     def _add(self, segment: SegmentStore) -> None:
         self.retention.begin(segment)
         self.host.segments[segment.key] = segment
+        if segment.layers.remote:
+            self.fetcher.wake()
 
     @runs_to_its_end
     async def create_segment(
@@ -134,6 +145,7 @@ class StorageNode:
     ) -> None:
         """Create an empty segment, or a fork's segment, which begins at `origin`. Safe to repeat: an existing segment
         adopts the membership if it is newer."""
+        await self.restorer.abandon((volume, id.group))
         async with self._changing:
             known = self.host.segments.get((volume, id.group))
             if known is not None and (
@@ -164,6 +176,7 @@ class StorageNode:
     @runs_to_its_end
     async def drop_segment(self, volume: VolumeId, group: GroupId, membership_epoch: int) -> None:
         """Remove a segment that is not a member of its group in this epoch. Safe to repeat."""
+        await self.restorer.abandon((volume, group))
         async with self._changing:
             segment = self.host.segments.get((volume, group))
             if segment is None:

@@ -118,7 +118,7 @@ class Scrub:
         """Check the files of this moment. The next scrub checks newer ones."""
         self._checked.clear()
         files = {log: log.file.size for log in self._host.log.files}
-        segments = {segment: segment.layers.layers for segment in self._host.segments.values()}
+        segments = {segment: segment.layers.local for segment in self._host.segments.values()}
         layer_bytes = sum(info.size_bytes for infos in segments.values() for info in infos)
         report = self.report
         report.bytes_total = sum(files.values()) + layer_bytes

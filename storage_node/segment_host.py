@@ -93,7 +93,7 @@ class SegmentHost:
             info.identity: (segment.layers, info.name)
             for segment in self.segments.values()
             if segment.failed is None
-            for info in segment.layers.layers
+            for info in segment.layers.local
         }
 
     async def join(self, segment: SegmentStore, membership: QuorumSet, promised: Epoch) -> None:

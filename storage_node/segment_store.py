@@ -7,6 +7,7 @@ before anyone is told of it. One lock keeps the versions of the manifest in orde
 """
 
 import asyncio
+import json
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -23,6 +24,7 @@ from storage_node.layers.compaction import Plan, plan
 from storage_node.layers.coverage import LayerInfo, Reach
 from storage_node.layers.layer_file import LayerWriter
 from storage_node.layers.layer_map import LayerMap, OpenLayers, Sealed
+from storage_node.layers.remote import RemoteFile, RemoteLayer
 from storage_node.manifest import clear_folder, manifest_problem, read_manifest, write_manifest
 from storage_node.peer_log import PeerLog
 from storage_node.retention import Retention
@@ -38,6 +40,7 @@ from volume.packed_pages import PackedPages
 from volume.quorum_set import Member, QuorumSet
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
+from volume.typed_json import as_json, typed
 
 events = get_logger("storage_node.segment")
 
@@ -112,6 +115,7 @@ class SegmentStore:
         self._saved_timeline = timeline
 
     def _manifest(self) -> dict[str, Any]:
+        remote = {name: file.source for name, file in self.layers.remote.items()}
         return {
             "volume": self.volume,
             "group": self.id.group,
@@ -126,6 +130,7 @@ class SegmentStore:
             "kept_points": sorted(self.layers.kept_points),
             "inherited_end": self.layers.inherited_end,
             "layers": [asdict(info) for info in (*self.layers.layers, *self._missing)],
+            **({"remote": json.loads(as_json(remote))} if remote else {}),
         }
 
     async def check_manifest(self, mend: Callable[[str, Awaitable[None]], Awaitable[None]]) -> None:
@@ -165,6 +170,8 @@ class SegmentStore:
         store.flushed_lsn = store.released_lsn = Lsn(fields["flushed_lsn"])
         timeline = Timeline.decode(bytes.fromhex(fields["timeline"]))
         infos = [LayerInfo(**each) for each in fields["layers"]]
+        for name, source in fields.get("remote", {}).items():
+            store.layers.remote[name] = RemoteFile(typed(RemoteLayer, source))
         bad = await store.layers.open(infos, Lsn(fields["retained_from"]), map(Lsn, fields["kept_points"]))
         store.layers.inherited_end = Lsn(fields["inherited_end"])
         if bad:
@@ -360,7 +367,7 @@ class SegmentStore:
         # LSNs above the layers make no difference. Cut off there, they stay equal while a segment gets no new layers.
         vdl, since = (min(lsn, layers.complete_lsn) for lsn in (self.chain.known_vdl, kept.since))
         facts = layers.layers, timeline.epoch, vdl, since, kept.points
-        if facts == self._at_rest:
+        if facts == self._at_rest or layers.remote:
             return None
         wanted = plan(
             layers.layers,
@@ -395,13 +402,25 @@ class SegmentStore:
         needed = source.layers.seen_at(end, timeline)
         for info in needed:
             self.layers.link(source.layers, info.name, info.name)
-        if needed:  # without layers, there is no folder yet
+        if len(needed) > len(self.layers.remote):  # without files, there is no folder yet
             await self.disk.sync_folder(self.folder)
         if bad := await self.layers.open(needed, retained_from=lsn):
             source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.DAMAGED)
             raise CorruptPage(f"fork {source.id}: {source.failed}")
+        self.begin_at(lsn, end, timeline)
+
+    def begin_at(self, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
+        """The layers hold another volume as of `lsn`. This segment's chain continues after their record `end`."""
         self.chain = Chain(end, timeline.epoch, timeline, lsn)
         self.flushed_lsn = self.layers.inherited_end = end
+
+    async def take_fetched(self, name: str, path: str) -> None:
+        """Replace a remote layer by this file, durably. Raises OSError, SegmentFailed."""
+        async with self._lock:
+            self.check_sound()
+            if name in self.layers.remote:
+                await self.layers.take_fetched(name, path)
+                await self.save()
 
     def on_copy_planned(self, *, fits: bool) -> None:
         self.lacks_room = not fits

@@ -2,9 +2,17 @@
 
 import asyncio
 import math
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Final, cast
 
+from archive.envelope import unwrap
+from archive.recipes import GroupRecipe
+from runtime.object_access import Access
+from storage_node.layers.remote import NotFetched
+from storage_node.restoring import BackupOrigin
+from volume.errors import ArchiveDamaged, VolumeBusy
+from volume.quorum_set import QuorumSet
 from clients.storage import STORAGE
 from proto import storage_pb2 as pb
 from runtime.storage_messages import membership_of, pages_message
@@ -29,11 +37,14 @@ to copy them."""
 _SCAN_PAGES: Final = 64
 """Reading this many pages takes most of a millisecond."""
 
+_WAITING_READS_MAX: Final = 1000
+
 
 class StorageService:
     def __init__(self, node: StorageNode) -> None:
         self._node = node
         self._host = node.host
+        self._waiting_reads: set[asyncio.Task[None]] = set()
 
     def handlers(self) -> Handlers:
         return STORAGE.answered_by(self)
@@ -45,25 +56,46 @@ class StorageService:
             await writer.serve(first)
 
     async def read_pages(self, stream: Stream) -> None:
-        """Answer the requests of one reader, one after the other."""
+        """Answer the requests of one reader, one after the other. Those that wait for a backup do not hold up others."""
 
         def answer_if_small(data: bytes, _more: bool) -> bool:
             request = pb.ReadPagesRequest.FromString(data)
             if len(request.page) >= _SCAN_PAGES or not stream.has_room:
                 return False
-            stream.send_at_once(self._answer(request))
+            if answer := self._answer(stream, request):
+                stream.send_at_once(answer)
             return True
 
         while (data := await stream.receive(answer_if_small)) is not None:
-            await stream.send(self._answer(pb.ReadPagesRequest.FromString(data)))
+            if answer := self._answer(stream, pb.ReadPagesRequest.FromString(data)):
+                await stream.send(answer)
             # Many large requests may wait. Commits go first.
             await asyncio.sleep(0)
 
-    def _answer(self, request: pb.ReadPagesRequest) -> bytes:
+    def _answer(self, stream: Stream, request: pb.ReadPagesRequest) -> bytes | None:
+        """None if a task answers later."""
         try:
             return self._read(request).SerializeToString()
+        except NotFetched as error:
+            if len(self._waiting_reads) >= _WAITING_READS_MAX:
+                return _refusal(request, VolumeBusy(str(error)))
+            task = asyncio.create_task(self._answer_later(stream, request))
+            self._waiting_reads.add(task)
+            task.add_done_callback(self._waiting_reads.discard)
+            return None
         except VolumeError as error:
-            return pb.ReadPagesReply(id=request.id, error=error_as_text(error)).SerializeToString()
+            return _refusal(request, error)
+
+    async def _answer_later(self, stream: Stream, request: pb.ReadPagesRequest) -> None:
+        async def read() -> bytes:
+            return self._read(request).SerializeToString()
+
+        try:
+            answer = await self._node.backup_reads.until_fetched(read)
+        except VolumeError as error:
+            answer = _refusal(request, error)
+        with suppress(VolumeError):  # the reader has gone
+            await stream.send(answer)
 
     def _read(self, request: pb.ReadPagesRequest) -> pb.ReadPagesReply:
         pages = cast("list[PageNumber]", request.page[:])
@@ -116,6 +148,9 @@ class StorageService:
         return pb.TellTailReply(tail=tail, slot=segment.id.slot)
 
     async def look_back(self, request: pb.LookBackRequest) -> pb.LookBackReply:
+        return await self._node.backup_reads.until_fetched(lambda: self._look_back(request))
+
+    async def _look_back(self, request: pb.LookBackRequest) -> pb.LookBackReply:
         segment, lsn = self._segment(request.volume, request.group), Lsn(request.lsn)
         if segment.place.filling:
             raise NotYetComplete(f"look back in {segment.id}: it is being filled")
@@ -169,16 +204,33 @@ class StorageService:
         return pb.InstallTimelineReply(scl=segment.chain.durable_scl, lease_left_ms=math.ceil(1000 * left_s))
 
     async def create_segment(self, request: pb.CreateSegmentRequest) -> pb.CreateSegmentReply:
+        id, membership = self._place_of(request)
+        origin = _origin_of(request.origin) if request.HasField("origin") else None
+        await self._node.create_segment(VolumeId(request.volume), id, membership, origin)
+        return pb.CreateSegmentReply()
+
+    async def restore_segment(self, request: pb.RestoreSegmentRequest) -> pb.RestoreSegmentReply:
+        id, membership = self._place_of(request.segment)
+        recipe, timeline = unwrap(GroupRecipe, request.recipe, "a recipe"), Timeline.decode(request.timeline)
+        await self.set_keys(pb.SetKeysRequest(access=request.access))
+        origin = BackupOrigin(request.access.url, recipe, Lsn(request.lsn), timeline)
+        made = await self._node.restorer.make(VolumeId(request.segment.volume), id, membership, origin)
+        return pb.RestoreSegmentReply(made=made)
+
+    async def set_keys(self, request: pb.SetKeysRequest) -> None:
+        access = Access(request.access.url, dict(request.access.keys))
+        access.check()
+        self._node.backup_reads.keyring.remember(access)
+        self._node.fetcher.wake()  # it forgets the keys at its end
+
+    def _place_of(self, request: pb.CreateSegmentRequest) -> tuple[SegmentId, QuorumSet]:
         membership = membership_of(request.membership_epoch, request.member, f"create pg{request.group}")
         own = membership.of(self._node.id)
         if own is None or own.slot != request.slot or not request.volume:
             raise InvalidRequest(
                 f"create pg{request.group}/{request.slot}: {self._node.id} is not this member"
             )
-        id = SegmentId(GroupId(request.group), request.slot)
-        origin = _origin_of(request.origin) if request.HasField("origin") else None
-        await self._node.create_segment(VolumeId(request.volume), id, membership, origin)
-        return pb.CreateSegmentReply()
+        return SegmentId(GroupId(request.group), request.slot), membership
 
     async def set_membership(self, request: pb.SetMembershipRequest) -> pb.SetMembershipReply:
         told = request.membership
@@ -254,8 +306,14 @@ class StorageService:
 
     async def _send_layer(self, stream: Stream, request: pb.CopyLayerRequest) -> None:
         segment = self._segment(request.volume, request.group)
-        if not segment.layers.has(request.name):
+        remote = segment.layers.remote.get(request.name)
+        if not segment.layers.has(request.name) or (remote and request.only_local):
             raise InvalidRequest(f"copy layer {request.name!r}: {segment.id} does not have it")
+        if remote is not None:
+            archive = self._node.backup_reads.archive(remote.source.url)
+            for offset in range(0, remote.size, LAYER_CHUNK_BYTES):
+                await stream.send(await archive.layer_bytes(remote.source.layer, offset, LAYER_CHUNK_BYTES))
+            return
         file = segment.layers.open_file(request.name)
         try:
             for offset in range(0, file.size, LAYER_CHUNK_BYTES):
@@ -294,7 +352,10 @@ class StorageService:
                 window_from=segment.retention.window_from,
                 shared_bytes=shared[segment.key],
                 hears_writer=node.leases.hears_writer(segment.volume),
+                remote_bytes=node.fetcher.bytes_left(segment),
             )
+            if status.remote_bytes and (problem := node.fetcher.problems.get(segment)):
+                status.remote_problem, status.remote_damaged = str(problem), isinstance(problem, ArchiveDamaged)
             if (fill := node.gossip.copier.progress.get(segment)) is not None:
                 status.fill.source = fill.source
                 status.fill.bytes_done, status.fill.bytes_total = fill.bytes_done, fill.bytes_total
@@ -311,6 +372,10 @@ class StorageService:
         segment = self._host.segment(VolumeId(volume), GroupId(group))
         segment.check()
         return segment
+
+
+def _refusal(request: pb.ReadPagesRequest, error: VolumeError) -> bytes:
+    return pb.ReadPagesReply(id=request.id, error=error_as_text(error)).SerializeToString()
 
 
 def _origin_of(told: pb.Origin) -> SegmentOrigin:

@@ -76,7 +76,8 @@ def forkable_from(volume: PlacedVolume, reports: Iterable[SegmentReport]) -> Lsn
 
 def is_cut_short(volume: PlacedVolume, begins: Lsn, readable_from: Lsn) -> bool:
     """Is history missing that lies within the window and after the volume's beginning?"""
-    made = volume.origin.lsn if volume.origin is not None else LSN_ZERO
+    origin = volume.origin or volume.restored
+    made = origin.lsn if origin is not None else LSN_ZERO
     return max(begins, made) < readable_from < NO_HISTORY
 
 

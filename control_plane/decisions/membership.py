@@ -141,6 +141,7 @@ def plan_membership(volumes: Iterable[PlacedVolume], facts: Facts, patience: Pat
     """The next steps for all groups, with at most one new membership epoch for each."""
     volumes = list(volumes)
     planner = _Planner(volumes, facts, patience)
+    volumes = [each for each in volumes if not each.is_being_prepared]
     return [step for volume in volumes for group in volume.groups for step in planner.steps(volume, group)]
 
 

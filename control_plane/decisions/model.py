@@ -24,6 +24,9 @@ NodeId = NewType("NodeId", str)
 WINDOW_S: Final = 24 * 3600
 """How long a new volume keeps its history."""
 
+RESTORING: Final = " (restoring)"
+"""Ends the name of a volume that a restore prepares."""
+
 
 @dataclass(frozen=True, slots=True)
 class Node:
@@ -128,6 +131,30 @@ class Origin:
 
 
 @dataclass(frozen=True, slots=True)
+class RestoreWish:
+    """A new cluster from a backup: as of a time, a kept snapshot, or else the backup's end."""
+
+    name: str
+    url: str
+    time_us: int | None = None
+    snapshot: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """Where a volume from a backup begins, and how far it is (restoring.py)."""
+
+    wish: RestoreWish
+    holder: str
+    """Names the hold that keeps the backup's objects."""
+    lsn: Lsn
+    time_us: int
+    problem: str = ""
+    failed: bool = False
+    complete: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class PlacedVolume:
     id: VolumeId
     name: str
@@ -143,6 +170,11 @@ class PlacedVolume:
     """How long it keeps its history, as far as the disks allow."""
     first_opened_us: int = 0
     """When a writer first opened it. Local caches tell it by this from another cluster's volume with the same id."""
+    restored: Restored | None = None
+
+    @property
+    def is_being_prepared(self) -> bool:
+        return self.name.endswith(RESTORING)
 
 
 def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:
@@ -225,6 +257,10 @@ class SegmentReport:
     """The volume's writer is connected there, and has a lease."""
     failure: str = ""
     """Why it has failed, if it has."""
+    remote_bytes: int = 0
+    remote_problem: str = ""
+    remote_damaged: bool = False
+    """Of a restore: what is still in the backup, why it does not come, and whether the reason is damage."""
 
     @property
     def state_text(self) -> str:

@@ -1,5 +1,6 @@
 """How the state may change. Each rule returns the next state, or raises InvalidRequest unless it says otherwise. Pure."""
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -96,6 +97,12 @@ def remove_endpoint(state: State, name: str, cluster: str = MAIN_VOLUME) -> Stat
 
 
 # Volumes
+
+
+def check_name(name: str, action: str) -> None:
+    """May a user give this name to a cluster or a snapshot?"""
+    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", name):
+        raise InvalidRequest(f"{action}: {name!r} is no name; use up to 63 letters, digits, `_`, `.` and `-`")
 
 
 def create_volume(state: State, name: str, segment_size: int) -> State:

@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from storage_node.layers.layer_file import LayerWriter
-from volume.errors import CorruptPage
+from storage_node.layers.remote import NotFetched
+from volume.errors import ArchiveDamaged, CorruptPage
 from volume.ids import Lsn, PageNumber
 from volume.page import ZERO_PAGE
 from volume.redo_record import (
@@ -89,7 +90,9 @@ async def _with_whole_page(
         for start in range(first or 0, len(records), _RECORDS_A_PORTION):
             content = apply_records(page, content, b"".join(records[start : start + _RECORDS_A_PORTION]))
             await asyncio.sleep(0)
-    except CorruptPage:
+    except NotFetched:
+        return records  # commits do not wait for a backup
+    except (CorruptPage, ArchiveDamaged):
         return records  # the next read of the page finds the same damage, and reports it
     (last,) = iter_records(records[-1])
     return [encode_record(whole_page_record(last, content)), *records[:-1]]

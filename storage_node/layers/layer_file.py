@@ -28,7 +28,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from runtime.disk import File, Readable
-from volume.errors import CorruptPage, UnknownFormat
+from volume.errors import CorruptPage, UnknownFormat, VolumeError
 from volume.ids import Lsn, PageNumber
 from volume.page import PACKED_ZEROS, checksum, extend_checksum
 from volume.page_block import PLACES, head_of
@@ -289,8 +289,11 @@ class LayerReader:
             raise self._damaged(entry)
         return blob
 
-    def _damaged(self, entry: IndexEntry) -> CorruptPage:
-        return CorruptPage(f"read page {entry.page} from layer {self.name}: checksum differs")
+    def _damaged(self, entry: IndexEntry) -> VolumeError:
+        return self.damage(f"read page {entry.page} from layer {self.name}: checksum differs")
+
+    def damage(self, problem: str) -> VolumeError:
+        return CorruptPage(problem)
 
     def entries(self) -> Iterator[IndexEntry]:
         """All entries, pages ascending. Only one block of the index is in memory at a time."""
@@ -313,7 +316,7 @@ class LayerReader:
         block = self._read(self._index_offset + number * _BLOCK_BYTES, _BLOCK_BYTES)
         count, crc = _BLOCK_END.unpack_from(block, _BLOCK_BYTES - _BLOCK_END.size)
         if checksum(block[: -_COUNT.size]) != crc or count > _ENTRIES_MAX:
-            raise CorruptPage(f"read index block {number} of layer {self.name}: checksum differs")
+            raise self.damage(f"read index block {number} of layer {self.name}: checksum differs")
         entries = block[: count * _ENTRY.size]
         self._last_number = number
         self._last_block = _Block(entries, array("I", entries)[:: _ENTRY.size // 4])

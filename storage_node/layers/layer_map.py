@@ -27,6 +27,7 @@ from storage_node.layers.layer_file import (
     LayerWriter,
 )
 from storage_node.layers.page_search import PageSearch
+from storage_node.layers.remote import RemoteFile, RemoteReader
 from storage_node.segment.chain import KeyRun, key_runs
 from storage_node.segment.page_changes import PageChanges
 from volume.errors import VolumeError
@@ -78,6 +79,8 @@ class LayerMap:
         """By LSN: the layers that a read searches. This holds for the layers and the epoch of `_seen_in`."""
         self._seen_in: tuple[tuple[LayerInfo, ...], Epoch] = (), Epoch(0)
         self.layers: tuple[LayerInfo, ...] = ()
+        self.remote: dict[str, RemoteFile] = {}
+        """Layers whose files are still in a backup. All of them are inherited. The caller sets this before `open`."""
         self.retained_from = LSN_ZERO
         """Pages can be read as of this LSN and of all later ones."""
         self.kept_points: frozenset[Lsn] = frozenset()
@@ -109,7 +112,10 @@ class LayerMap:
         return bad
 
     def _reader(self, name: str) -> LayerReader:
-        file = self._disk.open(f"{self._folder}/{name}")
+        return RemoteReader(self.remote[name], name) if name in self.remote else self._local_reader(name)
+
+    def _local_reader(self, name: str) -> LayerReader:
+        file = self.open_file(name)
         try:
             return LayerReader(file, name)
         except BaseException:
@@ -125,6 +131,10 @@ class LayerMap:
     def log_start(self) -> Lsn:
         """Every record above this LSN is in a delta layer, or in no layer yet."""
         return max(unbroken_starts(self.layers)[-1], self.inherited_end)
+
+    @property
+    def local(self) -> tuple[LayerInfo, ...]:
+        return tuple(info for info in self.layers if info.name not in self.remote)
 
     @property
     def size_bytes(self) -> int:
@@ -236,10 +246,19 @@ class LayerMap:
             self.discard(copied)
             raise
 
+    async def take_fetched(self, name: str, path: str) -> None:
+        """A synced file takes the place of a remote layer."""
+        self._disk.remove(self.path(name))  # a crash may have come before the manifest
+        self._disk.link(path, self.path(name))
+        await self._disk.sync_folder(self._folder)
+        self._readers[name] = self._local_reader(name)
+        del self.remote[name]
+
     def replace(self, opened: OpenLayers) -> list[str]:
         """Replace all layers by these. Returns the names of the old layers, whose files stay until `retire`."""
         gone = [info.name for info in self.layers]
         self.layers = ()
+        self.remote.clear()
         self._take(opened)
         return gone
 
@@ -266,7 +285,7 @@ class LayerMap:
             reader = self._readers.pop(name, None)
             if reader is not None:
                 reader.close()
-            if self._held[name]:
+            if self._held[name] and not isinstance(reader, RemoteReader):
                 self._remove_when_released[name] = 0 if reader is None else reader.file.size
             else:
                 self._disk.remove(f"{self._folder}/{name}")
@@ -318,6 +337,8 @@ class LayerMap:
     def records_of(self, name: str, timeline: Timeline = EMPTY_TIMELINE) -> list[RedoRecord]:
         """The records of one delta layer that count in the timeline, ascending."""
         reader = self._readers[name]
+        if name in self.remote:
+            self.remote[name].need(0, reader.file.size)
         found = (record for entry in reader.entries() for record in iter_records(reader.blob(entry)))
         return sorted((each for each in found if timeline.counts(each.lsn)), key=attrgetter("lsn"))
 
@@ -345,6 +366,8 @@ class LayerMap:
     def last_counted(self, limit: Lsn, timeline: Timeline) -> Lsn:
         """The last counted LSN at or below `limit` in the layers; 0 if there is none."""
         for info in self.layers:
+            if info.name in self.remote and limit >= self.inherited_end:
+                return self.inherited_end  # so opening a volume needs no backup
             end = self.counted_end(info, timeline)
             if end > limit and info.kind == "delta" and info.lsn_from < limit:
                 counted = self.records_of(info.name, timeline)
@@ -374,11 +397,17 @@ class LayerMap:
 
     def link(self, other: "LayerMap", its_name: str, name: str) -> None:
         """Link another segment's layer into this segment's folder. The link is durable once the folder is synced."""
-        self._disk.link(f"{other._folder}/{its_name}", f"{self._folder}/{name}")
+        if its_name in other.remote:
+            self.remote[name] = other.remote[its_name]
+        else:
+            self._disk.link(other.path(its_name), self.path(name))
+
+    def path(self, name: str) -> str:
+        return f"{self._folder}/{name}"
 
     def files(self) -> list[tuple[int, int]]:
         """Each layer's file number and size. Segments that share a file have the same number."""
-        return [(self._readers[info.name].file.number, info.size_bytes) for info in self.layers]
+        return [(self._readers[info.name].file.number, info.size_bytes) for info in self.local]
 
     # Copying to a peer
 
@@ -432,6 +461,7 @@ class LayerMap:
         """The caller removes all files of the segment, even if a peer copies them: the peer then asks another node."""
         self.close()
         self._readers.clear()
+        self.remote.clear()
         self._remove_when_released.clear()
         self.layers = ()
 

@@ -70,6 +70,7 @@ PROTO_EDGES: Final = {
     "control_plane/server.py",
     "control_plane/volume_edge.py",
     "control_plane/agents.py",
+    "control_plane/restore_edge.py",
     "control_plane/machines.py",
     "control_plane/own_machine.py",
     "control_plane/joined_machines.py",

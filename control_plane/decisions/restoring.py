@@ -1,0 +1,115 @@
+"""The states of a volume that comes from a backup. Pure.
+
+    preparing   the volume has a name that no user can choose. Only restores.py makes its segments, and nobody writes
+    fetching    it is a cluster's volume, and storage nodes still read from the backup
+    complete    no copy needs the backup
+    failed      the volume is deleted, and remembers why
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+from archive.recipes import Recipe
+from control_plane.decisions.model import RESTORING, Group, NodeId, NodeReport, PlacedVolume, Restored, RestoreWish, segments_by_node
+from control_plane.decisions.placement import place
+from control_plane.decisions.rules import HISTORIES_UNHEARD, delete_volume
+from control_plane.decisions.state import State, VolumeRecord
+from volume.errors import InvalidRequest
+from volume.ids import Epoch, GroupId, VolumeId
+
+
+def begin_restore(state: State, wish: RestoreWish, holder: str, recipe: Recipe, fit: Collection[NodeId], now_us: int) -> State:
+    """Place the volume. An earlier attempt is deleted: the new one has a number that no node knows."""
+    if state.has_volume(wish.name):
+        raise InvalidRequest(f"restore: {wish.name!r} is already the name of a cluster or snapshot")
+    name, facts = wish.name + RESTORING, recipe.facts
+    if state.has_volume(name):
+        state = delete_volume(state, name)
+    load, groups = segments_by_node(state.volumes()), []
+    for group in recipe.groups:
+        groups.append(Group(group, Epoch(1), place(state.nodes, load, fit)))
+        load.update(member.node for member in groups[-1].members)
+    id = VolumeId(max(state.records, default=0) + 1)
+    restored = Restored(wish, holder, recipe.mark.lsn, recipe.mark.time_us)
+    volume = PlacedVolume(
+        id, name, facts.segment_size, recipe.timeline.epoch, "", tuple(groups), window_s=facts.window_s, restored=restored
+    )
+    # The volume's number will not do as its owner: the source may have had the same one.
+    record = VolumeRecord(volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD)
+    return replace(state, records={**state.records, id: record})
+
+
+def is_begun(state: State, wish: RestoreWish) -> bool:
+    """Is this restore under way already? Raises InvalidRequest if another one prepares a cluster of that name."""
+    for volume in state.volumes():
+        if volume.name in (wish.name, wish.name + RESTORING) and volume.restored and not volume.restored.complete:
+            if volume.restored.wish == wish:
+                return True
+            if volume.is_being_prepared:
+                raise InvalidRequest(f"another restore makes {wish.name}; `sixfold delete {wish.name}` ends it")
+    return False
+
+
+def note_made(state: State, id: VolumeId, made: Collection[tuple[GroupId, NodeId]]) -> State:
+    groups = (
+        replace(group, members=tuple(replace(it, created=(group.id, it.node) in made) for it in group.members))
+        for group in state.records[id].volume.groups
+    )
+    return _changed(state, id, groups=tuple(groups))
+
+
+def note_restore(state: State, id: VolumeId, **fields: Any) -> State:
+    """Change fields of the volume's Restored."""
+    restored = state.records[id].volume.restored
+    assert restored is not None
+    return _changed(state, id, restored=replace(restored, **fields))
+
+
+def fail_restore(state: State, name: str, why: str) -> State:
+    if not state.has_volume(name + RESTORING):
+        return state
+    volume = state.volume(name + RESTORING)
+    return delete_volume(note_restore(state, volume.id, problem=why, failed=True), volume.name)
+
+
+def give_name(state: State, name: str) -> State:
+    """End the preparation of a cluster whose instances exist already."""
+    if state.has_volume(name):
+        raise InvalidRequest(f"restore: {name!r} is already the name of a cluster or snapshot")
+    return _changed(state, state.volume(name + RESTORING).id, name=name)
+
+
+def _changed(state: State, id: VolumeId, **fields: Any) -> State:
+    record = state.records[id]
+    return replace(state, records={**state.records, id: replace(record, volume=replace(record.volume, **fields))})
+
+
+def unfinished(state: State) -> dict[VolumeId, Restored]:
+    """Also of deleted volumes: their forks may still read from the backup."""
+    found = {id: record.volume.restored for id, record in state.records.items()}
+    return {id: each for id, each in found.items() if each is not None and not each.complete}
+
+
+def restore_of(state: State, volume: PlacedVolume) -> Restored | None:
+    """The restore that the volume comes from, directly or through forks."""
+    while volume.origin is not None:
+        volume = state.records[volume.origin.source].volume
+    return volume.restored
+
+
+def is_complete(state: State, restored: Restored, reports: Mapping[NodeId, NodeReport]) -> bool:
+    """Has every member of the volume and of its forks reported that it has all layers?"""
+    whole = {
+        (each.volume, each.id.group, node)
+        for node, report in reports.items()
+        for each in report.segments
+        if not each.remote_bytes
+    }
+    return all(
+        not volume.is_being_prepared and (volume.id, group.id, member.node) in whole
+        for volume in state.volumes()
+        if restore_of(state, volume) is restored
+        for group in volume.groups
+        for member in group.voters
+    )

@@ -1,0 +1,59 @@
+"""The gRPC edge of restores: the request, and a restore's part of a cluster's status."""
+
+from collections.abc import Iterable
+
+from clients.restores import RESTORES
+from control_plane.decisions.model import NodeReport, Restored, RestoreWish
+from control_plane.decisions.restoring import restore_of
+from control_plane.decisions.state import State
+from control_plane.restores import Restores
+from control_plane.decisions.rules import check_name
+from proto.restore_pb2 import RestoreRequest
+from proto.status_pb2 import RestoreStatus
+from runtime.object_access import Access
+from runtime.transport import Handlers
+from runtime.uninterrupted import uninterrupted
+
+
+class RestoreEdge:
+    def __init__(self, restores: Restores) -> None:
+        self._restores = restores
+
+    def beside(self, others: Handlers) -> Handlers:
+        return Handlers({**others.unary, **RESTORES.answered_by(self).unary}, others.stream)
+
+    async def restore(self, request: RestoreRequest) -> None:
+        check_name(request.name, "restore")
+        access = Access(request.access.url, dict(request.access.keys))
+        access.check()
+        time_us = request.time_us if request.HasField("time_us") else None
+        wish = RestoreWish(request.name, access.url, time_us, request.snapshot)
+        await uninterrupted(self._restores.begin(access, wish))
+
+
+def restore_status(state: State, cluster: str, reports: Iterable[NodeReport]) -> RestoreStatus | None:
+    if not state.has_volume(cluster):
+        return _last_attempt(state, cluster)
+    volume = state.volume(cluster)
+    if (restored := restore_of(state, volume)) is None:
+        return None
+    found = _status(restored, "complete" if restored.complete else "fetching")
+    for each in (each for report in reports for each in report.segments if each.volume == volume.id):
+        found.bytes_total += each.layer_bytes
+        found.bytes_done += max(0, each.layer_bytes - each.remote_bytes)
+        if each.remote_problem and not found.damaged:
+            found.problem, found.damaged = each.remote_problem, each.remote_damaged
+    return found
+
+
+def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
+    for record in reversed(list(state.records.values())):
+        if (restored := record.volume.restored) is not None and restored.wish.name == cluster:
+            if restored.failed or record.volume.is_being_prepared:
+                return _status(restored, "failed" if restored.failed else "preparing", restored.problem)
+            break
+    return None
+
+
+def _status(restored: Restored, state: str, problem: str = "") -> RestoreStatus:
+    return RestoreStatus(state=state, url=restored.wish.url, time_us=restored.time_us, problem=problem)

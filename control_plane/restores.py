@@ -1,0 +1,225 @@
+"""Makes clusters from backups. decisions/restoring.py has the states of a restore.
+
+A restore is in the metadata before any node hears of it. If the control plane ends while it prepares a volume, the next
+one begins that restore again.
+"""
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from archive.contents import ArchiveIndex
+from archive.holds import RENEW_S, hold, release
+from archive.recipes import Recipe, recipe_at, recipe_of_snapshot
+from archive.store import Archive
+from control_plane.agents import Agents
+from control_plane.asking import answers_of
+from control_plane.decisions import restoring
+from control_plane.decisions.model import RESTORING, Group, NodeId, PlacedVolume, Restored, RestoreWish, SlotHolder
+from control_plane.metadata.metadata import Metadata
+from control_plane.observer import Observer
+from runtime.clock import Clock
+from runtime.events import get_logger
+from runtime.keyring import Keyring
+from runtime.object_access import Access
+from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable, UnknownFormat, VolumeError
+from volume.ids import GroupId, VolumeId
+from volume.quorum import COPIES, WRITE_QUORUM
+
+events = get_logger("control.restores")
+
+_ROUND_S: Final = 1.0
+_LOOK_S: Final = 0.05
+_NODES_S: Final = 5.0
+"""How long a restore waits for nodes that may be starting. Segments that are missing after that are repaired."""
+
+_ATTEMPTS: Final = 3
+"""An object may only seem to be missing: the backup's cluster joins old pieces."""
+
+_FINAL: Final = (ArchiveDamaged, NotRestorable, UnknownFormat, InvalidRequest)
+
+
+class Restores:
+    def __init__(
+        self,
+        metadata: Metadata,
+        agents: Agents,
+        observer: Observer,
+        keyring: Keyring,
+        clock: Clock,
+        dice: random.Random,
+        make_cluster: Callable[[str], Awaitable[None]],
+    ) -> None:
+        """`make_cluster`: gives the prepared volume this name, and a writer."""
+        self._metadata = metadata
+        self._agents = agents
+        self._observer = observer
+        self._keyring = keyring
+        self._clock = clock
+        self._dice = dice
+        self._make_cluster = make_cluster
+        self._started_s = clock.monotonic()
+        self._recipes: dict[VolumeId, Recipe] = {}
+        self._preparing: dict[str, asyncio.Task[None]] = {}
+        self._renew_at_s: dict[str, float] = {}
+        self._turn = asyncio.Lock()
+        self._news = asyncio.Event()
+
+    async def begin(self, access: Access, wish: RestoreWish) -> None:
+        """Record the restore, unless it is being prepared already. `run` does the rest."""
+        archive, holder = Archive(self._keyring.connect(access)), f"restore {self._dice.getrandbits(64):016x}"
+        try:
+            recipe = await self._plan(archive, wish, holder)
+            async with self._turn:
+                self._keyring.remember(access)
+                self._news.set()
+                if not restoring.is_begun(await self._metadata.state(), wish):
+                    await self._record(wish, holder, recipe)
+        finally:
+            await self._release_if_unused(archive, holder)
+
+    async def _plan(self, archive: Archive, wish: RestoreWish, holder: str) -> Recipe:
+        await self._until_nodes_answer()
+        index = await self._hold(archive, holder)
+        if wish.snapshot:
+            return await recipe_of_snapshot(archive, index, wish.snapshot)
+        return await recipe_at(archive, index, wish.time_us)
+
+    async def _hold(self, archive: Archive, holder: str) -> ArchiveIndex:
+        index = await hold(archive, holder, self._clock.now())
+        self._renew_at_s[holder] = self._clock.now() + RENEW_S
+        return index
+
+    async def _release_if_unused(self, archive: Archive, holder: str) -> None:
+        if all(each.holder != holder for each in restoring.unfinished(await self._metadata.state()).values()):
+            self._renew_at_s.pop(holder, None)
+            with suppress(VolumeError):  # the hold ends by itself
+                await release(archive, holder)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        try:
+            while True:
+                self._news.clear()
+                try:
+                    busy = await self._act()
+                except VolumeError as error:
+                    busy = True
+                    events.warning("restore.round_failed", reason=str(error))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_ROUND_S if busy else None):
+                        await self._news.wait()
+        finally:
+            for task in self._preparing.values():
+                task.cancel()
+            await asyncio.gather(*self._preparing.values(), return_exceptions=True)
+
+    async def _act(self) -> bool:
+        """False if no restore is under way."""
+        for name in [name for name, task in self._preparing.items() if task.done()]:
+            self._preparing.pop(name).result()
+        async with self._turn:
+            state = await self._metadata.state()
+            unfinished = restoring.unfinished(state)
+            self._keyring.keep_only({each.wish.url for each in unfinished.values()})
+        reports = {node: seen.report for node, seen in self._observer.node_reports().items()}
+        for id, restored in unfinished.items():
+            name = restored.wish.name
+            if state.records[id].volume.is_being_prepared and name not in self._preparing:
+                self._preparing[name] = asyncio.create_task(self._prepare(name))
+            if restoring.is_complete(state, restored, reports):
+                await self._complete(id, restored)
+            else:
+                access = self._keyring.access(restored.wish.url)
+                stuck = {node for node, it in reports.items() if any(s.remote_problem for s in it.segments)}
+                await answers_of(self._agents.set_keys(access, it.address) for it in state.nodes if it.id in stuck)
+                if self._clock.now() >= self._renew_at_s.get(restored.holder, 0.0):
+                    with suppress(VolumeError):  # storage nodes report the store's trouble
+                        await self._hold(Archive(self._keyring.open(access.url)), restored.holder)
+        return bool(unfinished)
+
+    async def _complete(self, id: VolumeId, restored: Restored) -> None:
+        state = await self._metadata.change(partial(restoring.note_restore, id=id, complete=True))
+        self._recipes.pop(id, None)
+        if not state.records[id].deleted:
+            events.info("restore.complete", cluster=restored.wish.name)
+        await self._release_if_unused(Archive(self._keyring.open(restored.wish.url)), restored.holder)
+
+    async def _until_nodes_answer(self) -> None:
+        while self._clock.monotonic() < self._started_s + _NODES_S:
+            await self._observer.look(_LOOK_S)
+            if len(self._observer.answering()) >= max(COPIES, len(await self._metadata.nodes())):
+                return
+            await self._clock.sleep(_LOOK_S)
+
+    async def _record(self, wish: RestoreWish, holder: str, recipe: Recipe) -> None:
+        fit, now_us = self._observer.fit() - self._observer.refusing(), int(1e6 * self._clock.now())
+        state = await self._metadata.change(lambda it: restoring.begin_restore(it, wish, holder, recipe, fit, now_us))
+        self._recipes[state.volume(wish.name + RESTORING).id] = recipe
+        events.info("restore.begun", cluster=wish.name, url=wish.url, lsn=recipe.mark.lsn)
+
+    async def _prepare(self, name: str) -> None:
+        """Until the cluster exists, the restore has failed, or a user has deleted it."""
+        attempts = 0
+        while (state := await self._metadata.state()).has_volume(name + RESTORING):
+            volume = state.volume(name + RESTORING)
+            try:
+                if volume.id not in self._recipes:
+                    await self._begin_again(volume)
+                elif await self._make_segments(volume, self._recipes[volume.id]):
+                    await self._make_cluster(name)
+            except _FINAL as error:
+                self._recipes.pop(volume.id, None)
+                if (attempts := attempts + 1) >= _ATTEMPTS:
+                    events.error("restore.failed", cluster=name, reason=str(error))
+                    await self._metadata.change(partial(restoring.fail_restore, name=name, why=str(error)))
+            except VolumeError as error:
+                await self._wait_for(volume, str(error))
+
+    async def _begin_again(self, volume: PlacedVolume) -> None:
+        assert volume.restored is not None
+        wish, holder = volume.restored.wish, volume.restored.holder
+        recipe = await self._plan(Archive(self._keyring.open(wish.url)), wish, holder)
+        async with self._turn:
+            if await self._is_wanted(volume):
+                await self._record(wish, holder, recipe)
+
+    async def _is_wanted(self, volume: PlacedVolume) -> bool:
+        return not (await self._metadata.state()).records[volume.id].deleted
+
+    async def _make_segments(self, volume: PlacedVolume, recipe: Recipe) -> bool:
+        """False if the volume was deleted meanwhile."""
+        made: set[tuple[GroupId, NodeId]] = set()
+        patient_until_s = self._clock.monotonic() + _NODES_S
+        while await self._is_wanted(volume):
+            left = [(g, member) for g in volume.groups for member in g.members if (g.id, member.node) not in made]
+            answers = await asyncio.gather(*(self._ask(volume, recipe, *each) for each in left))
+            made |= {(g.id, member.node) for (g, member), it in zip(left, answers, strict=True) if it is True}
+            errors = [each for each in answers if isinstance(each, VolumeError)]
+            copies = Counter(group for group, _ in made)
+            if any(copies[group.id] < WRITE_QUORUM for group in volume.groups):
+                if final := next((each for each in errors if isinstance(each, _FINAL)), None):
+                    raise final
+            elif False not in answers and (not errors or self._clock.monotonic() > patient_until_s):
+                await self._metadata.change(partial(restoring.note_made, id=volume.id, made=made))
+                return await self._is_wanted(volume)
+            await self._wait_for(volume, str(errors[0]) if errors else "")
+        return False
+
+    async def _ask(self, volume: PlacedVolume, recipe: Recipe, group: Group, member: SlotHolder) -> bool | VolumeError:
+        assert volume.restored is not None
+        access = self._keyring.access(volume.restored.wish.url)
+        nodes = {node.id: node for node in await self._metadata.nodes()}
+        try:
+            return await self._agents.restore_segment(volume, group, member, nodes, access, recipe)
+        except VolumeError as error:
+            return type(error)(f"{member.node}: {error}")
+
+    async def _wait_for(self, volume: PlacedVolume, problem: str) -> None:
+        await self._metadata.change(partial(restoring.note_restore, id=volume.id, problem=problem))
+        if problem:
+            await self._clock.sleep(_ROUND_S * self._dice.uniform(0.5, 1.0))

@@ -1,0 +1,198 @@
+"""`sixfold restore`: a new cluster from a snapshot or from a backup.
+
+In a folder without a cluster, the command starts the processes, and the restored cluster becomes the folder's first one.
+That folder's control plane never makes an empty volume, so an interrupted restore cannot look like a cluster.
+"""
+
+import asyncio
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from archive.contents import ArchiveIndex, Facts
+from archive.recipes import Recipe, earliest_us, recipe_at, recipe_of_snapshot
+from archive.store import Archive
+from control_plane.decisions.rules import check_name
+from launcher.local_cluster import AWAITS_RESTORE, ClusterFolder, ClusterSpec
+from proto.status_pb2 import ClusterStatus
+from runtime.object_access import Access, access_from_environment
+from runtime.objects import open_objects
+from sixfold.clusters import At, clone, moment_us, to_millisecond
+from sixfold.console import console
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.hints import command
+from sixfold.layout import BASE_PORT, cluster_spec
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.psql import how_to_connect, login_of
+from sixfold.ready import look, problem_of
+from sixfold.settings import Settings, check_postgres
+from sixfold.status import size_text
+from sixfold.stop import stop
+from sixfold.up import BasePort, Postgres, Set, checked_settings, start_processes, what_next
+from volume.ids import MAIN_VOLUME
+
+_STUCK_S: Final = 180.0
+"""The command waits for this long while a problem holds the restore. The restore itself goes on."""
+
+_NO_SETTINGS: Final = Settings()
+
+
+def restore(
+    names: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[SNAPSHOT] NEW", help="The snapshot's name, and the new cluster's."),
+    ] = None,
+    url: Annotated[
+        str | None,
+        typer.Option("--from", metavar="URL", help="A backup: a folder, s3://, gs:// or az://. Without NEW, show what it has."),
+    ] = None,
+    at: At = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    base_port: BasePort = None,
+    set: Set = None,
+    postgres: Postgres = None,
+) -> None:
+    """Start a new cluster from a snapshot or a backup. Both stay as they are.
+
+    With --from, the cluster answers at once and fetches its data meanwhile. That
+    also works where no cluster is left: then it starts all processes, and takes
+    --base-port, --set and --postgres as `up` does.
+    """
+    names = names or []
+    settings = Settings(None, base_port, postgres and str(Path(postgres).resolve()), checked_settings(set))
+    if len(names) > 2 or (url is None and (len(names) != 2 or at or settings != _NO_SETTINGS)):
+        raise typer.BadParameter("write `restore SNAPSHOT NEW`, or `restore --from URL [--at TIME] NEW`")
+    if at and len(names) == 2:
+        raise typer.BadParameter("a snapshot has only one moment: leave out --at, or the snapshot")
+    if url is None:
+        clone(names[1], None, dir, names[0], control)
+    elif not names:
+        asyncio.run(_look_into(access_from_environment(url), moment_us(at) if at else None, ""))
+    else:
+        began_s = time.monotonic()
+        found = restore_from(url, names[-1], dir, settings, control, at, "".join(names[:-1]))
+        _tell_result(names[-1], found, time.monotonic() - began_s, dir, control)
+
+
+def restore_from(
+    url: str,
+    new: str,
+    dir: Path,
+    settings: Settings = _NO_SETTINGS,
+    control: str | None = None,
+    at: str | None = None,
+    snapshot: str = "",
+) -> ClusterStatus:
+    """Return once the new cluster answers."""
+    check_name(new, "restore")
+    access, folder, cluster = access_from_environment(url), ClusterFolder(dir), new
+    time_us = moment_us(at) if at else None
+    if time_us is not None and time_us > 1e6 * time.time():
+        raise CommandFailed(f"{to_millisecond(time_us)} has not come yet; without --at, all of the backup is restored")
+    if control is None:
+        recipe = asyncio.run(_look_into(access, time_us, snapshot))
+        cluster = _start(folder, new, recipe.facts, settings)
+    elif settings != _NO_SETTINGS:
+        raise CommandFailed("--base-port, --set and --postgres are for a cluster on this machine")
+    watch = command("status", dir=dir, control=control, cluster=cluster)
+    with ControlClient(control_address(dir, control)) as client:
+        client.restore(access, cluster, time_us, snapshot)
+        try:
+            return _until_it_answers(client, folder, cluster, watch)
+        except KeyboardInterrupt:
+            console.out(f"The restore goes on: `{watch}` shows it.")
+            raise typer.Exit(INTERRUPTED) from None
+        except CommandFailed:
+            if control is None and look(client).restore.state == "failed":
+                stop(folder, folder.load())  # the folder has no cluster
+            raise
+
+
+async def _look_into(access: Access, time_us: int | None, snapshot: str) -> Recipe:
+    """Say what the backup has, and what would be restored."""
+    archive = Archive(open_objects(access))
+    index = await archive.index()
+    _tell_contents(access.url, index)
+    recipe = await (recipe_of_snapshot(archive, index, snapshot) if snapshot else recipe_at(archive, index, time_us))
+    layers = sum(layer.size_bytes for group in recipe.base.layers for layer in group)
+    size = size_text(layers + sum(piece.size_bytes for piece in recipe.pieces))
+    moment = to_millisecond(recipe.mark.time_us)
+    which = "It ends with the commit of" if recipe.is_end else "The last commit by then is of"
+    console.out(f"{which} {moment}: {size} for each copy.")
+    return recipe
+
+
+def _tell_contents(url: str, index: ArchiveIndex) -> None:
+    first_us = min((earliest_us(span) for span in index.spans if span.bases), default=None)
+    since = f" from {to_millisecond(first_us + 999)} on" if first_us else ""
+    console.out(f"{url} has the backup of {index.cluster}{since}.")
+    for each in index.snapshots:
+        console.out(f"  snapshot {each.name}: {to_millisecond(each.base.time_us)}")
+
+
+def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) -> str:
+    """Start the folder's processes unless they run. Returns the name by which the control plane knows the new cluster."""
+    if folder.exists():
+        start_processes(folder, settings)
+        spec = folder.load()
+        with ControlClient(spec.control.address) as client:
+            if not spec.awaits_restore or client.clusters():
+                return spec.cluster_called(new)
+        stop(folder, spec)  # an earlier restore has left nothing
+    else:
+        spec = cluster_spec(settings.base_port or BASE_PORT)
+        _check_empty(folder, spec)
+        spec = spec.without(spec.control.id).with_process(replace(spec.control, options=(AWAITS_RESTORE,)))
+    check_postgres(folder, settings)
+    folder.make()
+    folder.save(replace(spec, name=new, segment_size=facts.segment_size, settings=facts.settings, locale=facts.locale))
+    start_processes(folder, settings)
+    return MAIN_VOLUME
+
+
+def _check_empty(folder: ClusterFolder, spec: ClusterSpec) -> None:
+    """Old segments could have the number of the new volume."""
+    for process in spec.processes:
+        if any((folder.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
+            raise CommandFailed(f"{folder.path} has remains of a cluster in {process.id}; choose another --dir")
+
+
+def _until_it_answers(client: ControlClient, folder: ClusterFolder, cluster: str, watch: str) -> ClusterStatus:
+    give_up_at = time.monotonic() + _STUCK_S
+    with console.status("restoring") as spinner:
+        while True:
+            found = look(client, cluster)
+            state, problem = found.restore.state, found.restore.problem
+            if state in ("", "failed"):
+                raise CommandFailed(f"nothing was restored: {problem or 'the restore was deleted'}")
+            if state != "preparing":
+                waits = [problem_of(folder, each, found) for each in found.processes if each.role == "instance"]
+                if waits and not any(waits):
+                    return found
+                problem = problem or next(filter(None, waits), "no instance has started")
+            if found.restore.damaged:
+                raise CommandFailed(f"{problem}. Put the object back, or restore another time")
+            if not problem:
+                give_up_at = time.monotonic() + _STUCK_S
+            elif time.monotonic() > give_up_at:
+                raise CommandFailed(f"the restore still waits: {problem}. It goes on; `{watch}` shows it")
+            spinner.update(problem.replace("[", r"\[") or "storage nodes read the backup's log")
+            client.until_news()
+
+
+def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, control: str | None) -> None:
+    cluster, login = found.volume.name, login_of(found.instances)
+    console.out(f"{new} begins as of {to_millisecond(found.restore.time_us)}; it answers after {took_s:.1f} s.")
+    if found.restore.state != "complete":
+        watch = command("status", dir=dir, control=control, cluster=cluster)
+        console.out(f"It fetches the rest meanwhile. Keep the backup while `{watch}` says so.")
+    console.out(f"It has no backup of its own yet: `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`")
+    folder = ClusterFolder(dir)
+    is_first = cluster == MAIN_VOLUME and control is None
+    for line in what_next(folder.load(), folder, login) if is_first else how_to_connect(found.endpoint, login):
+        console.out(line)

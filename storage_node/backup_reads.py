@@ -1,0 +1,78 @@
+"""Fetches the chunks of remote layers (layers/remote.py) that reads are waiting for, and keeps the newest in memory."""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from archive.store import Archive
+from runtime.keyring import Keyring
+from storage_node.layers.remote import CHUNK_BYTES, Chunk, ChunkId, NotFetched
+from volume.errors import StoreUnavailable, VolumeBusy, VolumeError
+from volume.limits import CALL_TIMEOUT_S, MIB
+
+T = TypeVar("T")
+
+_KEPT_BYTES: Final = 64 * MIB
+_AT_ONCE: Final = 16
+_WAITING_MAX: Final = 1024
+_PATIENCE_S: Final = CALL_TIMEOUT_S - 1
+"""The client learns the reason before its own deadline. The fetch goes on for its next attempt."""
+
+
+class BackupReads:
+    def __init__(self, keyring: Keyring) -> None:
+        self.keyring: Final = keyring
+        self._kept = deque[Chunk](maxlen=_KEPT_BYTES // CHUNK_BYTES)
+        self._coming: dict[ChunkId, asyncio.Task[Chunk | VolumeError]] = {}
+        self._turns = asyncio.Semaphore(_AT_ONCE)
+
+    def archive(self, url: str) -> Archive:
+        return Archive(self.keyring.open(url))
+
+    async def until_fetched(self, read: Callable[[], Awaitable[T]]) -> T:
+        """Repeat the read until it has all chunks that it needs. Raises StoreUnavailable, ArchiveDamaged, VolumeBusy."""
+        held: list[Chunk] = []
+        deadline = asyncio.get_running_loop().time() + _PATIENCE_S
+        while True:
+            try:
+                return await read()
+            except NotFetched as lacking:
+                wanted = lacking.chunks
+            held += [file.chunks[number] for file, number in wanted if number in file.chunks]
+            coming = [self._begin(id) for id in wanted if id.number not in id.file.chunks]
+            try:
+                async with asyncio.timeout_at(deadline):
+                    for task in coming:
+                        if isinstance(found := await asyncio.shield(task), VolumeError):
+                            raise found
+                        held.append(found)
+            except TimeoutError:
+                raise StoreUnavailable(f"read {wanted[0].file.source.url}: no answer yet") from None
+
+    def _begin(self, id: ChunkId) -> asyncio.Task[Chunk | VolumeError]:
+        if id not in self._coming:
+            if len(self._coming) >= _WAITING_MAX:
+                raise VolumeBusy(f"read {id.file.source.url}: {_WAITING_MAX} reads wait for it")
+            self._coming[id] = asyncio.create_task(self._fetch(id))
+        return self._coming[id]
+
+    async def _fetch(self, id: ChunkId) -> Chunk | VolumeError:
+        source = id.file.source
+        try:
+            async with self._turns:
+                data = await self.archive(source.url).layer_bytes(source.layer, id.number * CHUNK_BYTES, CHUNK_BYTES)
+        except VolumeError as error:
+            return error
+        finally:
+            del self._coming[id]
+        chunk = id.file.chunks[id.number] = Chunk(data)
+        self._kept.append(chunk)
+        return chunk
+
+    def free_memory(self) -> None:
+        self._kept.clear()
+
+    def close(self) -> None:
+        for task in self._coming.values():
+            task.cancel()

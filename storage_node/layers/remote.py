@@ -1,0 +1,80 @@
+"""A remote layer belongs to a restored segment, and its file is still in the backup.
+
+Reads never wait. A read that lacks bytes raises NotFetched. Its caller fetches them (backup_reads.py) and reads again.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
+
+from archive.contents import ArchivedLayer
+from storage_node.layers.layer_file import LayerReader
+from volume.errors import ArchiveDamaged, VolumeError
+from volume.limits import KIB
+
+CHUNK_BYTES: Final = 256 * KIB
+"""An object store sends this much in about the same time as one page."""
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteLayer:
+    url: str
+    layer: ArchivedLayer
+
+    def damaged(self, problem: str) -> ArchiveDamaged:
+        return ArchiveDamaged(f"the backup at {self.url} is damaged: {self.layer.name}: {problem}")
+
+
+@dataclass(eq=False)
+class Chunk:
+    data: bytes
+
+
+class RemoteFile:
+    number = 0
+
+    def __init__(self, source: RemoteLayer) -> None:
+        self.source: Final = source
+        self.size = source.layer.size_bytes
+        self.chunks = WeakValueDictionary[int, Chunk]()
+        """A chunk stays while the node's cache or a waiting read holds it."""
+
+    def need(self, offset: int, size: int) -> list[Chunk]:
+        """The chunks of this range. Raises NotFetched."""
+        numbers = range(offset // CHUNK_BYTES, -(-min(offset + size, self.size) // CHUNK_BYTES))
+        if any(number not in self.chunks for number in numbers):
+            raise NotFetched([ChunkId(self, number) for number in numbers])
+        return [self.chunks[number] for number in numbers]
+
+    def read(self, offset: int, size: int) -> bytes:
+        head, tail = self.source.layer.head, self.source.layer.tail
+        if offset + size <= len(head):
+            return head[offset : offset + size]
+        if (within := offset - (self.size - len(tail))) >= 0:
+            return tail[within : within + size]
+        within = offset % CHUNK_BYTES
+        return b"".join([chunk.data for chunk in self.need(offset, size)])[within : within + size]
+
+    def close(self) -> None:
+        pass
+
+
+class ChunkId(NamedTuple):
+    file: RemoteFile
+    number: int
+
+
+class NotFetched(VolumeError):
+    def __init__(self, chunks: Sequence[ChunkId]) -> None:
+        super().__init__(f"read {chunks[0].file.source.layer.name}: it is still in the backup")
+        self.chunks: Final = chunks
+
+
+class RemoteReader(LayerReader):
+    file: RemoteFile
+
+    def damage(self, problem: str) -> VolumeError:
+        """The segment stays sound: its peers have the same backup, and the next fetch may bring the right bytes."""
+        self.file.chunks.clear()
+        return self.file.source.damaged(problem)

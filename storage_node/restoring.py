@@ -1,0 +1,146 @@
+"""Makes the segments of a volume that is restored from a backup.
+
+Such a segment is like a fork's (forking.py). The layers of the base stay in the backup for now (layers/remote.py), and the
+log above them becomes delta layers here. The manifest comes last, so a crash leaves no segment.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, fields
+from typing import Final
+
+from archive.recipes import GroupRecipe
+from archive.store import Archive
+from runtime.events import get_logger
+from storage_node.backup_reads import BackupReads
+from storage_node.hot_log import SegmentKey
+from storage_node.layers.coverage import LayerInfo
+from storage_node.layers.remote import RemoteFile, RemoteLayer
+from storage_node.segment_host import SegmentHost
+from storage_node.segment_store import SegmentStore
+from volume.errors import ArchiveDamaged, SegmentFailed, VolumeError
+from volume.frame import portions
+from volume.ids import LSN_ZERO, Lsn, PageNumber, SegmentId, VolumeId
+from volume.limits import MIB
+from volume.quorum_set import QuorumSet
+from volume.redo_record import HEADER
+from volume.timeline import Timeline
+
+events = get_logger("storage_node.restoring")
+
+_WAIT_S: Final = 2.0
+_DELTA_BYTES: Final = 16 * MIB
+_SECTIONS_AT_ONCE: Final = 32
+
+
+@dataclass(frozen=True, slots=True)
+class BackupOrigin:
+    url: str
+    recipe: GroupRecipe
+    lsn: Lsn
+    timeline: Timeline
+    """Of the restored volume."""
+
+
+class Restorer:
+    def __init__(self, host: SegmentHost, reads: BackupReads, add: Callable[[SegmentStore], None]) -> None:
+        self._host = host
+        self._reads = reads
+        self._add = add
+        self._making: dict[SegmentKey, asyncio.Task[VolumeError | None]] = {}
+        self._turn = asyncio.Lock()
+        """One segment at a time has log in memory."""
+
+    @property
+    def is_idle(self) -> bool:
+        return all(task.done() for task in self._making.values())
+
+    async def make(self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: BackupOrigin) -> bool:
+        """True once the segment exists. Otherwise the work goes on, and the caller asks again."""
+        key = volume, id.group
+        if key not in self._making:
+            if key in self._host.segments:
+                return True
+            segment = SegmentStore(self._host.disk, self._host.id, volume, id, membership)
+            self._making[key] = asyncio.create_task(self._make(segment, origin))
+        task = self._making[key]
+        await asyncio.wait([task], timeout=_WAIT_S)
+        if not task.done():
+            return False
+        if self._making.get(key) is task:
+            del self._making[key]
+        if (error := task.result()) is not None:
+            raise error
+        return True
+
+    async def abandon(self, key: SegmentKey) -> None:
+        """Wait until nothing writes to this segment's folder any more: the control plane has other plans for it."""
+        if (task := self._making.pop(key, None)) is not None:
+            await asyncio.wait([task])
+
+    def close(self) -> None:
+        for task in self._making.values():
+            task.cancel()
+
+    async def _make(self, segment: SegmentStore, origin: BackupOrigin) -> VolumeError | None:
+        try:
+            async with self._turn:
+                await _open_base(segment, origin)
+                await _write_log(segment, origin, self._reads.archive(origin.url))
+            segment.begin_at(origin.lsn, origin.recipe.end, origin.timeline)
+            await segment.save()
+        except (VolumeError, OSError) as error:
+            await self._host.guard(segment, segment.erase())
+            return error if isinstance(error, VolumeError) else SegmentFailed(f"restore {segment.id}: {error}")
+        self._add(segment)
+        events.info("segment.restored", volume=segment.volume, segment=str(segment.id), lsn=origin.lsn)
+        return None
+
+
+async def _open_base(segment: SegmentStore, origin: BackupOrigin) -> None:
+    """The layers get the same names on all nodes, so peers can ask each other for them."""
+    infos = []
+    for layer in origin.recipe.layers:
+        if layer.lsn_from < origin.recipe.end:
+            name = segment.layers.new_name(layer.kind, layer.lsn_from, layer.lsn_to)
+            infos.append(LayerInfo(name, *(getattr(layer, each.name) for each in fields(LayerInfo)[1:])))
+            segment.layers.remote[name] = RemoteFile(RemoteLayer(origin.url, layer))
+    if bad := await segment.layers.open(infos, retained_from=origin.lsn):
+        raise segment.layers.remote[bad[0]].source.damaged("this release cannot open it")
+
+
+async def _write_log(segment: SegmentStore, origin: BackupOrigin, archive: Archive) -> None:
+    recipe = origin.recipe
+    last = recipe.complete
+    async for sections in _log_in_portions(recipe, archive):
+        by_page: dict[PageNumber, list[bytes]] = {}
+        begins = LSN_ZERO
+        for records in sections:
+            for page, record in records:
+                lsn, previous = HEADER.unpack_from(record)[:2]
+                if not last < lsn <= recipe.end:
+                    continue
+                if previous > last:
+                    raise _gap(origin, segment, last)
+                if not by_page:
+                    begins = previous
+                by_page.setdefault(page, []).append(record)
+                last = lsn
+            await asyncio.sleep(0)
+        if by_page:
+            await segment.layers.write_delta(by_page, begins, last, origin.timeline)
+    if last < recipe.end:
+        raise _gap(origin, segment, last)
+
+
+async def _log_in_portions(recipe: GroupRecipe, archive: Archive) -> AsyncIterator[list[list[tuple[PageNumber, bytes]]]]:
+    """For each delta layer: the records of its sections."""
+    for portion in portions(recipe.sections, _DELTA_BYTES, lambda section: section.size):
+        found = []
+        for at in range(0, len(portion), _SECTIONS_AT_ONCE):
+            found += await asyncio.gather(*map(archive.records, portion[at : at + _SECTIONS_AT_ONCE]))
+        yield found
+
+
+def _gap(origin: BackupOrigin, segment: SegmentStore, after: Lsn) -> ArchiveDamaged:
+    return ArchiveDamaged(f"the backup at {origin.url} is damaged: pg{segment.id.group} lacks log after lsn {after}")
