@@ -1,0 +1,1 @@
+"""Continuous backup: fetches log and layers from storage nodes, and writes them into archives."""

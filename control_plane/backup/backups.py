@@ -1,0 +1,136 @@
+"""Turns backups on and off, and runs an uploader for each."""
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from archive.contents import Facts
+from archive.store import Archive
+from control_plane.agents import Agents
+from control_plane.backup.log_chain import BackupParts
+from control_plane.backup.marks import Marks
+from control_plane.backup.nodes import BackupNodes
+from control_plane.backup.uploader import Uploader
+from control_plane.decisions.backups import Pace, backup_of, check_place, put_backup
+from control_plane.decisions.model import Backup
+from control_plane.metadata.metadata import Metadata
+from control_plane.points import Points
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from runtime.keyring import Keyring
+from runtime.object_access import Access
+from runtime.transport import Transport
+from volume.errors import StoreUnavailable, VolumeError
+from volume.ids import LSN_ZERO, Lsn, VolumeId
+
+events = get_logger("control.backup")
+
+_CLAIM_S: Final = 20.0
+_LAST_LOG_S: Final = 5.0
+_USUAL_PACE: Final = Pace()
+
+
+class Backups:
+    def __init__(
+        self,
+        metadata: Metadata,
+        agents: Agents,
+        transport: Transport,
+        keyring: Keyring,
+        clock: Clock,
+        dice: random.Random,
+        pace: Pace = _USUAL_PACE,
+        configured: Callable[[], Facts] = lambda: Facts(0),
+    ) -> None:
+        """`configured`: the facts that the metadata does not have, such as the engine's settings."""
+        marks = Marks(metadata, Points(metadata, agents))
+        self.parts: Final = BackupParts(metadata, BackupNodes(metadata, transport), marks, clock, pace, configured)
+        self.uploaders: Final[dict[str, Uploader]] = {}
+        self.unopened: Final[dict[str, str]] = {}
+        """By cluster: why it has no uploader."""
+        self._metadata = metadata
+        self._keyring = keyring
+        self._dice = dice
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._turn = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        try:
+            while True:
+                async with self._turn:
+                    await self._follow()
+                await self.parts.clock.sleep(until_tick(self.parts.pace.round_s))
+        finally:
+            await asyncio.gather(*map(self._end, list(self._tasks)))
+
+    async def turn_on(self, cluster: str, access: Access, bytes_per_s: int = 0) -> None:
+        """Begin or continue a backup, or give it new keys. If the place is refused, the present backup goes on."""
+        async with self._turn:
+            state = await self._metadata.state()
+            volume, archive = state.volume(cluster).id, Archive(self._keyring.connect(access))
+            check_place(state, cluster, access.url)
+            old = backup_of(state, cluster) or Backup(cluster, f"{self._dice.getrandbits(128):032x}")
+            await self._put(old)  # before the claim: after a crash, the archive must still be ours
+            try:
+                async with asyncio.timeout(_CLAIM_S):
+                    await archive.claim(old.identity, cluster)
+            except TimeoutError:
+                raise StoreUnavailable(f"{access.url} does not answer") from None
+            self._keyring.remember(access)
+            new = replace(old, url=access.url, on=True, bytes_per_s=bytes_per_s or old.bytes_per_s)
+            await self._put(new if old.url == new.url else replace(new, needs_from=volume))
+            await self._end(cluster)
+            await self._follow()
+        events.info("backup.on", cluster=cluster, url=access.url)
+
+    async def turn_off(self, cluster: str) -> None:
+        """The archive stays."""
+        await self.write_last_log(cluster)
+        async with self._turn:
+            if (old := backup_of(await self._metadata.state(), cluster)) and old.on:
+                await self._put(replace(old, on=False))
+                await self._follow()
+                events.info("backup.off", cluster=cluster, url=old.url)
+
+    async def write_last_log(self, cluster: str | None = None) -> None:
+        """Try for a few seconds to archive all that is acknowledged, of one cluster or of all."""
+
+        async def write(uploader: Uploader) -> None:
+            with suppress(TimeoutError, VolumeError):
+                await asyncio.wait_for(uploader.catch_up(exactly=True), _LAST_LOG_S)
+
+        await asyncio.gather(*(write(each) for name, each in self.uploaders.items() if cluster in (None, name)))
+
+    def floor(self, volume: VolumeId) -> Lsn:
+        """From where on the nodes must keep the history of a volume that a backup needs."""
+        return max((each.floor(volume) for each in self.uploaders.values()), default=LSN_ZERO)
+
+    async def _put(self, backup: Backup) -> None:
+        await self._metadata.change(lambda state: put_backup(state, backup))
+
+    async def _follow(self) -> None:
+        wanted = {each.cluster: each for each in (await self._metadata.state()).backups if each.on}
+        for cluster, task in list(self._tasks.items()):
+            if task.done():
+                task.result()  # only a bug ends it: raise its error
+            if cluster not in wanted:
+                await self._end(cluster)
+        self.unopened.clear()
+        for cluster in sorted(wanted.keys() - self._tasks.keys()):
+            try:
+                archive = Archive(self._keyring.open(wanted[cluster].url))
+            except VolumeError as error:
+                self.unopened[cluster] = str(error)
+                continue
+            self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.parts)
+            self._tasks[cluster] = asyncio.create_task(self.uploaders[cluster].run())
+
+    async def _end(self, cluster: str) -> None:
+        if task := self._tasks.pop(cluster, None):
+            del self.uploaders[cluster]
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)

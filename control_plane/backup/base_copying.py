@@ -1,0 +1,133 @@
+"""Copies a base into an archive: for each group those layers of one node that the archive lacks, then their list."""
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, Base, BaseEntry, Mark
+from archive.envelope import wrap
+from archive.store import Archive
+from control_plane.backup.nodes import BackupNodes, Supplier, chunks_of
+from runtime.clock import Clock
+from volume.errors import CorruptPage, LsnCollected, ObjectExists, StoreUnavailable, VolumeError
+from volume.ids import GroupId, VolumeId
+from volume.page import checksum, extend_checksum
+
+
+@dataclass(slots=True)
+class BaseProgress:
+    bytes_total: int = 0
+    bytes_done: int = 0
+
+
+class BaseCopier:
+    def __init__(self, archive: Archive, nodes: BackupNodes, clock: Clock, bytes_per_s: int) -> None:
+        self._archive = archive
+        self._nodes = nodes
+        self._clock = clock
+        self._bytes_per_s = bytes_per_s
+        self._failures: dict[tuple[GroupId, str], int] = {}
+        """By group and node: how often a copy from there has failed since the last base."""
+        self.progress = BaseProgress()
+        self.written_bytes = 0
+
+    async def copy(self, volume: VolumeId, mark: Mark, index: ArchiveIndex) -> BaseEntry:
+        """Store the volume as of a commit. The caller enters it into the index. Raises LsnCollected."""
+        span = next((each for each in reversed(index.spans) if each.bases), None)
+        last = await self._archive.base(span.bases[-1]) if span else Base(mark, ())
+        continues = span is not None and span.volume == volume and span == index.spans[-1]
+        there = {part for layers in last.layers for layer in layers for part in layer.parts}
+        if not continues or self.progress.bytes_done:  # a fork's source, or an interrupted copy, has left layers
+            there.update(await self._archive.objects.sizes("layers"))
+        suppliers = await self._nodes.suppliers(volume)
+        groups = [GroupId(group) for group in range(len(mark.ends))]
+        chosen = {group: (node, last.layers[group]) for group, node in zip(groups, last.nodes, strict=False)}
+        sizes: dict[GroupId, tuple[Supplier, int]] = {}
+        for group in groups:
+            node, _ = chosen.setdefault(group, ("", ()))
+            if not mark.end_of(group):
+                chosen[group] = node, ()
+            elif not continues or last.mark.end_of(group) != mark.end_of(group):
+                sizes[group] = await self._choose(suppliers[group], node, mark)
+        self.progress = BaseProgress(sum(size for _, size in sizes.values()))
+        for group, (supplier, _) in sizes.items():
+            chosen[group] = supplier.node, await self._copy_group(supplier, mark, there)
+        nodes, layers = zip(*(chosen[group] for group in groups), strict=True)
+        return await self._finish(volume, Base(mark, layers, nodes))
+
+    async def _finish(self, volume: VolumeId, base: Base) -> BaseEntry:
+        data = wrap(base)
+        name = f"bases/{volume}-{base.mark.lsn:016x}-{checksum(data):08x}"
+        with suppress(ObjectExists):
+            await self._put(name, data)
+        self.progress = BaseProgress()
+        self._failures.clear()
+        return BaseEntry(name, base.mark.lsn, base.mark.time_us)
+
+    async def _choose(self, suppliers: list[Supplier], usual: str, mark: Mark) -> tuple[Supplier, int]:
+        """A node, and the size of its layers. Each node has other layers, so a change of node copies the group again."""
+
+        def rank(each: Supplier) -> tuple[int, bool]:
+            return self._failures.get((each.group, each.node), 0) // 3, each.node != usual
+
+        errors: list[VolumeError] = []
+        for each in sorted(reversed(suppliers), key=rank):  # the first nodes send the log
+            try:
+                return each, sum(layer.size_bytes for layer in (await self._nodes.layers_at(each, mark)).values())
+            except LsnCollected as error:
+                errors.append(error)
+            except VolumeError:
+                self._note_failure(each)
+                raise
+        raise errors[0]
+
+    def _note_failure(self, supplier: Supplier) -> None:
+        key = supplier.group, supplier.node
+        self._failures[key] = self._failures.get(key, 0) + 1
+
+    async def _copy_group(self, supplier: Supplier, mark: Mark, there: set[str]) -> tuple[ArchivedLayer, ...]:
+        stream = self._nodes.open_files(supplier)
+        try:
+            files = await self._nodes.layers_at(supplier, mark)  # again: a node keeps listed files only for minutes
+            for file, layer in files.items():
+                if there.issuperset(layer.parts):
+                    self.progress.bytes_done += layer.size_bytes
+                else:
+                    await self._copy_layer(layer, chunks_of(stream, supplier, file, layer.size_bytes))
+        except VolumeError as error:
+            if not isinstance(error, StoreUnavailable):
+                self._note_failure(supplier)
+            raise
+        finally:
+            stream.cancel()
+        return tuple(files.values())
+
+    async def _copy_layer(self, layer: ArchivedLayer, chunks: AsyncIterator[bytes]) -> None:
+        """The last part is written only if the whole file matches its checksum. So a layer with all its parts is sound."""
+        names, waiting, crc = layer.parts, bytearray(), 0
+        differing: dict[str, bytes] = {}
+        began_s = self._clock.monotonic()
+        async for chunk in chunks:
+            crc = extend_checksum(crc, chunk)
+            waiting += chunk
+            self.progress.bytes_done += len(chunk)
+            while len(waiting) >= PART_BYTES and len(names) > 1:
+                name, part = names.pop(0), bytes(waiting[:PART_BYTES])
+                del waiting[:PART_BYTES]
+                try:
+                    await self._put(name, part)
+                except ObjectExists:
+                    if await self._archive.objects.get(name) != part:  # an earlier try has read a damaged file
+                        differing[name] = part
+            await self._clock.sleep(max(0, began_s + len(chunk) / self._bytes_per_s - self._clock.monotonic()))
+            began_s = self._clock.monotonic()
+        if crc != layer.crc:
+            raise CorruptPage(f"copy {layer.name}: the node's file is damaged; `sixfold scrub` mends it")
+        for name, part in differing.items():
+            await self._archive.objects.put(name, part, replace=True)
+        with suppress(ObjectExists):
+            await self._put(names[0], bytes(waiting))
+
+    async def _put(self, name: str, data: bytes) -> None:
+        await self._archive.objects.put(name, data)
+        self.written_bytes += len(data)

@@ -1,0 +1,84 @@
+"""Answers `sixfold backup`, and describes backups for `status` and for Prometheus."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from archive.recipes import earliest_us
+from control_plane.backup.backups import Backups
+from control_plane.backup.uploader import Uploader
+from control_plane.decisions.backups import backup_of
+from proto import archive_pb2 as pb
+from runtime.object_access import Access
+from runtime.uninterrupted import uninterrupted
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+from volume.limits import MIB
+
+_GAUGES: Final = {
+    "restorable": ("sixfold_backup_restorable", "1 once the first copy is complete"),
+    "behind_s": ("sixfold_backup_behind_seconds", "Commits older than this are in the backup"),
+    "size_bytes": ("sixfold_backup_bytes", "Size of the backup"),
+}
+
+
+class BackupEdge:
+    def __init__(self, backups: Backups) -> None:
+        self.backups: Final = backups
+
+    async def set_backup(self, request: pb.SetBackupRequest) -> None:
+        cluster = request.cluster or MAIN_VOLUME
+        if all(each.cluster != cluster for each in await self.backups.parts.metadata.instances()):
+            raise InvalidRequest(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+        if 0 < request.bytes_per_s < MIB:
+            raise InvalidRequest("choose a rate of at least 1MiB a second")
+        if request.off:
+            await uninterrupted(self.backups.turn_off(cluster))
+        else:
+            access = Access(request.access.url, dict(request.access.keys))
+            await uninterrupted(self.backups.turn_on(cluster, access, request.bytes_per_s))
+
+    async def status_of(self, cluster: str) -> pb.BackupStatus | None:
+        backup = backup_of(await self.backups.parts.metadata.state(), cluster)
+        if backup is None or not backup.on:
+            return None
+        status = self._describe(cluster)
+        status.url, status.bytes_per_s = backup.url, backup.bytes_per_s
+        return status
+
+    def _describe(self, cluster: str) -> pb.BackupStatus:
+        if uploader := self.backups.uploaders.get(cluster):
+            return _status_of(uploader, self.backups.parts.clock.now())
+        return pb.BackupStatus(held_by=self.backups.unopened.get(cluster, ""))
+
+    def collect(self) -> Iterator[Metric]:
+        found = {each: self._describe(each) for each in (*self.backups.uploaders, *self.backups.unopened)}
+        for field, (name, meaning) in _GAUGES.items():
+            gauge = GaugeMetricFamily(name, meaning, labels=["cluster"])
+            for cluster, status in found.items():
+                unknown = field == "behind_s" and not status.HasField("behind_s")
+                gauge.add_metric([cluster], float("inf") if unknown else getattr(status, field))
+            yield gauge
+
+
+def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
+    spans, end, progress = uploader.index.spans, uploader.log.end, uploader.bases.progress
+    usable = [span for span in spans if span.bases]
+    status = pb.BackupStatus(
+        restorable=bool(usable) if uploader.index.number else None,
+        size_bytes=uploader.size_bytes,
+        held_by=next(iter(uploader.troubles.values()), ""),
+        copy_bytes_done=min(progress.bytes_done, progress.bytes_total),
+        copy_bytes_total=progress.bytes_total,
+    )
+    if not usable:
+        return status
+    status.earliest_s = earliest_us(usable[0]) / 1e6
+    status.gaps = sum(not (span.whole and span.bases) for span in spans[spans.index(usable[0]) : -1])
+    if end is not None and end.span == usable[-1].number:
+        status.lsn, status.last_commit_s, status.log_bytes = end.mark.lsn, end.mark.time_us / 1e6, end.log_bytes
+        status.behind_s = max(0, now_s - max(uploader.current_at_s, status.last_commit_s))
+    elif usable[-1].whole:  # the first base after a backtrack is being copied
+        status.behind_s = max(0, now_s - spans[spans.index(usable[-1]) + 1].since_us / 1e6)
+    return status

@@ -1,0 +1,180 @@
+"""Continues the log of one archive, piece by piece and span by span.
+
+Nothing here needs to survive: after a start, and when another uploader was quicker, the archive says how far it is.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from archive.contents import ArchiveIndex, Facts, Mark, Span
+from archive.pieces import Piece, decode_piece
+from archive.recipes import pieces_from
+from archive.store import Archive
+from control_plane.backup.log_fetching import fetch_piece, known_end
+from control_plane.backup.marks import Marks
+from control_plane.backup.nodes import BackupNodes
+from control_plane.decisions.backups import Pace, facts_of, used_since_us, volumes_to_archive
+from control_plane.decisions.model import Backup
+from control_plane.metadata.metadata import Metadata
+from runtime.clock import Clock
+from runtime.events import get_logger
+from volume.errors import CorruptRecord, InvalidRequest, LsnCollected, ObjectExists, VolumeBusy
+from volume.ids import Lsn, VolumeId
+from volume.timeline import Timeline
+
+events = get_logger("control.backup")
+
+_MISSES_MAX: Final = 4
+"""Log counts as lost if the nodes lack it in this many rounds in a row."""
+
+_INDEX_S: Final = 60.0
+"""While log is written, the index is read this often. So an archive that somebody has deleted is noticed."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupParts:
+    """What all uploaders use."""
+
+    metadata: Metadata
+    nodes: BackupNodes
+    marks: Marks
+    clock: Clock
+    pace: Pace
+    configured: Callable[[], Facts]
+
+
+@dataclass(slots=True)
+class ChainEnd:
+    span: int
+    mark: Mark
+    commit: Mark
+    """The last end of a piece that is also the end of a commit. A base can be made there."""
+    log_bytes: int = 0
+    pieces: int = 0
+    """These two count from the last base on."""
+
+    def add(self, piece: Piece) -> None:
+        self.mark = piece.head.end
+        if piece.head.commit_lsn == self.mark.lsn:
+            self.commit = self.mark
+        self.log_bytes += piece.size_bytes
+        self.pieces += 1
+
+
+class LogChain:
+    def __init__(self, backup: Backup, archive: Archive, parts: BackupParts) -> None:
+        self._backup = backup
+        self._archive = archive
+        self._parts = parts
+        self.index = ArchiveIndex(backup.identity, backup.cluster, 0)
+        self.end: ChainEnd | None = None
+        self.written_bytes = 0
+        self._index_s = 0.0
+        self._misses = 0
+
+    async def change(self, rule: Callable[[ArchiveIndex], ArchiveIndex]) -> ArchiveIndex:
+        changed = await self._archive.change(self._backup.identity, rule)
+        self.index = max(self.index, changed, key=lambda each: each.number)
+        self._index_s = self._parts.clock.monotonic()
+        return changed
+
+    async def change_span(self, number: int, rule: Callable[[Span], Span]) -> None:
+        await self.change(lambda index: index.with_span(rule(span)) if (span := index.span(number)) else index)
+
+    async def advance(self, *, exactly: bool) -> bool:
+        """Take the next step. True if the archive then has all that was durable when the step began.
+
+        `exactly`: also the last second's commits, of which the segments may not know yet that they are durable.
+        """
+        if self.end is None:
+            await self.change(lambda index: index)
+        state = await self._parts.metadata.state()
+        volumes = volumes_to_archive(state, self._backup.cluster)
+        span = self.index.spans[-1] if self.index.spans else None
+        if not volumes or (span is not None and span.volume > volumes[-1]):
+            raise self._not_ours()
+        if span is None or span.volume not in volumes:
+            await self._begin_anew(span, volumes[-1])
+            return False
+        left = state.records[span.volume].left
+        if self.end is None or self.end.span != span.number:
+            self.end = await self._find_end(span, checked=left is None)
+        if (facts := facts_of(state, span.volume, self._parts.configured())) != span.facts:
+            await self.change_span(span.number, lambda old: replace(old, facts=facts))
+        try:
+            if left is None:
+                await self._write(span, self.end, *await self._goal(span, self.end, exactly))
+                return True
+            await self._finish(span, self.end, left[1], volumes[volumes.index(span.volume) + 1])
+        except ObjectExists:
+            self.end = None
+        except (LsnCollected, CorruptRecord, VolumeBusy) as error:
+            # No writer will ever settle the end of a volume that the cluster has left.
+            self._misses += left is not None or not isinstance(error, VolumeBusy)
+            if self._misses < _MISSES_MAX:
+                raise
+            events.warning("backup.gap", cluster=self._backup.cluster, reason=str(error))
+            await self._begin_anew(span, volumes[-1])
+        return False
+
+    async def _goal(self, span: Span, end: ChainEnd, exactly: bool) -> tuple[Lsn, Timeline]:
+        if not exactly:
+            return await known_end(self._parts.nodes, span.volume, end.mark)
+        newest = await self._parts.marks.newest(span.volume)
+        return newest.lsn, newest.timeline
+
+    async def _write(self, span: Span, end: ChainEnd, vdl: Lsn, timeline: Timeline) -> None:
+        parts = self._parts
+        while end.mark.lsn < vdl:
+            if parts.clock.monotonic() - self._index_s > _INDEX_S:
+                await self.change(lambda index: index)
+            name = span.piece_name(end.mark.lsn)
+            data = await fetch_piece(parts.nodes, span.volume, end.mark, vdl, timeline, parts.pace.piece_bytes)
+            await self._archive.objects.put(name, data)
+            end.add(decode_piece(name, data))
+            self.written_bytes += len(data)
+            self._misses = 0
+
+    async def _find_end(self, span: Span, *, checked: bool) -> ChainEnd:
+        start = (await self._archive.base(span.bases[-1])).mark if span.bases else span.start
+        end = ChainEnd(span.number, start, start)
+        async for piece in pieces_from(self._archive, span, start.lsn):
+            end.add(piece)
+        if checked and end.commit != span.start and await self._parts.marks.contradicts(span.volume, end.commit):
+            raise self._not_ours()
+        return end
+
+    def _not_ours(self) -> InvalidRequest:
+        return InvalidRequest(
+            f"{self._archive.url} has commits that {self._backup.cluster} does not have. "
+            "Is this cluster a copy of another's folder? Back it up to an empty place"
+        )
+
+    async def _finish(self, span: Span, end: ChainEnd, until_s: float, following: VolumeId) -> None:
+        """After a backtrack: complete the old volume's log, and go on where the fork begins."""
+        clock, since_us = self._parts.clock, round(1e6 * until_s)
+        await clock.sleep(min(max(until_s - clock.now(), 0), 1))  # the time was rounded up
+        await self._write(span, end, *await self._goal(span, end, exactly=True))
+        start = await self._parts.marks.origin(following, since_us)
+        await self._begin(span, following, since_us, start, whole=True)
+
+    async def _begin_anew(self, last: Span | None, volume: VolumeId) -> None:
+        start = await self._parts.marks.newest(volume)
+        used_us = used_since_us(await self._parts.metadata.state(), self._backup.cluster, volume)
+        await self._begin(last, volume, max(start.time_us - 1, used_us), start, whole=False)
+
+    async def _begin(self, last: Span | None, volume: VolumeId, since_us: int, start: Mark, *, whole: bool) -> None:
+        facts = facts_of(await self._parts.metadata.state(), volume, self._parts.configured())
+        span = Span(last.number + 1 if last else 1, volume, since_us, start, facts)
+
+        def add(index: ArchiveIndex) -> ArchiveIndex:
+            if not index.spans:
+                return index.with_span(span)
+            if index.spans[-1].number >= span.number:  # another uploader was quicker
+                return index
+            return index.with_span(replace(index.spans[-1], whole=whole)).with_span(span)
+
+        await self.change(add)
+        self._misses = 0
+        events.info("backup.span", cluster=self._backup.cluster, volume=volume, lsn=start.lsn)

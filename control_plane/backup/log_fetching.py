@@ -1,0 +1,56 @@
+"""Fetches the log for one piece from the storage nodes."""
+
+from archive.contents import Mark
+from archive.drafts import PieceDraft
+from control_plane.backup.nodes import BackupNodes, Supplier
+from volume.errors import CorruptRecord, LsnCollected, NotYetComplete, VolumeError
+from volume.ids import LSN_ZERO, Lsn, VolumeId
+from volume.limits import GOSSIP_REPLY_BYTES_MAX
+from volume.timeline import Timeline
+
+
+async def known_end(nodes: BackupNodes, volume: VolumeId, start: Mark) -> tuple[Lsn, Timeline]:
+    """The highest VDL that a segment knows, and the newest timeline. Log above the VDL may still be annulled."""
+    found = [each for group in await nodes.suppliers(volume) for each in group]
+    timeline = max([start.timeline, *(each.timeline for each in found)], key=lambda each: each.epoch)
+    return max((each.known_vdl for each in found), default=LSN_ZERO), timeline
+
+
+async def fetch_piece(
+    nodes: BackupNodes, volume: VolumeId, start: Mark, vdl: Lsn, timeline: Timeline, piece_bytes: int
+) -> bytes:
+    """The piece from `start` to the VDL, or about `piece_bytes` of it.
+
+    Raises LsnCollected or CorruptRecord if the nodes that answer do not have this log.
+    """
+    if not timeline.counts(start.lsn):
+        raise LsnCollected(f"the volume has lost lsn {start.lsn}")
+    # Asked after the VDL is known: then one of any three segments has the group's log up to there.
+    groups = [
+        [each for each in group if each.timeline.epoch >= timeline.epoch] for group in await nodes.suppliers(volume)
+    ]
+    goals = [min(vdl, max((each.scl for each in group), default=LSN_ZERO)) for group in groups]
+    draft = PieceDraft(start, timeline)
+    while lacking := [group for group, goal in enumerate(goals) if draft.reached(group) < goal]:
+        last = min(lacking, key=draft.reached)
+        ahead_bytes = (len(lacking) - 1) * min(piece_bytes, GOSSIP_REPLY_BYTES_MAX)
+        if draft.size_bytes - ahead_bytes >= piece_bytes and draft.reached(last) > start.lsn:
+            return draft.seal(draft.reached(last), len(groups))
+        await _fetch_more(nodes, draft, last, groups[last])
+    return draft.seal(vdl, len(groups))
+
+
+async def _fetch_more(nodes: BackupNodes, draft: PieceDraft, group: int, suppliers: list[Supplier]) -> None:
+    """Prefer a node that still has the log in memory: the others must decode a layer. One that fails is asked no more."""
+    lsn = draft.reached(group)
+    errors: list[VolumeError] = []
+    for each in sorted((each for each in suppliers if each.scl > lsn), key=lambda each: each.flushed_lsn > lsn):
+        try:
+            if draft.add(group, await nodes.frames_after(each, lsn)):
+                return
+            errors.append(CorruptRecord(f"the log of pg{group} does not go on after lsn {lsn}"))
+        except VolumeError as error:
+            errors.append(error)
+        suppliers.remove(each)
+    passing = [error for error in errors if not isinstance(error, LsnCollected | CorruptRecord)]
+    raise next(iter(passing + errors), NotYetComplete(f"no node sends the log of pg{group} after lsn {lsn}"))

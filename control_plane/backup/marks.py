@@ -1,0 +1,46 @@
+"""Asks a volume's segments for places in its log: where a span begins or ends, and whether an archive is the volume's."""
+
+from contextlib import suppress
+
+from archive.contents import Mark
+from control_plane.decisions.fork_points import ANY_TIME, Bound
+from control_plane.decisions.model import PlacedVolume
+from control_plane.metadata.metadata import Metadata
+from control_plane.points import Points
+from volume.errors import LsnCollected, VolumeBusy
+from volume.ids import LSN_ZERO, VolumeId
+
+
+class Marks:
+    def __init__(self, metadata: Metadata, points: Points) -> None:
+        self._metadata = metadata
+        self._points = points
+
+    async def newest(self, id: VolumeId) -> Mark:
+        """Includes all that was acknowledged, even if no segment has heard of that. Raises VolumeBusy, QuorumLost."""
+        volume = await self._volume(id)
+        landing, end = await self._points.find(volume, None)
+        if not landing.point.lsn or len((await self._volume(id)).groups) != len(volume.groups):
+            raise VolumeBusy(f"{volume.name} is still empty, or has just grown")
+        ends = tuple(landing.point.group_ends[group.id] for group in volume.groups)
+        return Mark(landing.point.lsn, landing.commit_us, end.timeline, ends)
+
+    async def origin(self, id: VolumeId, time_us: int) -> Mark:
+        """Where a fork begins. `time_us` stands for the time of that commit if the segments cannot tell it."""
+        volume = await self._volume(id)
+        assert volume.origin is not None
+        with suppress(LsnCollected, VolumeBusy):
+            time_us = (await self._points.find(volume, Bound(volume.origin.lsn, ANY_TIME)))[0].commit_us
+        ends = tuple(group.inherited_end or LSN_ZERO for group in volume.groups)
+        return Mark(volume.origin.lsn, time_us, volume.origin.timeline, ends)
+
+    async def contradicts(self, id: VolumeId, mark: Mark) -> bool:
+        """Has the volume another commit there? A copy of a cluster's folder uses the same LSNs for other log."""
+        try:
+            landing, _ = await self._points.find(await self._volume(id), Bound(mark.lsn, ANY_TIME))
+        except LsnCollected:
+            return False
+        return landing.commit_us != mark.time_us
+
+    async def _volume(self, id: VolumeId) -> PlacedVolume:
+        return (await self._metadata.state()).records[id].volume

@@ -1,0 +1,123 @@
+"""What a backup asks storage nodes. It uses the requests with which they fill each other, so no commit waits for it."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import Final
+
+from archive.contents import ArchivedLayer, Mark
+from clients.storage import StorageClient
+from control_plane.asking import answers_of
+from control_plane.metadata.metadata import Metadata
+from proto import storage_pb2 as pb
+from runtime.transport import Stream, Transport
+from volume.errors import DeadlineExceeded, LsnCollected, NotYetComplete, PeerUnavailable, QuorumLost, UnknownFormat
+from volume.ids import GroupId, Lsn, VolumeId
+from volume.quorum import READ_QUORUM
+from volume.timeline import EMPTY_TIMELINE, Timeline
+
+_SLOW_S: Final = 20.0
+"""A node may have to write or fetch a layer first."""
+
+_ANY: Final = 2**32 - 1
+"""A backup needs no news about members, and takes layers of every format."""
+
+
+@dataclass(frozen=True, slots=True)
+class Supplier:
+    """A segment that votes, and how far it is."""
+
+    volume: VolumeId
+    group: GroupId
+    node: str
+    address: str
+    scl: Lsn
+    flushed_lsn: Lsn
+    known_vdl: Lsn
+    timeline: Timeline
+
+
+class BackupNodes:
+    def __init__(self, metadata: Metadata, transport: Transport) -> None:
+        self._metadata = metadata
+        self._transport = transport
+
+    async def suppliers(self, volume: VolumeId) -> list[list[Supplier]]:
+        """By group: the segments that answer. Raises QuorumLost."""
+        state = await self._metadata.state()
+        groups = state.records[volume].volume.groups
+        held = {
+            node: ids
+            for node in state.nodes
+            if (ids := [group.id for group in groups if any(each.node == node.id for each in group.voters)])
+        }
+        found: list[list[Supplier]] = [[] for _ in groups]
+        for answer in await answers_of(self._ask(volume, ids, node.id, node.address) for node, ids in held.items()):
+            for each in answer or ():
+                found[each.group].append(each)
+        for group, suppliers in enumerate(found):
+            if len(suppliers) < READ_QUORUM:
+                raise QuorumLost(f"{len(suppliers)} segments of pg{group} answer, {READ_QUORUM} are needed")
+        return found
+
+    async def _ask(self, volume: VolumeId, groups: list[GroupId], node: str, address: str) -> list[Supplier]:
+        asks = [
+            pb.GossipAsk(volume=volume, group=group, membership_epoch=_ANY, no_frames=True, for_backup=True)
+            for group in groups
+        ]
+        reply = await StorageClient(self._transport, address).ask(pb.GossipRequest(ask=asks), pb.GossipReply)
+        return [
+            Supplier(
+                volume, GroupId(each.group), node, address, Lsn(each.scl), Lsn(each.flushed_lsn), Lsn(each.known_vdl),
+                Timeline.decode(each.timeline) if each.timeline else EMPTY_TIMELINE,
+            )
+            for each in reply.answer
+            if each.group in groups
+        ]
+
+    async def frames_after(self, supplier: Supplier, lsn: Lsn) -> bytes:
+        """About a megabyte of log. Raises LsnCollected."""
+        ask = pb.GossipAsk(volume=supplier.volume, group=supplier.group, scl=lsn, membership_epoch=_ANY)
+        client = StorageClient(self._transport, supplier.address)
+        reply = await client.ask(pb.GossipRequest(ask=[ask]), pb.GossipReply)
+        if any(each.log_start > lsn for each in reply.answer):
+            raise LsnCollected(f"the nodes no longer have the log of pg{supplier.group} after {lsn}")
+        return b"".join(each.frames for each in reply.answer)
+
+    async def layers_at(self, supplier: Supplier, mark: Mark) -> dict[str, ArchivedLayer]:
+        """By file: the layers that a read at the mark searches, newest first. Raises LsnCollected, NotYetComplete."""
+        end, doing = mark.end_of(supplier.group), f"copy pg{supplier.group} from {supplier.node}"
+        request = pb.ListLayersRequest(
+            volume=supplier.volume, group=supplier.group, up_to=end, layer_format=_ANY, for_backup=True
+        )
+        listed = await StorageClient(self._transport, supplier.address, _SLOW_S).ask(request, pb.ListLayersReply)
+        if listed.retained_from > mark.lsn and mark.lsn not in listed.kept_point:
+            raise LsnCollected(f"{doing}: it no longer has lsn {mark.lsn}")
+        if listed.complete_lsn < end or Timeline.decode(listed.timeline).epoch < mark.timeline.epoch:
+            raise NotYetComplete(f"{doing}: it is behind")
+        if not all(each.head for each in listed.layer):
+            raise UnknownFormat(f"{doing}: it runs an older release; upgrade it")
+        return {each.name: _layer_of(each) for each in listed.layer}
+
+    def open_files(self, supplier: Supplier) -> Stream:
+        """A stream for `chunks_of`. The node keeps its layers until the stream is cancelled."""
+        return StorageClient(self._transport, supplier.address).open_stream(pb.CopyLayerRequest)
+
+
+async def chunks_of(stream: Stream, supplier: Supplier, file: str, size: int) -> AsyncIterator[bytes]:
+    await stream.send(pb.CopyLayerRequest(volume=supplier.volume, group=supplier.group, name=file).SerializeToString())
+    while size > 0:
+        try:
+            async with asyncio.timeout(_SLOW_S):
+                chunk = await stream.receive()
+        except TimeoutError:
+            raise DeadlineExceeded(f"copy {file}: {supplier.node} sends nothing") from None
+        if not chunk:
+            raise PeerUnavailable(f"copy {file}: {supplier.node} has sent only a part")
+        size -= len(chunk)
+        yield chunk
+
+
+def _layer_of(told: pb.Layer) -> ArchivedLayer:
+    lsns, commit = (Lsn(told.lsn_from), Lsn(told.lsn_to)), (Lsn(told.commit_lsn), told.commit_us)
+    return ArchivedLayer(told.kind, *lsns, told.page_count, told.size, told.crc, *commit, told.emptied, told.head, told.tail)

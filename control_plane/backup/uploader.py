@@ -1,0 +1,145 @@
+"""Keeps one cluster's archive up to date. One task writes the log, another the bases, so a long copy delays no log."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from archive.contents import ArchiveIndex, BaseEntry, Mark, Span
+from archive.store import Archive
+from control_plane.backup.base_copying import BaseCopier
+from control_plane.backup.log_chain import BackupParts, LogChain
+from control_plane.decisions.backups import note_archived, volumes_to_archive
+from control_plane.decisions.model import Backup
+from runtime.clock import until_tick
+from runtime.events import get_logger
+from volume.errors import LsnCollected, VolumeBusy, VolumeError
+from volume.ids import LSN_ZERO, Lsn, VolumeId
+
+events = get_logger("control.backup")
+
+_STEPS_MAX: Final = 8
+
+
+class Uploader:
+    def __init__(self, backup: Backup, archive: Archive, parts: BackupParts) -> None:
+        self.backup: Final = backup
+        self.archive: Final = archive
+        self.log: Final = LogChain(backup, archive, parts)
+        self.change: Final = self.log.change
+        self.bases: Final = BaseCopier(archive, parts.nodes, parts.clock, backup.bytes_per_s)
+        self.copying: Final = asyncio.Lock()
+        """Held while layers are written that the index does not name yet."""
+        self.troubles: Final[dict[str, str]] = {}
+        """By task: why its last round has failed."""
+        self.current_at_s = 0.0
+        """The archive has all that was durable at this time; 0 before the first round."""
+        self._parts = parts
+        self._writing = asyncio.Lock()
+        self._round_ended = asyncio.Event()
+        self._round_bytes = 0
+        self._based_s = parts.clock.monotonic()
+        self._base_at: tuple[VolumeId, Lsn] | None = None
+        self._found_bytes: int | None = None
+
+    @property
+    def index(self) -> ArchiveIndex:
+        return self.log.index
+
+    @property
+    def size_bytes(self) -> int:
+        return (self._found_bytes or 0) + self.log.written_bytes + self.bases.written_bytes
+
+    async def measure(self) -> None:
+        """Find out the archive's size. From then on it is counted."""
+        size = sum((await self.archive.objects.sizes()).values())
+        self._found_bytes = size - self.log.written_bytes - self.bases.written_bytes
+
+    def floor(self, volume: VolumeId) -> Lsn:
+        """From where on the nodes must keep the volume's history for this backup; 0 if that is not known."""
+        end, span = self.log.end, self.index.spans[-1] if self.index.spans else None
+        if end is None or span is None or (span.number, span.volume) != (end.span, volume):
+            return LSN_ZERO
+        if not span.bases:
+            return span.start.lsn
+        return self._base_at[1] if self._base_at and self._base_at[0] == volume else end.commit.lsn
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._make_bases())
+            while True:
+                await self._try("log", self.catch_up)
+                self._round_ended.set()
+                await self._parts.clock.sleep(until_tick(self._parts.pace.round_s))
+
+    async def catch_up(self, *, exactly: bool = False) -> None:
+        """Write the log that is durable now. If there is none, the object store gets no request."""
+        async with self._writing:
+            before = self.log.written_bytes
+            for _ in range(_STEPS_MAX):
+                began_s = self._parts.clock.now()
+                if await self.log.advance(exactly=exactly):
+                    self.current_at_s, self._round_bytes = began_s, self.log.written_bytes - before
+                    return
+            raise VolumeBusy(f"another control plane writes to {self.archive.url}, too")
+
+    async def _make_bases(self) -> None:
+        while True:
+            await self._round_ended.wait()
+            self._round_ended.clear()
+            await self._try("base", self._make_what_is_due)
+
+    async def _make_what_is_due(self) -> None:
+        metadata, cluster = self._parts.metadata, self.backup.cluster
+        volumes = volumes_to_archive(await metadata.state(), cluster)
+        end, spans = self.log.end, self.index.spans
+        if end is None or end.span != spans[-1].number:
+            return
+        *earlier, span = spans
+        since_s = self._parts.clock.monotonic() - self._based_s
+        if not span.bases:
+            try:
+                await self._make_base(span, span.start)
+            except LsnCollected:
+                await self._make_base(span, end.commit)
+        elif self._parts.pace.wants_base(end.log_bytes, end.pieces, self._round_bytes, since_s):
+            log_bytes, pieces = end.log_bytes, end.pieces
+            if end.commit.lsn > span.bases[-1].lsn:
+                await self._make_base(span, end.commit)
+            end.log_bytes, end.pieces = end.log_bytes - log_bytes, end.pieces - pieces
+        for each in earlier:
+            if each.whole and not each.bases and each.volume in volumes:
+                with suppress(LsnCollected):
+                    await self._make_base(each, each.start)
+        if len(volumes) > 1:
+            await metadata.change(lambda state: note_archived(state, cluster, span.volume))
+        if self._found_bytes is None:
+            await self.measure()
+
+    async def _make_base(self, span: Span, mark: Mark) -> None:
+        self._base_at, before = (span.volume, mark.lsn), self.bases.written_bytes
+        try:
+            async with self.copying:
+                entry = await self.bases.copy(span.volume, mark, await self.change(lambda index: index))
+                await self.log.change_span(span.number, lambda old: _with_base(old, entry))
+        finally:
+            self._base_at = None
+        self._based_s = self._parts.clock.monotonic()
+        events.info("backup.base", cluster=self.backup.cluster, lsn=mark.lsn, bytes=self.bases.written_bytes - before)
+
+    async def _try(self, task: str, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except VolumeError as error:
+            if task not in self.troubles:
+                events.warning("backup.held", cluster=self.backup.cluster, task=task, reason=str(error))
+            self.troubles[task] = str(error)
+        else:
+            if self.troubles.pop(task, None):
+                events.info("backup.goes_on", cluster=self.backup.cluster, task=task)
+
+
+def _with_base(span: Span, entry: BaseEntry) -> Span:
+    return span if span.bases and span.bases[-1].lsn >= entry.lsn else replace(span, bases=(*span.bases, entry))

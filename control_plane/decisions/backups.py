@@ -1,0 +1,80 @@
+"""Which clusters have a backup, and what it still needs. Pure."""
+
+from dataclasses import dataclass, replace
+
+from archive.contents import Facts
+from control_plane.decisions.model import Backup
+from control_plane.decisions.state import State
+from volume.errors import InvalidRequest
+from volume.ids import VolumeId
+from volume.limits import MIB
+
+
+@dataclass(frozen=True, slots=True)
+class Pace:
+    """How often a backup writes. Each object costs a request; each byte of log above a base delays a restore."""
+
+    round_s: float = 4.0
+    piece_bytes: int = 16 * MIB
+    base_bytes: int = 32 * MIB
+    base_pieces: int = 256
+    base_pause_s: float = 30.0
+
+    def wants_base(self, log_bytes: int, pieces: int, last_round_bytes: int, since_s: float) -> bool:
+        """After much log or many pieces; and earlier if a load has just ended."""
+        if 32 * last_round_bytes < log_bytes and 4 * log_bytes >= self.base_bytes > 128 * last_round_bytes:
+            return True
+        return since_s >= self.base_pause_s and (log_bytes >= self.base_bytes or pieces >= self.base_pieces)
+
+
+def backup_of(state: State, cluster: str) -> Backup | None:
+    return next((each for each in state.backups if each.cluster == cluster), None)
+
+
+def put_backup(state: State, backup: Backup) -> State:
+    state.record(backup.cluster)  # raises if the cluster was deleted
+    by_cluster = {each.cluster: each for each in (*state.backups, backup)}
+    return replace(state, backups=tuple(by_cluster.values()))
+
+
+def note_archived(state: State, cluster: str, needs_from: VolumeId) -> State:
+    backup = backup_of(state, cluster)
+    return put_backup(state, replace(backup, needs_from=max(backup.needs_from, needs_from))) if backup else state
+
+
+def check_place(state: State, cluster: str, url: str) -> None:
+    """Raises InvalidRequest if one backup would lie within another."""
+    for other in state.backups:
+        if other.on and other.cluster != cluster and url.startswith(f"{other.url}/"):
+            raise InvalidRequest(f"{url} lies within the backup of {other.cluster}; choose a place beside it")
+
+
+def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
+    """The volumes that the cluster has left before its backup had them whole, and its present one. Oldest first."""
+    backup = backup_of(state, cluster)
+    if backup is None or not backup.on:
+        return []
+    names = [*(each.volume for each in state.past() if each.cluster == cluster), cluster]
+    return [id for name in names if (id := state.volume(name).id) >= backup.needs_from]
+
+
+def needed_by_backups(state: State) -> set[VolumeId]:
+    return {id for each in state.backups for id in volumes_to_archive(state, each.cluster)}
+
+
+def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
+    """When a backtrack has led the cluster to this volume; 0 if none has."""
+    past = (each for each in state.past() if each.cluster == cluster and state.volume(each.volume).id < volume)
+    return round(1e6 * max((each.until_s for each in past), default=0))
+
+
+def facts_of(state: State, volume: VolumeId, configured: Facts) -> Facts:
+    """`configured`: the facts that the metadata does not have."""
+    record = state.records[volume]
+    return replace(
+        configured,
+        segment_size=record.volume.segment_size,
+        window_s=record.volume.window_s,
+        owner=record.owner,
+        history=max(record.history, record.histories_used),
+    )
