@@ -62,3 +62,133 @@ class ObjectAccess(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ObjectAccess: _TypeAlias = ObjectAccess  # noqa: Y015
+
+@_typing.final
+class SetBackupRequest(_message.Message):
+    """Begin or continue a cluster's backup, or end it. The answer comes when the place is claimed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
+    OFF_FIELD_NUMBER: _builtins.int
+    BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    off: _builtins.bool
+    bytes_per_s: _builtins.int
+    """for bases; 0: as before"""
+    @_builtins.property
+    def access(self) -> Global___ObjectAccess: ...
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        access: Global___ObjectAccess | None = ...,
+        off: _builtins.bool = ...,
+        bytes_per_s: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "bytes_per_s", b"bytes_per_s", "cluster", b"cluster", "off", b"off"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetBackupRequest: _TypeAlias = SetBackupRequest  # noqa: Y015
+
+@_typing.final
+class SetBackupReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetBackupReply: _TypeAlias = SetBackupReply  # noqa: Y015
+
+@_typing.final
+class BackupStatus(_message.Message):
+    """Times are seconds since 1970."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    URL_FIELD_NUMBER: _builtins.int
+    RESTORABLE_FIELD_NUMBER: _builtins.int
+    EARLIEST_S_FIELD_NUMBER: _builtins.int
+    LAST_COMMIT_S_FIELD_NUMBER: _builtins.int
+    LSN_FIELD_NUMBER: _builtins.int
+    BEHIND_S_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    HELD_BY_FIELD_NUMBER: _builtins.int
+    COPY_BYTES_DONE_FIELD_NUMBER: _builtins.int
+    COPY_BYTES_TOTAL_FIELD_NUMBER: _builtins.int
+    BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    LOG_BYTES_FIELD_NUMBER: _builtins.int
+    url: _builtins.str
+    restorable: _builtins.bool
+    """not set until the archive has been read"""
+    earliest_s: _builtins.float
+    last_commit_s: _builtins.float
+    lsn: _builtins.int
+    behind_s: _builtins.float
+    """older commits are in the backup"""
+    size_bytes: _builtins.int
+    held_by: _builtins.str
+    """why it does not go on"""
+    copy_bytes_done: _builtins.int
+    """of the base that is being copied"""
+    copy_bytes_total: _builtins.int
+    bytes_per_s: _builtins.int
+    """the limit for that"""
+    gaps: _builtins.int
+    """periods after earliest_s that cannot be restored"""
+    log_bytes: _builtins.int
+    """above the last base: a restore repeats it"""
+    def __init__(
+        self,
+        *,
+        url: _builtins.str = ...,
+        restorable: _builtins.bool | None = ...,
+        earliest_s: _builtins.float | None = ...,
+        last_commit_s: _builtins.float | None = ...,
+        lsn: _builtins.int | None = ...,
+        behind_s: _builtins.float | None = ...,
+        size_bytes: _builtins.int = ...,
+        held_by: _builtins.str = ...,
+        copy_bytes_done: _builtins.int = ...,
+        copy_bytes_total: _builtins.int = ...,
+        bytes_per_s: _builtins.int = ...,
+        gaps: _builtins.int = ...,
+        log_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "earliest_s", b"earliest_s", "last_commit_s", b"last_commit_s", "lsn", b"lsn", "restorable", b"restorable"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "bytes_per_s", b"bytes_per_s", "copy_bytes_done", b"copy_bytes_done", "copy_bytes_total", b"copy_bytes_total", "earliest_s", b"earliest_s", "gaps", b"gaps", "held_by", b"held_by", "last_commit_s", b"last_commit_s", "log_bytes", b"log_bytes", "lsn", b"lsn", "restorable", b"restorable", "size_bytes", b"size_bytes", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__behind_s: _TypeAlias = _typing.Literal["behind_s"]  # noqa: Y015
+    _WhichOneofArgType__behind_s: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s"]  # noqa: Y015
+    _WhichOneofReturnType__earliest_s: _TypeAlias = _typing.Literal["earliest_s"]  # noqa: Y015
+    _WhichOneofArgType__earliest_s: _TypeAlias = _typing.Literal["_earliest_s", b"_earliest_s"]  # noqa: Y015
+    _WhichOneofReturnType__last_commit_s: _TypeAlias = _typing.Literal["last_commit_s"]  # noqa: Y015
+    _WhichOneofArgType__last_commit_s: _TypeAlias = _typing.Literal["_last_commit_s", b"_last_commit_s"]  # noqa: Y015
+    _WhichOneofReturnType__lsn: _TypeAlias = _typing.Literal["lsn"]  # noqa: Y015
+    _WhichOneofArgType__lsn: _TypeAlias = _typing.Literal["_lsn", b"_lsn"]  # noqa: Y015
+    _WhichOneofReturnType__restorable: _TypeAlias = _typing.Literal["restorable"]  # noqa: Y015
+    _WhichOneofArgType__restorable: _TypeAlias = _typing.Literal["_restorable", b"_restorable"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__behind_s) -> _WhichOneofReturnType__behind_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__earliest_s) -> _WhichOneofReturnType__earliest_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_commit_s) -> _WhichOneofReturnType__last_commit_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lsn) -> _WhichOneofReturnType__lsn | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__restorable) -> _WhichOneofReturnType__restorable | None: ...
+
+Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
