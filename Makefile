@@ -11,7 +11,7 @@ ARGS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop chaos failovers bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop chaos failovers bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -125,6 +125,9 @@ bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-fa
 
 bench-forks: $(VENV)/dev-ready ## measure clones and backtrack: make bench-forks ARGS="--sizes 10MB --commits 1000 --clones 16"
 	@$(BIN)/python -m bench.forks $(ARGS)
+
+bench-backup: $(VENV)/dev-ready ## measure a backup's delay and cost, and a restore: make bench-backup ARGS="--size 200MB"
+	@$(BIN)/python -m bench.backup $(ARGS)
 
 bench-first-minute: $(VENV)/ready ## measure the time from an empty home to the first query, and idle memory
 	@$(BIN)/python -m bench.first_minute $(ARGS)

@@ -50,12 +50,16 @@ class PieceDraft:
         kept = [_up_to(self._frames[group], up_to) for group in range(groups)]
         wanted = sum(last - first + 1 for first, last in timeline.kept(Lsn(start.lsn + 1), up_to))
         found = sum(header.record_count for frames in kept for header, _ in frames)
-        ends = tuple(frames[-1][0].last_lsn if frames else start.end_of(group) for group, frames in enumerate(kept))
+        ends = tuple(
+            frames[-1][0].last_lsn if frames else start.end_of(group) for group, frames in enumerate(kept)
+        )
         if found != wanted or not all(map(timeline.counts, ends)):
             raise CorruptRecord(f"the nodes have {found} of the {wanted} records after lsn {start.lsn}")
         commit = _last_commit(each for frames in kept for each in frames)
         end = Mark(up_to, commit.time_us or start.time_us, timeline, ends)
-        return encode_piece(start.lsn, end, commit.lsn, [b"".join(frame for _, frame in each) for each in kept])
+        return encode_piece(
+            start.lsn, end, commit.lsn, [b"".join(frame for _, frame in each) for each in kept]
+        )
 
 
 def _clipped(frame: bytes, after: int, up_to: Lsn) -> tuple[FrameHeader, bytes]:
@@ -77,5 +81,7 @@ def _last_commit(frames: Iterable[tuple[FrameHeader, bytes]]) -> Commit:
     for header, frame in sorted(frames, key=lambda each: each[0].last_lsn, reverse=True):
         if header.last_lsn <= last.lsn:
             break
-        last = max([last, *(commit_of(record) or NO_COMMIT for _, record in split_records(frame, HEADER_SIZE))])
+        last = max(
+            [last, *(commit_of(record) or NO_COMMIT for _, record in split_records(frame, HEADER_SIZE))]
+        )
     return last

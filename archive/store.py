@@ -78,9 +78,15 @@ class Archive:
             return await self.own_index(identity)
         if any((await self.objects.sizes()).values()):
             raise InvalidRequest(f"{self.url} is not empty, and is no whole backup; choose an empty place")
-        with suppress(ObjectExists):
-            await self.objects.put(index_name(1), wrap(ArchiveIndex(identity, cluster)))
-        return await self.own_index(identity)
+        try:
+            for _ in range(2):  # the store must refuse the second write
+                await self.objects.put(index_name(1), wrap(ArchiveIndex(identity, cluster)))
+        except ObjectExists:
+            return await self.own_index(identity)
+        await self.objects.delete([index_name(1)])
+        raise InvalidRequest(
+            f"{self.url} overwrites objects; a backup needs a store that obeys If-None-Match"
+        )
 
     async def own_index(self, identity: str) -> ArchiveIndex:
         """Raises InvalidRequest if the archive is another cluster's."""

@@ -11,6 +11,7 @@ from typing import Final
 
 from control_plane.address_book import AddressBook
 from control_plane.agents import Agents
+from control_plane.decisions.backups import needed_by_backups
 from control_plane.decisions.choosing_writer import Appoint
 from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
 from control_plane.decisions.kept_history import is_pending
@@ -208,11 +209,12 @@ class Clusters:
                 await self._metadata.delete_volume(volume.name)
 
     async def _forget_past(self) -> None:
-        """Delete the volumes that clusters have left by a backtrack, once the window is over."""
+        """Delete the volumes that clusters have left by a backtrack, once the window is over and their backup has them."""
+        needed = needed_by_backups(await self._metadata.state())
         for past in await self._metadata.past():
             try:
                 volume = await self._metadata.volume(past.volume)
-                if past.until_s + volume.window_s < self._clock.now():
+                if past.until_s + volume.window_s < self._clock.now() and volume.id not in needed:
                     await self._metadata.delete_volume(volume.name)
             except VolumeError as error:
                 events.info("volume.stays", volume=past.volume, reason=str(error))

@@ -9,8 +9,10 @@ from dataclasses import asdict
 from typing import Final
 
 from clients.as_json import json_object
+from clients.backup import BACKUP
 from clients.control import CONTROL
 from control_plane.agents import Agents, member_messages
+from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
 from control_plane.decisions.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.decisions.status import StatusSources, describe
@@ -45,6 +47,7 @@ class ControlServer:
         clusters: Clusters,
         machines: Machines,
         end: Callable[[], None],
+        backup: BackupEdge | None = None,
     ) -> None:
         """`end`: ends the control plane."""
         self._own = own
@@ -56,9 +59,12 @@ class ControlServer:
         self._clusters = clusters
         self._machines = machines
         self._end = end
+        self._backup = backup
 
     def handlers(self) -> Handlers:
-        return CONTROL.answered_by(self, VolumeEdge(self._metadata, self._observer, self._clusters))
+        own = CONTROL.answered_by(self, VolumeEdge(self._metadata, self._observer, self._clusters))
+        more = BACKUP.answered_by(self._backup).unary if self._backup else {}
+        return Handlers({**own.unary, **more}, own.stream)
 
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
         volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)
@@ -248,6 +254,8 @@ class ControlServer:
         if restore := restore_status(await self._metadata.state(), cluster, reports):
             status.restore.CopyFrom(restore)
         status.endpoint = await self._clusters.directory.writer_address(cluster)
+        if self._backup and (backup := await self._backup.status_of(cluster)):
+            status.backup.CopyFrom(backup)
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
 
     async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:
@@ -264,6 +272,8 @@ class ControlServer:
         await uninterrupted(self._end_all())
 
     async def _end_all(self) -> None:
+        if self._backup:
+            await self._backup.backups.write_last_log()
         await self._machines.end_all()
         self._end()
 

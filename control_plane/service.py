@@ -8,7 +8,10 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry
 
+from archive.contents import Facts
 from control_plane.agents import Agents
+from control_plane.backup.backups import Backups
+from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
 from control_plane.config import Config, instance_of
 from control_plane.decisions.membership import Patience
@@ -64,14 +67,20 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     own = own_facts(config.id, config.listen)
 
     clusters = Clusters(agents, metadata, observer, Forks(metadata, agents, volumes), machines, clock)
-    control = ControlServer(own, cluster, metadata, volumes, observer, agents, clusters, machines, stop.set)
+    keyring = Keyring(config.dir / "backup")
+    backups = Backups(metadata, agents, transport, keyring, clock, dice, configured=lambda: _facts(folder))
+    volumes.windows.archived_up_to = backups.floor
+    registry.register(backup := BackupEdge(backups))
+    control = ControlServer(
+        own, cluster, metadata, volumes, observer, agents, clusters, machines, stop.set, backup=backup
+    )
     # Keys that may only read must not replace those of a backup to the same place.
     restore_keys = Keyring(config.dir / "restore")
     restores = Restores(metadata, agents, observer, restore_keys, clock, dice, clusters.adopt_restored)
     server = await transport.serve(config.listen, RestoreEdge(restores).beside(control.handlers()))
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
-    supervising = asyncio.gather(supervisor.run(), clusters.run(), restores.run())
+    supervising = asyncio.gather(supervisor.run(), clusters.run(), restores.run(), backups.run())
     try:
         return await _until_stopped(supervising, stop)
     finally:
@@ -84,6 +93,15 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         metrics.close()
         await transport.close()
         await metadata.close()
+
+
+def _facts(folder: ClusterFolder | None) -> Facts:
+    """What a backup keeps of `sixfold up`'s options. Instances on other machines get theirs on their command lines."""
+    try:
+        spec = folder.load() if folder else None
+    except (OSError, LocalClusterError) as error:
+        raise VolumeError(str(error)) from error
+    return Facts(0, settings=spec.settings, locale=spec.locale) if spec else Facts(0)
 
 
 async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) -> int:

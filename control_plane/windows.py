@@ -1,9 +1,10 @@
 """Keeps every volume's window: notes how far it is durable, and tells storage nodes from where on history is kept."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from control_plane.agents import Agents
+from control_plane.decisions.backups import needed_by_backups
 from control_plane.decisions.kept_history import (
     Moment,
     forkable_from,
@@ -29,6 +30,8 @@ class Windows:
         self._agents = agents
         self._observer = observer
         self._clock = clock
+        self.archived_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
+        """For a volume that a backup needs: history from here on stays, however short the window is."""
         self.short_since_s: dict[VolumeId, float] = {}
         """Volumes whose history is shorter than their window: when it begins, in seconds since 1970. Their disks are nearly
         full, or the window was made longer lately."""
@@ -37,12 +40,14 @@ class Windows:
         """One round. A node that cannot be reached keeps more history than it must, and is told in a later round."""
         volumes = await self._metadata.volumes()
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
-        held = self._segments()
+        held, backed_up = self._segments(), needed_by_backups(await self._metadata.state())
         for volume in volumes:
             own = held.get(volume.id, [])
             moments = await self._noted(volume, max((each.known_vdl for _, each in own), default=LSN_ZERO))
             begins = window_from(volume, moments, self._clock.now(), volumes)
             self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), moments)
+            if volume.id in backed_up:
+                begins = min(begins, self.archived_up_to(volume.id))
             wrong = {node for node, each in own if each.window_from != begins and node in addresses}
             await self._tell(volume, begins, [addresses[node] for node in sorted(wrong)])
 

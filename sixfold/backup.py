@@ -37,14 +37,22 @@ def _rate(text: str) -> int:
 def backup(
     where: Annotated[
         str | None,
-        typer.Argument(metavar="[URL|off]", help="A folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH."),
+        typer.Argument(
+            metavar="[URL|off]", help="A folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH."
+        ),
     ] = None,
     rate: Annotated[
         int | None,
-        typer.Option(parser=_rate, metavar="SIZE", help="Copy at most this much a second, besides log. At first 64MiB."),
+        typer.Option(
+            parser=_rate, metavar="SIZE", help="Copy at most this much a second, besides log. At first 64MiB."
+        ),
     ] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Return when the backup has all commits made so far.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object; null without a backup.")] = False,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Return when the backup has all commits made so far.")
+    ] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one JSON object; null without a backup.")
+    ] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -62,7 +70,9 @@ def backup(
         if where == "off":
             client.set_backup(pb.SetBackupRequest(cluster=cluster, off=True))
         elif where is not None:
-            client.set_backup(pb.SetBackupRequest(cluster=cluster, access=_access(where, dir), bytes_per_s=rate or 0))
+            client.set_backup(
+                pb.SetBackupRequest(cluster=cluster, access=_access(where, dir), bytes_per_s=rate or 0)
+            )
         if wait and where != "off":
             _wait(client, cluster, before.vdl, quietly=as_json)
         found = client.status(cluster).backup
@@ -72,17 +82,23 @@ def backup(
     if before.backup.url not in ("", found.url):
         console.out(f"The backup to {before.backup.url} has ended. What is there stays.")
     if where not in (None, "off") and not wait:
-        console.out(f"{cluster} is backed up to {found.url} from now on. `sixfold status` shows how far that is.")
+        console.out(
+            f"{cluster} is backed up to {found.url} from now on. `sixfold status` shows how far that is."
+        )
     else:
         console.print(backup_line(found), soft_wrap=True)
 
 
 def _access(typed: str, dir: Path) -> pb.ObjectAccess:
     if typed.isalpha() and not Path(typed).is_dir():  # such as `on` or `status`
-        raise CommandFailed(f"name a URL, `off`, or nothing to see the backup; for a new folder write ./{typed}")
+        raise CommandFailed(
+            f"name a URL, `off`, or nothing to see the backup; for a new folder write ./{typed}"
+        )
     access = access_from_environment(typed)
     if access.is_folder and Path(access.url).resolve().is_relative_to(dir.resolve()):
-        raise CommandFailed(f"{access.url} would be lost with the cluster's folder; choose a place outside it")
+        raise CommandFailed(
+            f"{access.url} would be lost with the cluster's folder; choose a place outside it"
+        )
     return pb.ObjectAccess(url=access.url, keys=access.keys)
 
 

@@ -31,6 +31,7 @@ COMMANDS: Final = {
     "Copies and the past": {
         "clusters": ["clone", "backtrack", "snapshot", "clusters", "delete", "window"], "restore": ["restore"]
     },
+    "Backup": {"backup": ["backup"]},
     "Storage nodes": {
         "nodes": ["add-node", "drain", "remove-node"],
         "scrub": ["scrub"],

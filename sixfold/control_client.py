@@ -8,6 +8,7 @@ from typing import Final, Self, TypeVar
 
 from google.protobuf.message import Message
 
+from clients.backup import BACKUP
 from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
 from clients.restores import RESTORES
@@ -19,6 +20,7 @@ from control_plane.decisions.model import Appointment, Instance, InstanceReport
 from launcher.plan import Wanted
 from proto import control_pb2 as pb
 from proto import instance_pb2
+from proto.archive_pb2 import SetBackupReply, SetBackupRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.transport import Transport
 from sixfold.errors import OlderCluster
@@ -186,6 +188,9 @@ class ControlClient:
 
     def accept_loss(self, cluster: str, group: int) -> None:
         self._call(pb.AcceptLossRequest(volume=cluster, group=group), pb.AcceptLossReply)
+
+    def set_backup(self, request: SetBackupRequest) -> None:
+        self._run(lambda transport: BACKUP.ask(transport, self._address, request, SetBackupReply, SLOW_S_MAX))
 
     def shutdown(self) -> None:
         self._call(pb.ShutdownRequest(), pb.ShutdownReply, SLOW_S_MAX)

@@ -1,6 +1,7 @@
 """`sixfold status`: asks the control plane or, if that is down, looks at pid files and asks the instances."""
 
 import json
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -17,7 +18,8 @@ from launcher import pids
 from launcher.local_cluster import ClusterFolder, ProcessSpec
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
-from sixfold.console import console
+from proto.archive_pb2 import BackupStatus
+from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from volume.errors import VolumeError
@@ -58,7 +60,7 @@ def status_object(found: pb.ClusterStatus) -> dict[str, Any]:
     """What `--json` prints. Fields that only the control plane knows are left out while it is down."""
     shown = json_object(found)
     if found.control_plane == "down":
-        del shown["volume"], shown["endpoint"]
+        del shown["volume"], shown["endpoint"], shown["backup"]
         for process in shown["processes"]:
             del process["crashes"], process["last_exit"]
     return shown
@@ -122,6 +124,7 @@ def draw(found: pb.ClusterStatus) -> None:
         console.print("the control plane is down: this comes from pid files and the instances")
     if found.HasField("volume"):
         console.out(size_of(found.volume))
+        console.print(backup_line(found.backup), soft_wrap=True)
     for warning in warnings(found):
         console.print(warning, soft_wrap=True)
     console.print(processes_table(found.processes, found.nodes))
@@ -138,6 +141,26 @@ def size_of(volume: pb.VolumeSize) -> str:
     if not volume.used_bytes:
         return disks
     return f"{size_text(volume.used_bytes)} used   high-water mark {size_text(volume.used_up_to)}   {disks}"
+
+
+def backup_line(backup: BackupStatus) -> Text:
+    if not backup.url:
+        return Text("no backup, and six copies are none: `sixfold backup URL` begins one", style="yellow")
+    parts = [f"backup {backup.url}"]
+    if backup.restorable:
+        gaps = f", with {counted(backup.gaps, 'gap')}" if backup.gaps else ""
+        parts.append(f"restorable from {datetime.fromtimestamp(math.ceil(backup.earliest_s))}{gaps}")
+    else:
+        parts.append("not restorable yet" if backup.HasField("restorable") else "not read yet")
+    if backup.HasField("behind_s"):
+        parts.append(f"at most {math.ceil(backup.behind_s)} s behind")
+    if backup.copy_bytes_total:
+        done = f"{size_text(backup.copy_bytes_done)} of {size_text(backup.copy_bytes_total)}"
+        parts.append(f"{'next base' if backup.restorable else 'first copy'}: {done}")
+    if backup.restorable:
+        parts.append(size_text(backup.size_bytes))
+    line = Text("   ".join(parts), style="" if backup.restorable else "yellow")
+    return line.append(f"\nthe backup is held up: {backup.held_by}", style="red") if backup.held_by else line
 
 
 def warnings(found: pb.ClusterStatus) -> list[Text]:

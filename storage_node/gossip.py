@@ -256,6 +256,8 @@ class Gossip:
             answer = reply.answer.add(
                 volume=ask.volume, group=ask.group, scl=chain.durable_scl, known_vdl=chain.known_vdl
             )
+            if ask.for_backup:
+                answer.flushed_lsn = segment.flushed_lsn
             if segment.place.membership.epoch > ask.membership_epoch:
                 answer.membership.CopyFrom(
                     membership_message(segment.volume, segment.id.group, segment.place.membership)

@@ -8,13 +8,9 @@ from typing import Final, cast
 
 from archive.envelope import unwrap
 from archive.recipes import GroupRecipe
-from runtime.object_access import Access
-from storage_node.layers.remote import NotFetched
-from storage_node.restoring import BackupOrigin
-from volume.errors import ArchiveDamaged, VolumeBusy
-from volume.quorum_set import QuorumSet
 from clients.storage import STORAGE
 from proto import storage_pb2 as pb
+from runtime.object_access import Access
 from runtime.storage_messages import membership_of, pages_message
 from runtime.transport import Handlers, Stream
 from runtime.uninterrupted import uninterrupted
@@ -22,12 +18,23 @@ from storage_node.changed_pages import pages_changed
 from storage_node.connected_writer import ConnectedWriter
 from storage_node.forking import SegmentOrigin
 from storage_node.history import CommitBound, last_commit, newest_time_us
+from storage_node.layers.remote import NotFetched
 from storage_node.node import StorageNode
 from storage_node.peer_formats import check_can_copy
+from storage_node.restoring import BackupOrigin
 from storage_node.segment_store import SegmentStore
-from volume.errors import InvalidRequest, NotYetComplete, SegmentFailed, VolumeError, error_as_text
+from volume.errors import (
+    ArchiveDamaged,
+    InvalidRequest,
+    NotYetComplete,
+    SegmentFailed,
+    VolumeBusy,
+    VolumeError,
+    error_as_text,
+)
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, SegmentId, VolumeId
 from volume.limits import LAYER_CHUNK_BYTES, READ_PAGES_MAX
+from volume.quorum_set import QuorumSet
 from volume.timeline import Timeline
 
 _HOLD_S: Final = 300.0
@@ -271,7 +278,7 @@ class StorageService:
         )
         release = segment.layers.hold([info.name for info in segment.layers.layers])
         asyncio.get_running_loop().call_later(_HOLD_S, release)
-        return pb.ListLayersReply(
+        reply = pb.ListLayersReply(
             layer=[
                 pb.Layer(
                     name=info.name,
@@ -293,6 +300,9 @@ class StorageService:
             kept_point=sorted(segment.layers.kept_points),
             inherited_end=segment.layers.inherited_end,
         )
+        if request.for_backup:
+            _narrow_for_backup(reply, segment, Lsn(request.up_to))
+        return reply
 
     async def copy_layers(self, stream: Stream) -> None:
         """Send layers of one segment to a peer, one after the other. All its layers stay on disk until the stream ends."""
@@ -355,7 +365,10 @@ class StorageService:
                 remote_bytes=node.fetcher.bytes_left(segment),
             )
             if status.remote_bytes and (problem := node.fetcher.problems.get(segment)):
-                status.remote_problem, status.remote_damaged = str(problem), isinstance(problem, ArchiveDamaged)
+                status.remote_problem, status.remote_damaged = (
+                    str(problem),
+                    isinstance(problem, ArchiveDamaged),
+                )
             if (fill := node.gossip.copier.progress.get(segment)) is not None:
                 status.fill.source = fill.source
                 status.fill.bytes_done, status.fill.bytes_total = fill.bytes_done, fill.bytes_total
@@ -376,6 +389,16 @@ class StorageService:
 
 def _refusal(request: pb.ReadPagesRequest, error: VolumeError) -> bytes:
     return pb.ReadPagesReply(id=request.id, error=error_as_text(error)).SerializeToString()
+
+
+def _narrow_for_backup(reply: pb.ListLayersReply, segment: SegmentStore, lsn: Lsn) -> None:
+    """Keep only the layers that a read at the LSN searches, and add what opens them."""
+    listed = {layer.name: layer for layer in reply.layer}
+    del reply.layer[:]
+    with segment.noticing_damage():
+        for info in segment.layers.seen_at(lsn, segment.chain.timeline):
+            head, tail = segment.layers.reader(info.name).edges()
+            reply.layer.add(page_count=info.page_count, head=head, tail=tail).MergeFrom(listed[info.name])
 
 
 def _origin_of(told: pb.Origin) -> SegmentOrigin:

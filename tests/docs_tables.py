@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from archive import envelope
 from control_plane.decisions.health import GONE_AFTER_S
 from control_plane.decisions.model import WINDOW_S
 from control_plane.metadata import sqlite_store
@@ -16,7 +17,7 @@ from db_instance import reader
 from db_instance.files import superblock
 from launcher import local_cluster
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
-from runtime import socket_stream, socket_transport
+from runtime import keyring, socket_stream, socket_transport
 from sixfold import layout
 from sixfold.endpoints import ADDED_PORTS
 from storage_node import compactor, hot_log, manifest, scrub
@@ -33,6 +34,7 @@ Rows = Iterator[tuple[object, ...]]
 _METRICS_FILES: Final = {
     "all": "runtime/metrics.py",
     "control plane": "control_plane/gauges.py",
+    "control plane, for each backup": "control_plane/backup/edge.py",
     "storage node": "storage_node/metrics.py",
     "instance": "db_instance/metrics.py",
     "writer": "volume_client/metrics.py",
@@ -93,6 +95,8 @@ def format_rows() -> Rows:
         ("timeline", "manifest, network", timeline, "TIMELINE_FORMAT"),
         ("file system", "pages of the volume", superblock, "_VERSION"),
         ("local cache; dropped if its format differs", "`db1/cache/`", index, "INDEX_FORMAT"),
+        ("index, base and log piece", "[a backup](backup.md#what-is-stored)", envelope, "ARCHIVE_FORMAT"),
+        ("keys of object stores", "`object-keys.json`", keyring, "_FORMAT"),
         ("stream", "network", socket_stream, "STREAM_FORMAT"),
         ("messages of `proto/`", "network", socket_transport, "PROTOCOL"),
     ):

@@ -47,7 +47,9 @@ class Backups:
     ) -> None:
         """`configured`: the facts that the metadata does not have, such as the engine's settings."""
         marks = Marks(metadata, Points(metadata, agents))
-        self.parts: Final = BackupParts(metadata, BackupNodes(metadata, transport), marks, clock, pace, configured)
+        self.parts: Final = BackupParts(
+            metadata, BackupNodes(metadata, transport), marks, clock, pace, configured
+        )
         self.uploaders: Final[dict[str, Uploader]] = {}
         self.unopened: Final[dict[str, str]] = {}
         """By cluster: why it has no uploader."""
@@ -103,7 +105,9 @@ class Backups:
             with suppress(TimeoutError, VolumeError):
                 await asyncio.wait_for(uploader.catch_up(exactly=True), _LAST_LOG_S)
 
-        await asyncio.gather(*(write(each) for name, each in self.uploaders.items() if cluster in (None, name)))
+        await asyncio.gather(
+            *(write(each) for name, each in self.uploaders.items() if cluster in (None, name))
+        )
 
     def floor(self, volume: VolumeId) -> Lsn:
         """From where on the nodes must keep the history of a volume that a backup needs."""
@@ -119,6 +123,8 @@ class Backups:
                 task.result()  # only a bug ends it: raise its error
             if cluster not in wanted:
                 await self._end(cluster)
+        with suppress(StoreUnavailable):  # the next round tries again
+            self._keyring.keep_only({each.url for each in wanted.values()})
         self.unopened.clear()
         for cluster in sorted(wanted.keys() - self._tasks.keys()):
             try:

@@ -37,7 +37,9 @@ class BaseCopier:
         last = await self._archive.base(span.bases[-1]) if span else Base(mark, ())
         continues = span is not None and span.volume == volume and span == index.spans[-1]
         there = {part for layers in last.layers for layer in layers for part in layer.parts}
-        if not continues or self.progress.bytes_done:  # a fork's source, or an interrupted copy, has left layers
+        if (
+            not continues or self.progress.bytes_done
+        ):  # a fork's source, or an interrupted copy, has left layers
             there.update(await self._archive.objects.sizes("layers"))
         suppliers = await self._nodes.suppliers(volume)
         groups = [GroupId(group) for group in range(len(mark.ends))]
@@ -73,7 +75,9 @@ class BaseCopier:
         errors: list[VolumeError] = []
         for each in sorted(reversed(suppliers), key=rank):  # the first nodes send the log
             try:
-                return each, sum(layer.size_bytes for layer in (await self._nodes.layers_at(each, mark)).values())
+                return each, sum(
+                    layer.size_bytes for layer in (await self._nodes.layers_at(each, mark)).values()
+                )
             except LsnCollected as error:
                 errors.append(error)
             except VolumeError:
@@ -88,7 +92,9 @@ class BaseCopier:
     async def _copy_group(self, supplier: Supplier, mark: Mark, there: set[str]) -> tuple[ArchivedLayer, ...]:
         stream = self._nodes.open_files(supplier)
         try:
-            files = await self._nodes.layers_at(supplier, mark)  # again: a node keeps listed files only for minutes
+            files = await self._nodes.layers_at(
+                supplier, mark
+            )  # again: a node keeps listed files only for minutes
             for file, layer in files.items():
                 if there.issuperset(layer.parts):
                     self.progress.bytes_done += layer.size_bytes
@@ -117,9 +123,13 @@ class BaseCopier:
                 try:
                     await self._put(name, part)
                 except ObjectExists:
-                    if await self._archive.objects.get(name) != part:  # an earlier try has read a damaged file
+                    if (
+                        await self._archive.objects.get(name) != part
+                    ):  # an earlier try has read a damaged file
                         differing[name] = part
-            await self._clock.sleep(max(0, began_s + len(chunk) / self._bytes_per_s - self._clock.monotonic()))
+            await self._clock.sleep(
+                max(0, began_s + len(chunk) / self._bytes_per_s - self._clock.monotonic())
+            )
             began_s = self._clock.monotonic()
         if crc != layer.crc:
             raise CorruptPage(f"copy {layer.name}: the node's file is damaged; `sixfold scrub` mends it")

@@ -16,12 +16,6 @@ from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
-_GAUGES: Final = {
-    "restorable": ("sixfold_backup_restorable", "1 once the first copy is complete"),
-    "behind_s": ("sixfold_backup_behind_seconds", "Commits older than this are in the backup"),
-    "size_bytes": ("sixfold_backup_bytes", "Size of the backup"),
-}
-
 
 class BackupEdge:
     def __init__(self, backups: Backups) -> None:
@@ -53,13 +47,22 @@ class BackupEdge:
         return pb.BackupStatus(held_by=self.backups.unopened.get(cluster, ""))
 
     def collect(self) -> Iterator[Metric]:
-        found = {each: self._describe(each) for each in (*self.backups.uploaders, *self.backups.unopened)}
-        for field, (name, meaning) in _GAUGES.items():
-            gauge = GaugeMetricFamily(name, meaning, labels=["cluster"])
-            for cluster, status in found.items():
-                unknown = field == "behind_s" and not status.HasField("behind_s")
-                gauge.add_metric([cluster], float("inf") if unknown else getattr(status, field))
-            yield gauge
+        def gauge(name: str, meaning: str) -> GaugeMetricFamily:
+            return GaugeMetricFamily(f"sixfold_{name}", meaning, labels=["cluster"])
+
+        restorable = gauge("backup_restorable", "1 once the first copy is complete")
+        behind = gauge(
+            "backup_behind_seconds", "Older commits are in the backup; infinite if that is not known"
+        )
+        held = gauge("backup_held", "1 while an error holds the backup up")
+        size = gauge("backup_bytes", "Size of the backup")
+        for cluster in (*self.backups.uploaders, *self.backups.unopened):
+            status = self._describe(cluster)
+            restorable.add_metric([cluster], status.restorable)
+            behind.add_metric([cluster], status.behind_s if status.HasField("behind_s") else float("inf"))
+            held.add_metric([cluster], bool(status.held_by))
+            size.add_metric([cluster], status.size_bytes)
+        return iter((restorable, behind, held, size))
 
 
 def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
@@ -77,7 +80,11 @@ def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
     status.earliest_s = earliest_us(usable[0]) / 1e6
     status.gaps = sum(not (span.whole and span.bases) for span in spans[spans.index(usable[0]) : -1])
     if end is not None and end.span == usable[-1].number:
-        status.lsn, status.last_commit_s, status.log_bytes = end.mark.lsn, end.mark.time_us / 1e6, end.log_bytes
+        status.lsn, status.last_commit_s, status.log_bytes = (
+            end.mark.lsn,
+            end.mark.time_us / 1e6,
+            end.log_bytes,
+        )
         status.behind_s = max(0, now_s - max(uploader.current_at_s, status.last_commit_s))
     elif usable[-1].whole:  # the first base after a backtrack is being copied
         status.behind_s = max(0, now_s - spans[spans.index(usable[-1]) + 1].since_us / 1e6)

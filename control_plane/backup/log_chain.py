@@ -80,7 +80,9 @@ class LogChain:
         return changed
 
     async def change_span(self, number: int, rule: Callable[[Span], Span]) -> None:
-        await self.change(lambda index: index.with_span(rule(span)) if (span := index.span(number)) else index)
+        await self.change(
+            lambda index: index.with_span(rule(span)) if (span := index.span(number)) else index
+        )
 
     async def advance(self, *, exactly: bool) -> bool:
         """Take the next step. True if the archive then has all that was durable when the step began.
@@ -130,7 +132,9 @@ class LogChain:
             if parts.clock.monotonic() - self._index_s > _INDEX_S:
                 await self.change(lambda index: index)
             name = span.piece_name(end.mark.lsn)
-            data = await fetch_piece(parts.nodes, span.volume, end.mark, vdl, timeline, parts.pace.piece_bytes)
+            data = await fetch_piece(
+                parts.nodes, span.volume, end.mark, vdl, timeline, parts.pace.piece_bytes
+            )
             await self._archive.objects.put(name, data)
             end.add(decode_piece(name, data))
             self.written_bytes += len(data)
@@ -141,7 +145,11 @@ class LogChain:
         end = ChainEnd(span.number, start, start)
         async for piece in pieces_from(self._archive, span, start.lsn):
             end.add(piece)
-        if checked and end.commit != span.start and await self._parts.marks.contradicts(span.volume, end.commit):
+        if (
+            checked
+            and end.commit != span.start
+            and await self._parts.marks.contradicts(span.volume, end.commit)
+        ):
             raise self._not_ours()
         return end
 
@@ -164,7 +172,9 @@ class LogChain:
         used_us = used_since_us(await self._parts.metadata.state(), self._backup.cluster, volume)
         await self._begin(last, volume, max(start.time_us - 1, used_us), start, whole=False)
 
-    async def _begin(self, last: Span | None, volume: VolumeId, since_us: int, start: Mark, *, whole: bool) -> None:
+    async def _begin(
+        self, last: Span | None, volume: VolumeId, since_us: int, start: Mark, *, whole: bool
+    ) -> None:
         facts = facts_of(await self._parts.metadata.state(), volume, self._parts.configured())
         span = Span(last.number + 1 if last else 1, volume, since_us, start, facts)
 

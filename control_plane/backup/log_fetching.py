@@ -27,7 +27,8 @@ async def fetch_piece(
         raise LsnCollected(f"the volume has lost lsn {start.lsn}")
     # Asked after the VDL is known: then one of any three segments has the group's log up to there.
     groups = [
-        [each for each in group if each.timeline.epoch >= timeline.epoch] for group in await nodes.suppliers(volume)
+        [each for each in group if each.timeline.epoch >= timeline.epoch]
+        for group in await nodes.suppliers(volume)
     ]
     goals = [min(vdl, max((each.scl for each in group), default=LSN_ZERO)) for group in groups]
     draft = PieceDraft(start, timeline)
@@ -44,7 +45,9 @@ async def _fetch_more(nodes: BackupNodes, draft: PieceDraft, group: int, supplie
     """Prefer a node that still has the log in memory: the others must decode a layer. One that fails is asked no more."""
     lsn = draft.reached(group)
     errors: list[VolumeError] = []
-    for each in sorted((each for each in suppliers if each.scl > lsn), key=lambda each: each.flushed_lsn > lsn):
+    for each in sorted(
+        (each for each in suppliers if each.scl > lsn), key=lambda each: each.flushed_lsn > lsn
+    ):
         try:
             if draft.add(group, await nodes.frames_after(each, lsn)):
                 return

@@ -11,7 +11,14 @@ from control_plane.asking import answers_of
 from control_plane.metadata.metadata import Metadata
 from proto import storage_pb2 as pb
 from runtime.transport import Stream, Transport
-from volume.errors import DeadlineExceeded, LsnCollected, NotYetComplete, PeerUnavailable, QuorumLost, UnknownFormat
+from volume.errors import (
+    DeadlineExceeded,
+    LsnCollected,
+    NotYetComplete,
+    PeerUnavailable,
+    QuorumLost,
+    UnknownFormat,
+)
 from volume.ids import GroupId, Lsn, VolumeId
 from volume.quorum import READ_QUORUM
 from volume.timeline import EMPTY_TIMELINE, Timeline
@@ -52,7 +59,9 @@ class BackupNodes:
             if (ids := [group.id for group in groups if any(each.node == node.id for each in group.voters)])
         }
         found: list[list[Supplier]] = [[] for _ in groups]
-        for answer in await answers_of(self._ask(volume, ids, node.id, node.address) for node, ids in held.items()):
+        for answer in await answers_of(
+            self._ask(volume, ids, node.id, node.address) for node, ids in held.items()
+        ):
             for each in answer or ():
                 found[each.group].append(each)
         for group, suppliers in enumerate(found):
@@ -68,7 +77,13 @@ class BackupNodes:
         reply = await StorageClient(self._transport, address).ask(pb.GossipRequest(ask=asks), pb.GossipReply)
         return [
             Supplier(
-                volume, GroupId(each.group), node, address, Lsn(each.scl), Lsn(each.flushed_lsn), Lsn(each.known_vdl),
+                volume,
+                GroupId(each.group),
+                node,
+                address,
+                Lsn(each.scl),
+                Lsn(each.flushed_lsn),
+                Lsn(each.known_vdl),
                 Timeline.decode(each.timeline) if each.timeline else EMPTY_TIMELINE,
             )
             for each in reply.answer
@@ -90,7 +105,9 @@ class BackupNodes:
         request = pb.ListLayersRequest(
             volume=supplier.volume, group=supplier.group, up_to=end, layer_format=_ANY, for_backup=True
         )
-        listed = await StorageClient(self._transport, supplier.address, _SLOW_S).ask(request, pb.ListLayersReply)
+        listed = await StorageClient(self._transport, supplier.address, _SLOW_S).ask(
+            request, pb.ListLayersReply
+        )
         if listed.retained_from > mark.lsn and mark.lsn not in listed.kept_point:
             raise LsnCollected(f"{doing}: it no longer has lsn {mark.lsn}")
         if listed.complete_lsn < end or Timeline.decode(listed.timeline).epoch < mark.timeline.epoch:
@@ -105,7 +122,9 @@ class BackupNodes:
 
 
 async def chunks_of(stream: Stream, supplier: Supplier, file: str, size: int) -> AsyncIterator[bytes]:
-    await stream.send(pb.CopyLayerRequest(volume=supplier.volume, group=supplier.group, name=file).SerializeToString())
+    await stream.send(
+        pb.CopyLayerRequest(volume=supplier.volume, group=supplier.group, name=file).SerializeToString()
+    )
     while size > 0:
         try:
             async with asyncio.timeout(_SLOW_S):
@@ -120,4 +139,6 @@ async def chunks_of(stream: Stream, supplier: Supplier, file: str, size: int) ->
 
 def _layer_of(told: pb.Layer) -> ArchivedLayer:
     lsns, commit = (Lsn(told.lsn_from), Lsn(told.lsn_to)), (Lsn(told.commit_lsn), told.commit_us)
-    return ArchivedLayer(told.kind, *lsns, told.page_count, told.size, told.crc, *commit, told.emptied, told.head, told.tail)
+    return ArchivedLayer(
+        told.kind, *lsns, told.page_count, told.size, told.crc, *commit, told.emptied, told.head, told.tail
+    )

@@ -127,7 +127,9 @@ class Uploader:
         finally:
             self._base_at = None
         self._based_s = self._parts.clock.monotonic()
-        events.info("backup.base", cluster=self.backup.cluster, lsn=mark.lsn, bytes=self.bases.written_bytes - before)
+        events.info(
+            "backup.base", cluster=self.backup.cluster, lsn=mark.lsn, bytes=self.bases.written_bytes - before
+        )
 
     async def _try(self, task: str, work: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -142,4 +144,6 @@ class Uploader:
 
 
 def _with_base(span: Span, entry: BaseEntry) -> Span:
-    return span if span.bases and span.bases[-1].lsn >= entry.lsn else replace(span, bases=(*span.bases, entry))
+    return (
+        span if span.bases and span.bases[-1].lsn >= entry.lsn else replace(span, bases=(*span.bases, entry))
+    )

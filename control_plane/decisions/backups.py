@@ -39,7 +39,9 @@ def put_backup(state: State, backup: Backup) -> State:
 
 def note_archived(state: State, cluster: str, needs_from: VolumeId) -> State:
     backup = backup_of(state, cluster)
-    return put_backup(state, replace(backup, needs_from=max(backup.needs_from, needs_from))) if backup else state
+    return (
+        put_backup(state, replace(backup, needs_from=max(backup.needs_from, needs_from))) if backup else state
+    )
 
 
 def check_place(state: State, cluster: str, url: str) -> None:
@@ -64,7 +66,9 @@ def needed_by_backups(state: State) -> set[VolumeId]:
 
 def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
     """When a backtrack has led the cluster to this volume; 0 if none has."""
-    past = (each for each in state.past() if each.cluster == cluster and state.volume(each.volume).id < volume)
+    past = (
+        each for each in state.past() if each.cluster == cluster and state.volume(each.volume).id < volume
+    )
     return round(1e6 * max((each.until_s for each in past), default=0))
 
 

@@ -13,7 +13,7 @@ from typing import Final, NewType
 from proto import instance_pb2
 from volume.database import Database
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
-from volume.limits import TIER_USUAL
+from volume.limits import MIB, TIER_USUAL
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
@@ -189,6 +189,20 @@ class Past:
     volume: str
     cluster: str
     until_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """Where a cluster is backed up. The keys are in the keyring."""
+
+    cluster: str
+    identity: str
+    """Tells the cluster's archives from all others. It stays while the backup is off."""
+    url: str = ""
+    on: bool = False
+    bytes_per_s: int = 64 * MIB
+    needs_from: int = 0
+    """The archive needs nothing more of the cluster's volumes with a lower id."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -153,6 +153,7 @@ def delete_volume(state: State, name: str) -> State:
     gone = replace(old.volume, name=f"~{old.volume.id}", groups=groups)  # no user can choose such a name
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
     state = _with(state, *later, VolumeRecord(gone, deleted=True))
+    state = replace(state, backups=tuple(each for each in state.backups if each.cluster != name))
     return replace(state, endpoints=tuple(each for each in state.endpoints if each.cluster != name))
 
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from control_plane.decisions.kept_history import Moment
-from control_plane.decisions.model import Appointment, Instance, Node, Past, PlacedVolume
+from control_plane.decisions.model import Appointment, Backup, Instance, Node, Past, PlacedVolume
 from volume.database import Database
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
@@ -38,6 +38,7 @@ class State:
     instances: tuple[Instance, ...] = ()
     endpoints: tuple[Endpoint, ...] = ()
     records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
+    backups: tuple[Backup, ...] = ()
 
     def record(self, name: str) -> VolumeRecord:
         for each in self.records.values():

@@ -216,6 +216,12 @@ class LayerReader:
         self._holes = array("Q", [0, self.first_page, self.last_page + 1, 1 << 32])
         """Known ranges without entries, ascending: of each its first page, and the page after it."""
 
+    def edges(self) -> tuple[bytes, bytes]:
+        """The first and the last bytes of the file: all that opening it reads. They are checked again."""
+        LayerReader(self.file, self.name)
+        sparse_at = self._index_offset + self._blocks * _BLOCK_BYTES
+        return self._read(0, _HEADER.size), self._read(sparse_at, self.file.size - sparse_at)
+
     def may_have(self, first: PageNumber, last: PageNumber) -> bool:
         """False if the index is known to have no entry in this range. After a load, most of hundreds of deltas have none."""
         at = bisect_right(self._holes, first)

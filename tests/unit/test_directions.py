@@ -26,6 +26,7 @@ _SERVICES: Final = {"storage_node", "db_instance", "endpoints", "control_plane"}
 PURE: Final = (
     "volume/",
     "archive/contents.py",
+    "archive/drafts.py",
     "archive/envelope.py",
     "archive/pieces.py",
     "storage_node/segment/",
@@ -71,6 +72,8 @@ PROTO_EDGES: Final = {
     "control_plane/volume_edge.py",
     "control_plane/agents.py",
     "control_plane/restore_edge.py",
+    "control_plane/backup/edge.py",
+    "control_plane/backup/nodes.py",
     "control_plane/machines.py",
     "control_plane/own_machine.py",
     "control_plane/joined_machines.py",

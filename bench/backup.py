@@ -1,0 +1,125 @@
+"""A backup to a folder: how far it is behind, what it costs clients and storage nodes, and how long a restore takes.
+
+    make bench-backup ARGS="--size 200MB"
+
+"Behind" is the age of the backup's last commit, looked at twice a second. TPC-B runs with and without the backup in turns.
+The restore begins in an empty folder, and ends with the answer to the first query.
+"""
+
+import argparse
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench import pgbench
+from bench.errors import BenchFailed
+from bench.load import SETUP, TABLE, copy_rows
+from bench.processes import cpu_seconds, until_idle
+from bench.rounds import spread
+from bench.script import parser_of, report, say
+from bench.sixfold_side import SixfoldSide, sixfold_side
+from bench.tables import TextTable
+from proto.archive_pb2 import BackupStatus
+from sixfold.layout import parse_size
+from sixfold.status import size_text, status_of
+from volume.limits import MIB
+
+LOOK_S: Final = 0.5
+WAIT_S_MAX: Final = 600.0
+BUFFERS: Final = "512MB"
+
+
+class Turn(NamedTuple):
+    tps: float
+    nodes_cpu_s: float
+    """For a transaction."""
+    behind_s: float
+
+
+def until(side: SixfoldSide, condition: Callable[[BackupStatus], bool]) -> BackupStatus:
+    deadline = time.monotonic() + WAIT_S_MAX
+    while not condition(found := status_of(side.folder).backup):
+        if time.monotonic() > deadline:
+            raise BenchFailed(f"the backup does not catch up: {found.held_by}")
+        time.sleep(LOOK_S)
+    return found
+
+
+def has_its_base(backup: BackupStatus) -> bool:
+    return backup.log_bytes < 8 * MIB and not backup.copy_bytes_total
+
+
+def turn(side: SixfoldSide, place: str, seconds: int) -> Turn:
+    side.command("backup", place, "--wait")
+    until(side, has_its_base)
+    until_idle(side.pids(), look_s=LOOK_S)
+    nodes = [each.pid for each in status_of(side.folder).processes if each.role == "storage"]
+    cpu_s, began_s, behind_s = cpu_seconds(nodes), time.time(), 0.0
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(pgbench.measure, side, pgbench.TPCB_16, seconds)
+        while not wait([running], LOOK_S).done and time.time() < began_s + seconds:
+            last_s = max(began_s, status_of(side.folder).backup.last_commit_s)
+            behind_s = max(behind_s, time.time() - last_s)
+    done = running.result()
+    return Turn(done.tps, (cpu_seconds(nodes) - cpu_s) / done.transactions, behind_s)
+
+
+def measure_load(side: SixfoldSide, place: str, settings: argparse.Namespace, table: TextTable) -> None:
+    pgbench.fill(side)
+    pairs = []
+    for number in range(settings.rounds):
+        say(f"TPC-B, round {number + 1}")
+        order = (place, "off") if number % 2 else ("off", place)
+        found = {each: turn(side, each, settings.seconds) for each in order}
+        pairs.append((found[place], found["off"]))
+    table.add("behind at most, TPC-B with 16 clients", f"{max(on.behind_s for on, _ in pairs):.1f} s", "10 s")
+    table.add("throughput, with against without", spread([on.tps / off.tps for on, off in pairs]), "0.97")
+    ratios = [on.nodes_cpu_s / off.nodes_cpu_s for on, off in pairs]
+    table.add("CPU of the nodes, with against without", spread(ratios), "1.05")
+
+
+def measure_copy(side: SixfoldSide, place: str, size: str, table: TextTable) -> None:
+    say(f"COPY of {size}")
+    side.command("backup", place, "--wait")
+    with side.connect() as connection:
+        connection.execute(SETUP)
+        copy_rows(connection, parse_size(size))
+    ended_s, vdl = time.monotonic(), status_of(side.folder).vdl
+    until(side, lambda backup: backup.lsn >= vdl)
+    table.add(f"caught up after a COPY of {size}", f"{time.monotonic() - ended_s:.1f} s", "60 s")
+    found = until(side, has_its_base)
+    table.add("its base is complete after", f"{time.monotonic() - ended_s:.1f} s", "")
+    table.add("size of the backup", size_text(found.size_bytes), "")
+
+
+def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
+    place = str(folder / "backup")
+    with sixfold_side(folder / "sixfold", settings.base_port, BUFFERS) as side:
+        side.up()
+        if settings.rounds:
+            measure_load(side, place, settings, table)
+        measure_copy(side, place, settings.size, table)
+    say("restore")
+    with sixfold_side(folder / "restored", settings.base_port, BUFFERS) as side:
+        began_s = time.monotonic()
+        side.command("restore", "--from", place, "main", "--base-port", str(settings.base_port))
+        with side.connect() as connection:
+            if connection.execute(f"SELECT body FROM {TABLE} WHERE id = 1").fetchone() is None:
+                raise BenchFailed("the restored table is empty")
+        table.add("restore, to the first query", f"{time.monotonic() - began_s:.1f} s", "5 s")
+
+
+def main() -> int:
+    parser = parser_of("bench.backup", __doc__)
+    parser.add_argument("--size", default="1GB", help="of the COPY (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=2, help="of TPC-B (default %(default)s)")
+    parser.add_argument("--seconds", type=int, default=12, help="of a turn; from 40 on it includes bases")
+    settings = parser.parse_args()
+    table = TextTable(("", "measured", "goal"))
+    return report("Backup", table, settings.dir, lambda folder: measure(settings, table, folder))
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,93 @@
+"""`sixfold backup` with real processes and somebody else's S3 server."""
+
+import asyncio
+import json
+import os
+import signal
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from archive.recipes import recipe_at
+from archive.store import Archive
+from runtime.object_access import access_from_environment
+from runtime.objects import open_objects
+from tests.cluster.real_cluster import Cluster
+from tests.harness.s3 import BUCKET, KEY_ID, SECRET, TOKEN, s3_server
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+
+async def _archived_lsn(url: str) -> int:
+    archive = Archive(open_objects(access_from_environment(url)))
+    return (await recipe_at(archive, await archive.index())).mark.lsn
+
+
+def _write(cluster: Cluster) -> None:
+    with cluster.connect() as connection:
+        connection.execute(
+            "CREATE TABLE IF NOT EXISTS t (n int); INSERT INTO t SELECT generate_series(1, 1000)"
+        )
+
+
+def test_a_backup_outlasts_a_bad_store_and_a_kill_and_shows_no_key(cluster: Cluster, monkeypatch) -> None:
+    url = f"{BUCKET}/{cluster.port}"
+    with s3_server() as s3:
+        for name, value in s3.environment.items():
+            monkeypatch.setenv(name, value)
+        s3.empty_pages, s3.delay_s = True, 0.05
+        shown = [cluster.must("backup", url, "--wait")]
+        assert "restorable from" in shown[0]
+
+        s3.refuses = 403
+        _write(cluster)
+        cluster.until(lambda: "403" in cluster.status()["backup"]["held_by"])
+        shown += [cluster.must("status"), cluster.must("status", "--json"), cluster.run("backup", url).stderr]
+        assert all("403" in each for each in shown[1:])
+        with urllib.request.urlopen(f"http://{cluster.spec().control.metrics}/metrics") as answer:
+            shown.append(answer.read().decode())
+        assert 'sixfold_backup_held{cluster="main"} 1' in shown[-1]
+
+        os.kill(cluster.pids()["control"], signal.SIGKILL)
+        s3.refuses, s3.loses_answers = 0, True
+        with monkeypatch.context() as without_keys:
+            for name in s3.environment:
+                without_keys.delenv(name)
+            cluster.up()
+        shown.append(cluster.must("backup", "--wait"))
+        s3.loses_answers, s3.delay_s = False, 0
+        for pid in cluster.pids().values():
+            shown.append(Path(f"/proc/{pid}/cmdline").read_text())
+
+        _write(cluster)
+        vdl = cluster.status()["vdl"]
+        cluster.down()
+        assert asyncio.run(_archived_lsn(url)) >= vdl
+    files = {path: path.read_bytes() for path in cluster.folder.path.rglob("*") if path.is_file()}
+    for secret in (KEY_ID, SECRET, TOKEN):
+        assert secret not in "".join(shown)
+        assert [path.name for path, data in files.items() if secret.encode() in data] == ["object-keys.json"]
+
+
+def test_each_cluster_has_a_place_of_its_own(cluster: Cluster, tmp_path: Path) -> None:
+    assert "six copies are none" in cluster.must("status")
+    cluster.must("backup", "./first")
+    cluster.must("clone", "dev")
+    for place, words in (
+        ("./first", "another cluster"),
+        ("first/dev", "within the backup"),
+        (".sixfold/x", "outside"),
+        ("status", "name a URL"),
+    ):
+        assert words in cluster.run("backup", "--cluster", "dev", place).stderr
+    found = json.loads(
+        cluster.must("backup", "--cluster", "dev", "./second", "--rate", "20MB/s", "--wait", "--json")
+    )
+    cluster.must("delete", "dev")
+    assert asyncio.run(_archived_lsn(str(tmp_path / "second"))) >= found["lsn"]
+    cluster.must("backtrack", "1 second ago")
+    _write(cluster)
+    assert json.loads(cluster.must("backup", "--wait", "--json"))["gaps"] == 0
+    assert "stays" in cluster.must("backup", "off")
+    assert cluster.status()["backup"] is None

@@ -1,0 +1,77 @@
+"""Somebody else's S3 server (moto) on loopback, with faults. Its keys are dummies."""
+
+import logging
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from urllib.parse import parse_qsl, urlencode
+
+from werkzeug.serving import make_server
+from werkzeug.test import Client
+from werkzeug.wrappers import Request, Response
+
+KEY_ID, SECRET, TOKEN = "dummy-key-id", "dummy/secret+key", "dummy-session-token"
+BUCKET = "s3://bucket"
+
+_EMPTY_PAGE = (
+    "<ListBucketResult><IsTruncated>true</IsTruncated>"
+    "<NextContinuationToken>empty</NextContinuationToken></ListBucketResult>"
+)
+
+
+class S3Server:
+    def __init__(self) -> None:
+        from moto.moto_server.werkzeug_app import create_backend_app
+
+        logging.getLogger("werkzeug").setLevel(logging.ERROR)
+        self.refuses = 0
+        """An HTTP status. The answer quotes the request's headers, as Amazon's does for a wrong signature."""
+        self.loses_answers = False
+        """A write happens, and the client gets an error."""
+        self.empty_pages = False
+        self.ignores_conditions = False
+        self.delay_s = 0.0
+        self.requests = 0
+        self._moto = create_backend_app("s3")
+        self._turn = threading.Lock()
+        self.server = make_server("127.0.0.1", 0, Request.application(self._answer), threaded=True)
+        self.environment = {
+            "AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{self.server.port}",
+            "AWS_ACCESS_KEY_ID": KEY_ID,
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+            "AWS_SESSION_TOKEN": TOKEN,
+            "AWS_REGION": "us-east-1",
+        }
+        assert Client(self._moto).put("/bucket").status_code == 200
+
+    def _answer(self, request: Request) -> Response:
+        self.requests += 1
+        time.sleep(self.delay_s)
+        if self.refuses:
+            request.get_data()
+            return Response(f"<Error><Code>Refused</Code>{request.headers}</Error>", self.refuses)
+        if self.empty_pages and "list-type" in request.args and "continuation-token" not in request.args:
+            return Response(_EMPTY_PAGE)
+        environ = dict(request.environ)
+        if request.args.get("continuation-token") == "empty":
+            query = urlencode([each for each in parse_qsl(environ["QUERY_STRING"]) if each[1] != "empty"])
+            environ |= {"QUERY_STRING": query, "RAW_URI": f"{request.path}?{query}"}
+        if self.ignores_conditions:
+            environ.pop("HTTP_IF_NONE_MATCH", None)
+        with self._turn:  # moto's conditional write is not atomic
+            answer = Response.from_app(self._moto, environ, buffered=True)
+        return Response(status=500) if self.loses_answers and request.method == "PUT" else answer
+
+
+@contextmanager
+def s3_server() -> Iterator[S3Server]:
+    """The servers of one process share their objects: give each test a path of its own."""
+    s3 = S3Server()
+    thread = threading.Thread(target=s3.server.serve_forever, args=(0.02,))
+    thread.start()
+    try:
+        yield s3
+    finally:
+        s3.server.shutdown()
+        thread.join()

@@ -1,0 +1,173 @@
+"""A real uploader on real storage nodes, in made-up time, and a ledger with which its archive is compared."""
+
+import asyncio
+import random
+
+from archive.recipes import recipe_at
+from archive.store import Archive
+from control_plane.backup.backups import Backups
+from control_plane.backup.edge import BackupEdge
+from control_plane.decisions.backups import Pace
+from runtime.keyring import Keyring
+from runtime.object_access import Access
+from storage_node.layers.layer_file import LayerReader
+from storage_node.layers.page_search import PageSearch
+from tests.simulation.process import Process
+from tests.simulation.sim_clock import SimClock
+from tests.simulation.sim_disk import SimDisk
+from tests.unit.volume_client.volume_world import World, in_world, page
+from volume.errors import ObjectExists, ObjectMissing, StoreUnavailable
+from volume.page import checksum
+from volume.redo_record import apply_records, lsn_of
+
+GROUP_PAGES = 4096
+PLACE = Access("/backup")
+_PACE = Pace(piece_bytes=500, base_pieces=3, base_pause_s=10)
+
+
+class MemoryStore:
+    url = PLACE.url
+
+    def __init__(self) -> None:
+        self.stored: dict[str, bytes] = {}
+        self.fails = 0.0
+        self.requests = 0
+        self._dice = random.Random(1)
+
+    async def _travel(self) -> None:
+        self.requests += 1
+        await asyncio.sleep(self._dice.uniform(0, 0.02))
+        if self._dice.random() < self.fails:
+            raise StoreUnavailable("the store fails")
+
+    async def put(self, name, data, *, replace=False):
+        await self._travel()
+        if name in self.stored and not replace:
+            raise ObjectExists(name)
+        self.stored[name] = data
+        await self._travel()
+
+    async def get(self, name, offset=0, size=None):
+        await self._travel()
+        if name not in self.stored:
+            raise ObjectMissing(name)
+        return self.stored[name][offset:][:size]
+
+    async def sizes(self, folder=""):
+        await self._travel()
+        return {name: len(self.stored[name]) for name in self.names(folder)}
+
+    async def delete(self, names):
+        for name in names:
+            self.stored.pop(name, None)
+
+    def names(self, folder):
+        return sorted(name for name in self.stored if name.startswith(folder and f"{folder}/"))
+
+
+class BackedUp:
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.store = MemoryStore()
+        self.archive = Archive(self.store)
+        self.pages: dict[int, bytes] = {}
+        self.ledger: dict[int, dict[int, bytes]] = {}
+        """By time: all pages."""
+        self._tasks = []
+        self._host = world.network.host("uploader", Process("uploader"))
+
+    def start_uploader(self) -> None:
+        world, keyring = self.world, Keyring(None, lambda _: self.store)
+        self.backups = Backups(
+            world.metadata, world.agents, self._host, keyring, SimClock(), world.dice, _PACE
+        )
+        world.volumes.windows.archived_up_to = self.backups.floor
+        self._tasks.append(asyncio.create_task(self.backups.run()))
+
+    async def kill_uploaders(self) -> None:
+        while self._tasks:
+            task = self._tasks.pop()
+            assert task.cancel(), task.result()
+            await asyncio.wait([task])
+
+    async def turn_on(self) -> None:
+        await self.backups.turn_on("main", PLACE)
+        await self.until_caught_up()
+
+    async def status(self):
+        return await BackupEdge(self.backups).status_of("main")
+
+    async def until_caught_up(self) -> None:
+        for _ in range(120):
+            await asyncio.sleep(0.5)
+            if (status := await self.status()).lsn == self.volume.vdl:
+                return
+        raise AssertionError(status)
+
+    async def write(self, commits: int, groups: int = 1, *, flush: bool = False) -> None:
+        dice = self.world.dice
+        await self.volume.grow(groups * GROUP_PAGES - 1)
+        for _ in range(commits):
+            numbers = [dice.randrange(groups) * GROUP_PAGES + dice.randint(1, 6) for _ in range(3)]
+            changed = {number: page(str(dice.random())) for number in numbers}
+            await self.volume.durable(self.volume.commit(changed))
+            self.ledger[int(1e6 * SimClock().now())] = self.pages = self.pages | changed
+            for node in self.world.nodes.values():
+                for segment in list(node.host.segments.values()):
+                    if flush or dice.random() < 0.1:
+                        await segment.flush()
+            await asyncio.sleep(0.7)
+
+    async def supervise(self, seconds: int) -> None:
+        for _ in range(seconds // 5):
+            await self.world.observer.look(1.0)
+            await self.world.volumes.windows.act()
+            await asyncio.sleep(5)
+
+    async def check(self) -> None:
+        """Every moment of the ledger comes back from the archive."""
+        await self.until_caught_up()
+        for time_us, pages in (*self.ledger.items(), (None, self.pages)):
+            assert await self.restored(time_us, sorted(pages)) == pages
+
+    async def restored(self, time_us, numbers) -> dict[int, bytes]:
+        recipe = await recipe_at(self.archive, await self.archive.index(), time_us)
+        pages = {}
+        for group in recipe.groups:
+            wanted, own = recipe.of_group(group), [each for each in numbers if each // GROUP_PAGES == group]
+            if own:
+                search = PageSearch(own, recipe.mark.lsn, recipe.timeline)
+                search.look_in([await self._reader(layer) for layer in wanted.layers])
+                pages |= {
+                    number: found for number, (_, found) in zip(own, search.packed().unpack(own), strict=True)
+                }
+            for section in wanted.sections:
+                for number, record in await self.archive.records(section):
+                    if wanted.complete < lsn_of(record) <= wanted.end:
+                        pages[number] = apply_records(number, pages[number], record)
+        return pages
+
+    async def _reader(self, layer) -> LayerReader:
+        data = await self.archive.layer_bytes(layer, 0, layer.size_bytes)
+        assert checksum(data) == layer.crc
+        for content in (layer.head + layer.tail.rjust(len(data) - len(layer.head)), data):
+            file = SimDisk(self.world.dice).open("layer", create=True)
+            file.append(content)
+            reader = LayerReader(file, layer.name)
+        return reader
+
+
+def backed_up(scene):
+    """Makes a test of a scene, which begins with a volume that has some commits."""
+
+    async def run(world: World) -> None:
+        it = BackedUp(world)
+        it.volume = await world.open("w1")
+        await it.write(3)
+        it.ledger.clear()
+        it.start_uploader()
+        await scene(it)
+        await it.kill_uploaders()
+        await it.volume.close()
+
+    return lambda: in_world(run)

@@ -1,0 +1,215 @@
+"""Whatever happens to the cluster, the uploader or the store: each moment comes back from the archive."""
+
+import asyncio
+import math
+from dataclasses import replace
+
+import pytest
+
+from archive.contents import Mark
+from archive.drafts import PieceDraft
+from archive.pieces import decode_piece, encode_piece
+from control_plane.decisions.backups import Pace, volumes_to_archive
+from control_plane.decisions.fork_points import ANY_LSN, Bound
+from tests.simulation.sim_clock import SimClock
+from tests.unit.archive.backed_up import GROUP_PAGES, PLACE, BackedUp, backed_up
+from tests.unit.volume_client.volume_world import page, soon
+from volume.errors import ArchiveDamaged, CorruptRecord, InvalidRequest, NotRestorable
+from volume.frame import seal_frame
+from volume.limits import MIB
+from volume.redo_record import RedoRecord, encode_record
+from volume.timeline import EMPTY_TIMELINE
+
+
+@backed_up
+async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it: BackedUp) -> None:
+    await it.turn_on()
+    await it.write(8)
+    await it.write(20, groups=3)
+    assert (await it.status()).behind_s < 5
+    await it.check()
+    assert len(it.store.names("bases")) > 1
+    await asyncio.sleep(15)
+    before = it.store.requests
+    await asyncio.sleep(70)
+    assert it.store.requests == before
+    with pytest.raises(NotRestorable, match="the next time that it has"):
+        await it.restored(1, [])
+
+
+@backed_up
+async def test_log_that_a_new_writer_annuls_is_never_archived(it: BackedUp) -> None:
+    await it.turn_on()
+    await it.write(3)
+    it.world.cut("w1", *"bcdef")
+    it.world.cut("a", *"bcdef", "w2")
+    lost = it.volume.commit({1: page("lost")})
+    await asyncio.sleep(9)
+    old, it.volume = it.volume, await it.world.open("w2")
+    assert it.volume.vdl < lost
+    await it.write(6)
+    it.world.network.heal()
+    await old.close()
+    await it.check()
+    assert not (await it.status()).gaps
+
+
+@backed_up
+async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain(it: BackedUp) -> None:
+    await it.turn_on()
+    it.store.fails = 0.05
+    for _ in range(4):
+        it.start_uploader()
+        await it.write(9, groups=2)
+        await asyncio.sleep(4.03 - asyncio.get_running_loop().time() % 4)  # within a round
+        await it.kill_uploaders()
+        it.start_uploader()
+    it.store.fails = 0
+    await it.check()
+
+
+@backed_up
+async def test_bases_go_on_when_their_node_is_replaced(it: BackedUp) -> None:
+    await it.turn_on()
+    slot = next(each.slot for each in (await it.world.group()).members if each.node == "f")
+    await it.world.begin(slot, "g")
+    await it.world.tell()
+    await it.write(8)
+    await it.world.end(slot)
+    await it.world.tell()
+    await it.world.nodes.pop("f").stop()
+    it.world.network.kill("f")
+    await it.write(25)
+    await it.check()
+    first, *_, last = [await it.archive.base(each) for each in (await it.archive.index()).bases]
+    assert (first.nodes, last.nodes) == (("f",), ("g",))
+
+
+async def _backtrack(it: BackedUp, time_us: int) -> None:
+    await it.world.forks.fork("main", "main+", Bound(ANY_LSN, time_us))
+    until_s = math.ceil(SimClock().now())
+    await it.world.metadata.replace_volume("main", "main+", f"main~{until_s}", until_s)
+    await it.volume.close()
+    await asyncio.sleep(1.1)
+    it.ledger[int(1e6 * SimClock().now())] = it.pages = it.ledger[time_us]
+    it.volume = await it.world.open(f"w{until_s}")
+
+
+@backed_up
+async def test_backtracks_leave_no_gap_even_while_the_store_is_away(it: BackedUp) -> None:
+    await it.turn_on()
+    await it.write(8, groups=2)
+    times = list(it.ledger)
+    it.store.fails = 1
+    for time_us in (times[2], times[6]):
+        await _backtrack(it, time_us)
+        await it.write(4, groups=2)
+    assert (await it.status()).held_by == "the store fails"
+    it.store.fails = 0
+    await asyncio.sleep(12)
+    await it.check()
+    assert not (await it.status()).gaps and not (await it.status()).held_by
+    assert len(volumes_to_archive(await it.world.metadata.state(), "main")) == 1
+
+
+async def _write_and_let_nodes_collect(it: BackedUp) -> None:
+    await it.world.metadata.set_window("main", 0)
+    await it.write(9, flush=True)
+    await it.supervise(100)
+
+
+@backed_up
+async def test_nodes_keep_log_until_it_is_archived(it: BackedUp) -> None:
+    await it.turn_on()
+    it.store.fails, archived = 1, it.volume.vdl
+    await _write_and_let_nodes_collect(it)
+    it.store.fails = 0
+    await it.check()
+    await it.supervise(30)
+    assert it.world.nodes["a"].host.segment(1, 0).layers.log_start > archived
+
+
+@backed_up
+async def test_log_that_is_gone_leaves_a_gap_that_is_told(it: BackedUp) -> None:
+    await it.turn_on()
+    await it.write(2)
+    await it.backups.turn_off("main")
+    before = dict(it.ledger)
+    await _write_and_let_nodes_collect(it)
+    await it.turn_on()
+    assert (await it.status()).gaps == 1
+    with pytest.raises(NotRestorable, match="gap"):
+        await it.restored(list(it.ledger)[4], [])
+    it.ledger = dict(list(before.items())[:1])
+    await it.write(2)
+    await it.check()
+
+
+@backed_up
+async def test_the_first_copy_keeps_its_rate_and_goes_on_after_a_kill(it: BackedUp) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        for module in ("archive.contents", "archive.store", "control_plane.backup.base_copying"):
+            patch.setattr(f"{module}.PART_BYTES", 1000)
+        await it.backups.turn_on("main", PLACE, bytes_per_s=500)
+        await it.write(6)
+        status = await it.status()
+        assert not status.restorable and status.copy_bytes_done and it.store.names("log")
+        with pytest.raises(NotRestorable, match="not restorable yet"):
+            await it.restored(None, [])
+        await it.kill_uploaders()
+        it.store.stored[it.store.names("layers")[0]] = bytes(1000)  # as read from a damaged disk
+        it.start_uploader()
+        await it.check()
+
+
+@backed_up
+async def test_foreign_and_damaged_places_are_refused_and_stay_as_they_are(it: BackedUp) -> None:
+    await it.archive.claim("another", "main")
+    ((name, index),) = it.store.stored.items()
+    for stored, words in (
+        ({name: index}, "another cluster"),
+        ({name: index[:-3]}, "damaged"),
+        ({"holiday.jpg": b"x"}, "not empty"),
+    ):
+        it.store.stored = dict(stored)
+        with pytest.raises((InvalidRequest, ArchiveDamaged), match=words):
+            await it.turn_on()
+        assert it.store.stored == stored and await it.status() is None
+
+
+@backed_up
+async def test_a_missing_piece_and_the_log_of_a_copied_cluster_hold_the_backup_up(it: BackedUp) -> None:
+    await it.turn_on()
+    await it.write(3)
+    await it.until_caught_up()
+    await it.kill_uploaders()
+    await it.write(3)
+    span, sound = (await it.archive.index()).spans[-1], it.store.stored
+    end = decode_piece(last := it.store.names("log")[-1], sound[last]).head.end
+    foreign = replace(end, lsn=it.volume.vdl, time_us=end.time_us + 1)
+    for after, words in ((end.lsn, "does not have"), (end.lsn + 1, "is missing")):
+        stored = sound | {span.piece_name(after): encode_piece(after, foreign, foreign.lsn, [])}
+        it.store.stored = dict(stored)
+        it.start_uploader()
+        await soon(lambda: any("log" in each.troubles for each in it.backups.uploaders.values()))
+        assert words in (await it.status()).held_by and it.store.stored == stored
+        await it.kill_uploaders()
+
+
+def test_a_piece_without_one_groups_log_is_refused() -> None:
+    def frame(group: int, lsn: int, before: int) -> bytes:
+        record = encode_record(RedoRecord(lsn, before, 0, 1 + group * GROUP_PAGES, 0, 0, b"x"))
+        return seal_frame(1, group, 1, [record], 0)
+
+    draft = PieceDraft(Mark(0, 0, EMPTY_TIMELINE, ()), EMPTY_TIMELINE)
+    assert not draft.add(0, frame(0, 3, 1))
+    assert draft.add(0, frame(0, 1, 0) + frame(0, 3, 1))
+    with pytest.raises(CorruptRecord, match="2 of the 3"):
+        draft.seal(3, 1)
+    assert draft.add(1, frame(1, 2, 0)) and draft.seal(3, 2)
+
+
+def test_a_base_follows_the_end_of_a_load_at_once() -> None:
+    assert Pace().wants_base(20 * MIB, 2, last_round_bytes=1000, since_s=4)
+    assert not Pace().wants_base(200 * MIB, 20, last_round_bytes=50 * MIB, since_s=4)
+    assert not Pace().wants_base(MIB, 2, last_round_bytes=0, since_s=4000)

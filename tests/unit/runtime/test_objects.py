@@ -1,0 +1,111 @@
+"""Folders and buckets behave alike, and keys stay secret. No request leaves loopback."""
+
+import json
+import traceback
+
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from archive.store import Archive
+from runtime.keyring import KEYS_FILE, Keyring
+from runtime.object_access import Access, access_from_environment
+from runtime.objects import open_objects
+from tests.harness.s3 import BUCKET, s3_server
+from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
+
+
+@pytest.fixture
+def s3():
+    with s3_server() as server:
+        yield server
+
+
+@pytest.fixture
+def bucket(s3, tmp_path):
+    return open_objects(access_from_environment(f"{BUCKET}/{tmp_path.name}/", s3.environment))
+
+
+@pytest.mark.parametrize("kind", ["folder", "bucket", "empty pages"])
+async def test_what_a_store_does(kind, s3, bucket, tmp_path) -> None:
+    objects = open_objects(Access(str(tmp_path / "new"))) if kind == "folder" else bucket
+    s3.empty_pages = kind == "empty pages"
+    assert await objects.sizes() == {}
+    await objects.put("log/1/a", b"0123456789")
+    await objects.put("log/10/a", b"x")
+    with pytest.raises(ObjectExists):
+        await objects.put("log/1/a", b"other")
+    assert await objects.get("log/1/a") == b"0123456789"
+    assert await objects.get("log/1/a", 7, 100) == b"789"
+    assert await objects.sizes("log/1") == {"log/1/a": 10}
+    await objects.put("log/10/a", b"yy", replace=True)
+    await objects.delete([])
+    await objects.delete(["never", "log/1/a"])
+    assert await objects.sizes() == {"log/10/a": 2}
+    with pytest.raises(ObjectMissing):
+        await objects.get("log/1/a", 0, 5)
+
+
+@pytest.mark.parametrize("status", [400, 403, 503])
+async def test_an_error_names_the_answer_and_no_key(status, s3, bucket) -> None:
+    s3.refuses = status
+    for request in (lambda: bucket.put("a", b"x"), bucket.sizes):
+        with pytest.raises(StoreUnavailable, match=rf"answers {status} .*\(Refused\)$") as raised:
+            await request()
+        assert "dummy" not in "".join(traceback.format_exception(raised.value))
+
+
+async def test_a_missing_bucket_is_named(s3) -> None:
+    with pytest.raises(StoreUnavailable, match="NoSuchBucket"):
+        await Archive(open_objects(access_from_environment("s3://missing", s3.environment))).claim(
+            "a", "main"
+        )
+
+
+async def test_a_store_that_overwrites_is_refused(s3, bucket) -> None:
+    s3.ignores_conditions = True
+    for _ in range(2):
+        with pytest.raises(InvalidRequest, match="If-None-Match"):
+            await Archive(bucket).claim("a", "main")
+
+
+@pytest.mark.parametrize("typed", ["", "s3://id:dummy@b/x", "az://c?sig=dummy", "ftp://b", "s3:/b", "s3://"])
+def test_a_wrong_url_is_refused_and_not_repeated(typed) -> None:
+    with pytest.raises(InvalidRequest, match="name a folder") as raised:
+        access_from_environment(typed, {})
+    assert "dummy" not in str(raised.value)
+
+
+@pytest.mark.parametrize("scheme", ["s3", "gs", "az"])
+def test_missing_keys_are_asked_for(scheme) -> None:
+    with pytest.raises(InvalidRequest, match="no keys"):
+        access_from_environment(f"{scheme}://bucket", {})
+
+
+def test_google_and_azure_take_their_keys(tmp_path) -> None:
+    """Opening sends no request."""
+    key = rsa.generate_private_key(65537, 2048).private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    account = {"private_key": key.decode(), "private_key_id": "dummy", "client_email": "dummy"}
+    (tmp_path / "key").write_text(json.dumps({**account, "gcs_base_url": "http://127.0.0.1:1"}))
+    environment = {
+        "GOOGLE_APPLICATION_CREDENTIALS": str(tmp_path / "key"),
+        "AZURE_STORAGE_ACCOUNT": "account",
+        "AZURE_STORAGE_KEY": "ZHVtbXk=",
+        "AZURE_STORAGE_ENDPOINT": "http://127.0.0.1:1",
+    }
+    wrong = {**environment, "GOOGLE_SERVICE_ACCOUNT_KEY": '"dummy"', "AZURE_STORAGE_KEY": "dummy!"}
+    for url in ("gs://bucket/path", "az://container/path"):
+        assert open_objects(access_from_environment(url, environment)).url == url
+        with pytest.raises(InvalidRequest, match=r"malformed$"):
+            open_objects(access_from_environment(url, wrong))
+
+
+def test_keys_survive_a_restart_in_a_private_file(tmp_path) -> None:
+    access = Access(BUCKET, {"secret_access_key": "dummy"})
+    Keyring(tmp_path).remember(access)
+    assert (tmp_path / KEYS_FILE).stat().st_mode & 0o777 == 0o600
+    assert Keyring(tmp_path).access(BUCKET) == access and "dummy" not in repr(access)
+    Keyring(tmp_path).keep_only(())
+    assert "dummy" not in (tmp_path / KEYS_FILE).read_text()
