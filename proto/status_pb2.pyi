@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import archive_pb2 as _archive_pb2
 from proto import instance_pb2 as _instance_pb2
 import builtins as _builtins
 import sys
@@ -38,6 +39,7 @@ class ClusterStatus(_message.Message):
     WITHOUT_READ_QUORUM_FIELD_NUMBER: _builtins.int
     CONTROL_PLANE_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     writer: _builtins.str
     epoch: _builtins.int
@@ -66,6 +68,10 @@ class ClusterStatus(_message.Message):
 
     @_builtins.property
     def without_read_quorum(self) -> _containers.RepeatedCompositeFieldContainer[Global___LostGroup]: ...
+    @_builtins.property
+    def backup(self) -> _archive_pb2.BackupStatus:
+        """not set without a backup"""
+
     def __init__(
         self,
         *,
@@ -84,10 +90,11 @@ class ClusterStatus(_message.Message):
         without_read_quorum: _abc.Iterable[Global___LostGroup] | None = ...,
         control_plane: _builtins.str = ...,
         endpoint: _builtins.str = ...,
+        backup: _archive_pb2.BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "epoch", b"epoch", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

@@ -1111,6 +1111,7 @@ class GossipAsk(_message.Message):
     KNOWN_VDL_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_EPOCH_FIELD_NUMBER: _builtins.int
     NO_FRAMES_FIELD_NUMBER: _builtins.int
+    FOR_BACKUP_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     scl: _builtins.int
@@ -1119,6 +1120,7 @@ class GossipAsk(_message.Message):
     membership_epoch: _builtins.int
     no_frames: _builtins.bool
     """a writer sends the asker its log: frames would come twice"""
+    for_backup: _builtins.bool
     def __init__(
         self,
         *,
@@ -1129,10 +1131,11 @@ class GossipAsk(_message.Message):
         known_vdl: _builtins.int = ...,
         membership_epoch: _builtins.int = ...,
         no_frames: _builtins.bool = ...,
+        for_backup: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "known_vdl", b"known_vdl", "membership_epoch", b"membership_epoch", "no_frames", b"no_frames", "scl", b"scl", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_backup", b"for_backup", "group", b"group", "known_vdl", b"known_vdl", "membership_epoch", b"membership_epoch", "no_frames", b"no_frames", "scl", b"scl", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1150,6 +1153,7 @@ class GossipAnswer(_message.Message):
     FRAMES_FIELD_NUMBER: _builtins.int
     LOG_START_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_FIELD_NUMBER: _builtins.int
+    FLUSHED_LSN_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     scl: _builtins.int
@@ -1160,6 +1164,8 @@ class GossipAnswer(_message.Message):
     """above the asker's SCL, ascending"""
     log_start: _builtins.int
     """when above the asker's SCL: copy the layers first"""
+    flushed_lsn: _builtins.int
+    """for a backup: log above this is in memory, and cheap to send"""
     @_builtins.property
     def membership(self) -> Global___Membership:
         """unless the asker knows it"""
@@ -1175,10 +1181,11 @@ class GossipAnswer(_message.Message):
         frames: _builtins.bytes = ...,
         log_start: _builtins.int = ...,
         membership: Global___Membership | None = ...,
+        flushed_lsn: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["membership", b"membership"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["frames", b"frames", "group", b"group", "known_vdl", b"known_vdl", "log_start", b"log_start", "membership", b"membership", "scl", b"scl", "timeline", b"timeline", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["flushed_lsn", b"flushed_lsn", "frames", b"frames", "group", b"group", "known_vdl", b"known_vdl", "log_start", b"log_start", "membership", b"membership", "scl", b"scl", "timeline", b"timeline", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1249,6 +1256,9 @@ class Layer(_message.Message):
     LSN_FROM_FIELD_NUMBER: _builtins.int
     LSN_TO_FIELD_NUMBER: _builtins.int
     EMPTIED_FIELD_NUMBER: _builtins.int
+    PAGE_COUNT_FIELD_NUMBER: _builtins.int
+    HEAD_FIELD_NUMBER: _builtins.int
+    TAIL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     size: _builtins.int
     crc: _builtins.int
@@ -1262,6 +1272,11 @@ class Layer(_message.Message):
     lsn_to: _builtins.int
     emptied: _builtins.int
     """how many pages are empty again, as the layer says"""
+    page_count: _builtins.int
+    """this and the following: for a backup"""
+    head: _builtins.bytes
+    """the first and the last bytes of the file: all that opening it reads"""
+    tail: _builtins.bytes
     def __init__(
         self,
         *,
@@ -1274,10 +1289,13 @@ class Layer(_message.Message):
         lsn_from: _builtins.int = ...,
         lsn_to: _builtins.int = ...,
         emptied: _builtins.int = ...,
+        page_count: _builtins.int = ...,
+        head: _builtins.bytes = ...,
+        tail: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_lsn", b"commit_lsn", "commit_us", b"commit_us", "crc", b"crc", "emptied", b"emptied", "kind", b"kind", "lsn_from", b"lsn_from", "lsn_to", b"lsn_to", "name", b"name", "size", b"size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_lsn", b"commit_lsn", "commit_us", b"commit_us", "crc", b"crc", "emptied", b"emptied", "head", b"head", "kind", b"kind", "lsn_from", b"lsn_from", "lsn_to", b"lsn_to", "name", b"name", "page_count", b"page_count", "size", b"size", "tail", b"tail"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1291,12 +1309,15 @@ class ListLayersRequest(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     UP_TO_FIELD_NUMBER: _builtins.int
     LAYER_FORMAT_FIELD_NUMBER: _builtins.int
+    FOR_BACKUP_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     up_to: _builtins.int
     """the segment first writes its log up to here into layers"""
     layer_format: _builtins.int
     """the newest that the asker can read; 0 means 3"""
+    for_backup: _builtins.bool
+    """list only the layers that a read at up_to searches"""
     def __init__(
         self,
         *,
@@ -1304,10 +1325,11 @@ class ListLayersRequest(_message.Message):
         group: _builtins.int = ...,
         up_to: _builtins.int = ...,
         layer_format: _builtins.int = ...,
+        for_backup: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "layer_format", b"layer_format", "up_to", b"up_to", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_backup", b"for_backup", "group", b"group", "layer_format", b"layer_format", "up_to", b"up_to", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
