@@ -1,11 +1,15 @@
 """Asks a db instance. proto/instance.proto says what each request means."""
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from clients.service import Service
 from proto import instance_pb2 as pb
 from runtime.transport import Transport
-from volume.database import Login
+from clients.regions import progress_from
+from proto import regions_pb2
+from volume.regions import Progress
+from volume.database import Login, Database
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.read_point import ReadPoint
@@ -20,6 +24,7 @@ class WriterNews(NamedTuple):
     login: Login
     position: int
     refuses_readers: str
+    last_cut: str
 
 
 async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> WriterNews:
@@ -36,7 +41,15 @@ async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> Wri
         login_from(point.login),
         point.position,
         point.refuses_readers,
+        point.last_cut,
     )
+
+
+async def survey(
+    transport: Transport, writer: str, database: Database, positions: Mapping[str, str], awaits: str
+) -> Progress:
+    request = pb.SurveyRequest(volume=database.volume, serial=database.standing.serial, positions=positions, awaits=awaits)
+    return progress_from(await INSTANCE.ask(transport, writer, request, regions_pb2.Progress))
 
 
 def login_from(told: pb.Login) -> Login:

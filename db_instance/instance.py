@@ -80,11 +80,15 @@ class DbInstance:
     @property
     def serves(self) -> bool:
         """Does this instance answer clients, from the volume that its newest orders name?"""
-        life, volume = self.life, self.orders.database.volume
-        return life is not None and life.serves and life.database.volume == volume
+        life, wanted = self.life, self.orders.database
+        if isinstance(life, Writer) and life.database.standing.course != wanted.standing.course:
+            return False
+        return life is not None and life.serves and life.database.volume == wanted.volume
 
     def take(self, orders: Orders) -> None:
-        """Accept orders. Nothing changes if they are of an older term, or the same as before."""
+        """Accept orders. Nothing changes if they are of an older term or standing, or the same as before."""
+        if orders.database.standing.serial < self.orders.database.standing.serial:
+            return
         if orders.term >= self.orders.term and orders != self.orders:
             self.orders = orders
             self._ordered.set()

@@ -58,6 +58,8 @@ class Reader(Life):
     def accept(self, orders: Orders) -> bool:
         if orders.writer == self.around.config.id or orders.database.volume != self.database.volume:
             return False
+        if orders.database.standing.last_cut != self.database.standing.last_cut:
+            return False
         self._orders = orders
         self._upstream = self._upstream._replace(address=orders.writer_sql)
         self._news.set()
@@ -142,6 +144,8 @@ class Reader(Life):
 
     async def _ask_writer(self) -> WriterNews:
         news = await ask_writer(self.around.transport, self._orders.writer_address, self.database.volume)
+        if news.last_cut != self.database.standing.last_cut:
+            raise VolumeBusy("another region was promoted, and the writer does not follow it yet")
         if not news.stalled:
             self.note_writer_serves()
         self._upstream = Upstream(self._orders.writer_sql, news.login, news.position)

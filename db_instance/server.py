@@ -9,6 +9,9 @@ from db_instance.orders import Orders
 from db_instance.reader import Reader
 from db_instance.writer import Writer
 from proto import instance_pb2 as pb
+from clients.regions import standing_from
+from proto import regions_pb2
+from volume.regions import Progress
 from runtime.transport import Handlers
 from volume.database import Database
 from volume.errors import InvalidRequest, VolumeBusy
@@ -31,7 +34,7 @@ class InstanceService:
         if request.instance != self._instance.config.id:
             raise InvalidRequest(f"orders for {request.instance!r} came to {self._instance.config.id}")
         told = request.database
-        database = Database(VolumeId(told.volume), told.owner, told.timelines_used, tuple(told.before))
+        database = Database(VolumeId(told.volume), told.owner, told.timelines_used, tuple(told.before), standing_from(told.standing))
         self._instance.take(
             Orders(
                 request.term,
@@ -63,7 +66,20 @@ class InstanceService:
             login=pb.Login(**life.activity.login._asdict()),
             position=life.activity.position,
             refuses_readers=life.activity.refuses_readers,
+            last_cut=life.database.standing.last_cut,
         )
+
+    async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:
+        life, meant = self._instance.life, (request.volume, request.serial)
+        if not isinstance(life, Writer) or (life.database.volume, life.region.standing.serial) != meant:
+            raise VolumeBusy(f"{self._instance.config.id} takes new orders")
+        progress = life.region.halted or Progress(problem=life.state)
+        if self._instance.serves and life.engine is not None:
+            try:
+                progress = await life.region.survey(life.engine.shipping, request.positions, request.awaits)
+            except EngineError as error:
+                raise VolumeBusy(str(error)) from error
+        return regions_pb2.Progress(**progress._asdict())
 
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
         """Write a checkpoint before another instance takes over. That instance then has little WAL to repeat."""

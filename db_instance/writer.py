@@ -13,9 +13,11 @@ from functools import partial
 from typing import Any, Final
 
 from db_instance.emptying import empty_free_pages
-from db_instance.engines.engine import Engine, EngineKilled
+from db_instance.engines.engine import Engine, EngineKilled, Upstream
 from db_instance.life import Life, Surroundings, events
 from db_instance.orders import Orders, Role
+from db_instance.region import RegionDuties
+from volume.database import Login
 from db_instance.served_files import ServedFiles
 from db_instance.tasks import start, until_first_ends
 from db_instance.volume_files import VolumeFiles
@@ -53,9 +55,10 @@ class Writer(Life):
         super().__init__(around, orders, "opening: waiting for the control plane")
         self.volume: Volume | None = None
         self.files: VolumeFiles | None = None
+        self.region: Final = RegionDuties(orders.database.standing, around.clock)
         self._handed_over = False
         self._left = False
-        """The cluster uses another volume now."""
+        """The cluster uses another volume now, or another region has become the primary."""
         self._told_alone = asyncio.Event()
         self._steps_down = asyncio.Event()
         self._engine_ended = asyncio.Event()
@@ -66,6 +69,11 @@ class Writer(Life):
         self._left = orders.database.volume != self.database.volume
         if self._left:
             return False
+        standing = orders.database.standing
+        if standing.course != self.database.standing.course:
+            self._left = not standing.pause
+            return False
+        self.region.accept(standing)
         if orders.alone:
             self._told_alone.set()
         return not self._handed_over
@@ -147,25 +155,45 @@ class Writer(Life):
             stack.push_async_callback(self.until_engine_ended)
             served = await stack.enter_async_context(self.mounted(volume))
             self.files = served.files
-            engine = self.new_engine(served, filter(None, (config.sql, config.endpoint)))
+            follows = self.database.standing.follows  # then the cluster endpoint leads to the primary
+            engine = self.new_engine(served, filter(None, (config.sql, "" if follows else config.endpoint)))
             stack.push_async_callback(self._end, engine, volume, served)
             try:
-                await engine.initialise()
-                left = partial(self._until_left, volume)
-                await engine.take_over(self.database.owner, self.database.histories_used, left)
-                await engine.start(partial(self._until_alone, volume))
+                await self._start(engine, volume)
                 await engine.ready()
             except EngineKilled as error:
                 events.warning("engine.killed", reason=str(error))
                 await self.around.clock.sleep(_KILLED_S)
                 return
-            served.mount.refuses_growth = True
+            served.mount.refuses_growth = not follows  # an error would end the replay
             await self.ask_activity(engine)
             events.info("instance.ready", epoch=volume.epoch, sql=config.sql)
             self.phase = "ok"
             emptying = start(stack, empty_free_pages(volume, served.files, self.around.clock))
             steps_down = start(stack, self._steps_down.wait())
-            await self.watch(engine, (volume.fenced, served.flushing, renewing, emptying, steps_down))
+            limiting = start(stack, self.region.limit_lag(engine))
+            await self.watch(engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, limiting))
+
+    async def _start(self, engine: Engine, volume: Volume) -> None:
+        standing, left = self.region.standing, partial(self._until_left, volume)
+        if charter := standing.charter:
+            if standing.follows or standing.pause or not charter.reign.begun:
+                await left()
+            await self.region.prepare(engine.shipping)
+            if self.region.halted:
+                self.phase = self.region.halted.problem
+                raise await asyncio.shield(volume.fenced)  # usually new orders end this life before
+            if standing.follows:
+                await engine.start_follower(Upstream(charter.primary.sql, Login(charter.user)), standing.own)
+                return
+        await engine.initialise()
+        await engine.take_over(self.database.owner, self.database.histories_used, left)
+        await engine.start(partial(self._until_alone, volume))
+
+    def check_activity(self, asked_s: float) -> None:
+        if self.activity.trouble and self.engine is not None:
+            events.warning("region.does_not_follow", reason=self.activity.trouble)
+            self.engine.kill()  # the next start takes the primary's new settings
 
     async def _until_alone(self, volume: Volume) -> None:
         """Return when no older writer of this volume can answer clients: its lease is over, or its processes have ended."""

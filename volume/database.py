@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from volume.ids import VolumeId
+from volume.regions import Standing
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,6 +16,7 @@ class Database:
     """On other volumes the cluster's engine has used history numbers up to this one. Here it needs a higher one."""
     before: tuple[str, ...] = ()
     """Volumes that the cluster used before. Their writers may still answer clients, until one of this volume does."""
+    standing: Standing = Standing()
 
 
 NO_DATABASE: Final = Database(VolumeId(0))

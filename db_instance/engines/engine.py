@@ -1,7 +1,7 @@
 """All that an instance knows about a database engine. A new engine implements `Engine`, and adds its `Kind` to kinds.py."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, NamedTuple, Protocol, TypeVar
@@ -11,6 +11,7 @@ from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
 from volume.database import Login, StaleIndex
+from volume.regions import Progress
 
 Programs = TypeVar("Programs")
 Alone = Callable[[], Awaitable[None]]
@@ -99,12 +100,47 @@ class Place:
     """The open /dev/fuse of the volume's mount; -1 if the volume is a folder on disk."""
 
 
+class Shipping(Protocol):
+    """The engine's log between regions. volume/regions.py explains the words. All methods may raise EngineError."""
+
+    # Before the server starts
+
+    async def mark(self) -> str:
+        """The volume's mark; empty if it has none."""
+
+    async def set_mark(self, mark: str, *, parts: bool) -> None:
+        """`parts`: the region becomes the primary, so `progress` must tell the parting, the same one after each crash."""
+
+    async def can_follow(self, partings: Sequence[str]) -> bool:
+        """False if the volume has log beyond one of the partings, or if only an earlier moment of it can follow."""
+
+    async def final_position(self) -> str:
+        """The end of the log if the last server has ended cleanly; else empty."""
+
+    async def hold_commits(self, regions: Sequence[str]) -> None:
+        """Let each commit wait until one of these regions has it, if any are named. Also works while the server runs."""
+
+    # While the server runs
+
+    async def keep_log(self, positions: Mapping[str, str]) -> None:
+        """Keep the log that these regions would need to follow this one. An unknown position is empty."""
+
+    async def progress(self, awaits: str) -> Progress:
+        """`awaits`: the position for `reached`, or empty."""
+
+    async def is_delivered(self, position: str) -> bool:
+        """Has any follower stored the log up to here?"""
+
+
 class Engine(Protocol):
     """One run of a server. A writer calls initialise, take_over, start and ready; a reader calls start_reader and ready."""
 
     ended: asyncio.Future[Ended]
     """Done once every process of the server has ended. A process that waits for the volume's mount ends only after the
     mount has answered or was closed."""
+
+    @property
+    def shipping(self) -> Shipping: ...
 
     async def initialise(self) -> None:
         """Create the database if the volume is empty. After an interruption, call it again."""
@@ -124,6 +160,10 @@ class Engine(Protocol):
 
         `name`: the name of this reader at the writer. Raises NotYet if a reader cannot start on this view.
         """
+
+    async def start_follower(self, primary: Upstream, region: str) -> None:
+        """Start on the volume of this region, as a server that durably repeats the primary's log, answers reads, and lets
+        readers follow. It gets ready even if the primary is away. A later `start` on this volume accepts writes."""
 
     async def follow(self, writer: Upstream, name: str) -> None:
         """Take note of the writer's news. If the writer is another one, repeat its log from now on."""

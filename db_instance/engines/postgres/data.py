@@ -35,7 +35,7 @@ class DataDirectory:
     """`path`: where the instance sees it. `read`: the content of a file on the volume (engine.Place)."""
 
     def __init__(self, path: Path, read: Callable[[str], Awaitable[bytes | None]]) -> None:
-        self._path = path
+        self.path = path
         self._read = read
 
     async def major(self) -> int | None:
@@ -45,7 +45,7 @@ class DataDirectory:
 
     async def read(self, name: str) -> bytes:
         """The content of a file; empty if there is none."""
-        return await self._read(f"{self._path.name}/{name}") or b""
+        return await self._read(f"{self.path.name}/{name}") or b""
 
     async def altered(self) -> str:
         """What ALTER SYSTEM has set."""
@@ -73,9 +73,9 @@ class DataDirectory:
                 f"the volume holds a database of PostgreSQL {major}, and {binaries.folder} is version {binaries.major}: "
                 f"name a folder of version {major} with --postgres BINDIR"
             )
-        text = await output_of(binaries.folder / "pg_controldata", "-D", self._path)
+        text = await output_of(binaries.folder / "pg_controldata", "-D", self.path)
         if text is None:
-            raise EngineError(f"{binaries.folder / 'pg_controldata'} cannot read {self._path}")
+            raise EngineError(f"{binaries.folder / 'pg_controldata'} cannot read {self.path}")
         return read_control_data(text)
 
     async def prepare(self, *, standby: bool, keep_empty_history: bool = False) -> None:
@@ -105,8 +105,8 @@ class DataDirectory:
     async def run(self, script: str) -> None:
         """Run a shell script in the directory. One script is faster than several programs, and clients wait for it."""
         # The script may contain a password. So it is neither on the command line nor in the error.
-        if await output_of("sh", text=f"cd {shlex.quote(str(self._path))} && {script}") is None:
-            raise EngineError(f"the files in {self._path} cannot be changed")
+        if await output_of("sh", text=f"cd {shlex.quote(str(self.path))} && {script}") is None:
+            raise EngineError(f"the files in {self.path} cannot be changed")
 
 
 def _prepared(*, standby: bool) -> str:

@@ -16,6 +16,7 @@ from db_instance.engines.postgres.settings import (
     DATA,
     DEFAULTS,
     FILES,
+    HOLD_FILE,
     LOCAL,
     configuration,
     options,
@@ -67,6 +68,7 @@ class PostgresFolder:
         """
         remote = not all(ip_address(address).is_loopback for address in addresses)
         defaults = configuration({**DEFAULTS, "shared_buffers": shared_buffers(usable_bytes())})
+        defaults += configuration({"include_if_exists": HOLD_FILE})
         # The file on the volume contains what `initdb` has found out, such as the time zone.
         self.write("postgresql.conf", f"include = '{DATA}/postgresql.conf'\n{defaults}".encode())
         self.write("pg_hba.conf", (_ACCESS + _REMOTE_ACCESS * remote).encode())

@@ -10,6 +10,13 @@ from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, MAINTENA
 from runtime.clock import Clock
 from volume.database import Login
 
+MUST_LEAVE: Final = f"""
+-- A statement that drops, renames or copies this database waits five seconds for other sessions to leave.
+current_database() <> '{MAINTENANCE}' OR EXISTS (
+  SELECT FROM pg_locks JOIN pg_database ON objid = oid AND classid = 'pg_database'::regclass
+   WHERE datname = current_database() AND mode IN ('ShareLock', 'AccessExclusiveLock')) AS must_leave
+"""
+
 _COMMON: Final = f"""
 (SELECT count(*) FROM pg_stat_activity
   WHERE backend_type = 'client backend' AND application_name <> '{APPLICATION}') AS connections,
@@ -17,10 +24,7 @@ _COMMON: Final = f"""
 (SELECT rolname FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1) AS superuser,
 (SELECT datname FROM pg_database WHERE {IS_OPEN}
   ORDER BY datname <> '{Login().database}', datistemplate, datname = '{MAINTENANCE}', oid LIMIT 1) AS database,
--- A statement that drops, renames or copies this database waits five seconds for other sessions to leave.
-current_database() <> '{MAINTENANCE}' OR EXISTS (
-  SELECT FROM pg_locks JOIN pg_database ON objid = oid AND classid = 'pg_database'::regclass
-   WHERE datname = current_database() AND mode IN ('ShareLock', 'AccessExclusiveLock')) AS must_leave
+{MUST_LEAVE}
 """
 
 _OF_WRITER: Final = f"""
@@ -61,7 +65,7 @@ class Monitor:
         self._heard_s = clock.monotonic()
 
     async def of_writer(self) -> Activity:
-        row = await self._ask(_OF_WRITER)
+        row = await self.ask(_OF_WRITER)
         if row.superuser and row.database:
             self._sessions.hint = Login(row.superuser, row.database)
         return Activity(
@@ -74,7 +78,7 @@ class Monitor:
         )
 
     async def of_reader(self, writer_position: int) -> Activity:
-        row, now_s = await self._ask(_OF_READER), self._clock.monotonic()
+        row, now_s = await self.ask(_OF_READER), self._clock.monotonic()
         # PostgreSQL connects to the writer only when it has nothing else to repeat. Until then, silence is no fault.
         if row.position != self._position or row.held_up:
             self._position, self._heard_s = row.position, now_s
@@ -87,6 +91,7 @@ class Monitor:
             max(0, row.position - row.redo),
             lag_bytes,
             row.commit_age_s if lag_bytes else 0.0,
+            position=row.position,
             login=self._sessions.hint,
             silent_s=now_s - self._heard_s,
             trouble=""
@@ -94,12 +99,14 @@ class Monitor:
             else "a user has promoted it; only `sixfold failover` makes a writer",
         )
 
-    async def _ask(self, query: str) -> Any:
+    async def ask(self, query: str, values: tuple[object, ...] = ()) -> Any:
+        """The first row. The query must have the column MUST_LEAVE."""
         if self._session is None:
             self._session = await self._sessions.connect()
         row: Any = None
         try:
-            row = await (await self._session.cursor(row_factory=namedtuple_row).execute(query)).fetchone()
+            cursor = self._session.cursor(row_factory=namedtuple_row)
+            row = await (await cursor.execute(query, values or None)).fetchone()
             return row
         finally:
             if row is None or row.must_leave:

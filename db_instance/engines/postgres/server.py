@@ -32,13 +32,16 @@ from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.monitor import Monitor
 from db_instance.engines.postgres.sandbox import Sandbox
 from db_instance.engines.postgres.sessions import OPEN_A_DOOR, DoorsClosed, Sessions
-from db_instance.engines.postgres.settings import DATA, READER, WRITER, implied
+from db_instance.engines.postgres.settings import DATA, FOLLOWER, LOCAL, READER, WRITER, implied
+from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS, WalShipping, slot_of
 from db_instance.engines.postgres.single_user import run_alone
 from db_instance.engines.postgres.sorting import mark_stale_indexes
 from db_instance.engines.postgres.start import (
     Start,
     can_be_standby,
     how_to_start,
+    like_writer,
+    was_standby,
     newest_timeline,
     serves_readers,
     sizes_of_writer,
@@ -80,6 +83,8 @@ class Postgres:
         self._sandbox = Sandbox(binaries, place.volume, place.local, place.owner, place.lease, place.device)
         self._sessions = Sessions(self._sandbox.folder, self._data, place.port, binaries.major)
         self._monitor = Monitor(self._sessions, clock)
+        self.shipping: Final = WalShipping(self._data, self._sandbox, Monitor(self._sessions, clock))
+        self._is_follower = False
         self._doors_closed = place.local / "doors-closed"
         """This file asks the next start to open a door (sessions.py)."""
         self._has_opened_door = False
@@ -129,10 +134,15 @@ class Postgres:
             await run_alone(self._sandbox, self._data, self._settings, OPEN_A_DOOR)
             self._doors_closed.unlink()
             self._has_opened_door = True
-        how = how_to_start(await self._control())
+        control, parts = await self._control(), await self.shipping.must_part()
+        if parts or (was_standby(control) and control["wal_level setting"] == "logical"):
+            await self._data.run(DELETE_SLOTS_OF_USERS)  # with logical slots, a standby needs hot_standby
+        if parts and not serves_readers(control):
+            await run_alone(self._sandbox, self._data, self._settings, "SELECT 1")
+        how = how_to_start(control)
         if how is Start.PLAIN:
             await alone()
-        promotes = how is Start.STANDBY or self._begins_timeline
+        promotes = how is Start.STANDBY or self._begins_timeline or parts
         await self._data.prepare(standby=promotes, keep_empty_history=self._begins_timeline)
         await self._place.make_durable()
         # PostgreSQL must not follow the empty history files of `take_timelines`.
@@ -155,30 +165,32 @@ class Postgres:
         if await self._data.note(_OWNER):
             self._settings = copies.inherited(self._settings)
         self._upstream, self._sessions.hint = writer, writer.login
-        await self._data.prepare_reader(self._connection(writer, name))
-        # ALTER SYSTEM may have set values that the writer does not use yet.
+        await self._data.prepare_reader(_connection(writer, name, password=self._place.password or None))
         self._sizes = sizes_of_writer(control)
-        sizes = {
-            setting: str(size)
-            for setting, size in self._sizes.items()
-            if not (own := self._settings.get(setting, "")).isdecimal() or int(own) < size
-        }
-        await self._start_server({**READER, **sizes, "wal_level": control["wal_level setting"]})
+        await self._start_server({**READER, **like_writer(control, self._settings)})
+
+    async def start_follower(self, primary: Upstream, region: str) -> None:
+        control = await self._control()
+        if await self._has_new_icu():
+            raise EngineError(f"the primary sorts with ICU {await self._data.note(_ICU)}: install the same version here")
+        self._upstream, self._sessions.hint, self._is_follower = primary, primary.login, True
+        self._sizes = sizes_of_writer(control)
+        await self._data.run(DELETE_SLOTS_OF_USERS)
+        await self._data.prepare(standby=True)
+        await self._place.make_durable()
+        # The password belongs neither on the volume nor on the command line.
+        self._sandbox.folder.write("passfile", f"*:*:*:*:{self._place.password}\n".encode())
+        slot = slot_of(region)
+        connection = _connection(primary, slot, passfile=f"{LOCAL}/passfile")
+        source = {"primary_conninfo": connection, "primary_slot_name": slot}
+        await self._start_server({**FOLLOWER, **like_writer(control, self._settings), **source})
 
     async def follow(self, writer: Upstream, name: str) -> None:
         assert self._upstream is not None and self._process is not None
         before, self._upstream, self._sessions.hint = self._upstream, writer, writer.login
         if (writer.address, writer.login.user) != (before.address, before.login.user):
-            await self._data.follow(self._connection(writer, name))
+            await self._data.follow(_connection(writer, name, password=self._place.password or None))
             self._process.signal(signal.SIGHUP)
-
-    def _connection(self, writer: Upstream, name: str) -> str:
-        """The reader's connection to the writer, as PostgreSQL's setting `primary_conninfo`."""
-        host, port = host_and_port(writer.address)
-        user, password = writer.login.user, self._place.password or None
-        return make_conninfo(
-            host=host, port=port, user=user, password=password, application_name=name, connect_timeout=2
-        )
 
     async def _has_new_icu(self) -> bool:
         return await self._data.note(_ICU) not in ("", self._binaries.icu)
@@ -194,6 +206,7 @@ class Postgres:
         if self._new_owner:
             folders |= self._hold_back_subscriptions()
         self._process = await self._sandbox.launch(f"exec {server}", folders)
+        self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
         self._chores.append(asyncio.create_task(self._limit_log()))
         return self._process
@@ -310,7 +323,7 @@ class Postgres:
 
     async def _until_following(self) -> None:
         while (await self._monitor.of_reader(0)).silent_s < READER_SILENCE_S:
-            if self._monitor.follows:
+            if self._monitor.follows or self._is_follower:
                 return
             await self._clock.sleep(_POLL_S)
         raise NotYet(f"it gets no WAL from the writer: {self._sandbox.last_words()}")
@@ -364,6 +377,7 @@ class Postgres:
         for chore in self._chores:
             chore.cancel()
         self._monitor.close()
+        self.shipping.close()
         if process.cancelled():
             return  # the whole event loop ends
         status = process.result()
@@ -371,6 +385,12 @@ class Postgres:
             self.ended.set_result(Ended(128 - status, "its lease ended, or its instance killed it"))
         else:
             self.ended.set_result(Ended(status, f"{self._sandbox.last_words()} (exit status {status})"))
+
+
+def _connection(writer: Upstream, name: str, **secret: str | None) -> str:
+    """A standby's connection to its writer, as PostgreSQL's setting `primary_conninfo`."""
+    host, port = host_and_port(writer.address)
+    return make_conninfo("", host=host, port=port, user=writer.login.user, application_name=name, connect_timeout=2, **secret)
 
 
 _SESSIONS: Final = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"

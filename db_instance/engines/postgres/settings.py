@@ -68,6 +68,12 @@ READER: Final[Mapping[str, str]] = {
 }
 """The fixed settings of a reader. `primary_conninfo` is in postgresql.auto.conf, because it changes while the reader runs."""
 
+FOLLOWER: Final[Mapping[str, str]] = {**READER, "fsync": "on", "wal_retrieve_retry_interval": "500ms"}
+"""The fixed settings of the writer in a following region."""
+
+HOLD_FILE: Final = "hold.conf"
+"""In LOCAL: the setting that lets commits wait for another region."""
+
 _INSTANCE: Final = frozenset(
     (
         "config_file",

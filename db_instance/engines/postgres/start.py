@@ -34,18 +34,26 @@ def how_to_start(control: Mapping[str, str]) -> Start:
     state = control["Database cluster state"]
     if state == "shut down":
         return Start.CLEAN
+    if was_standby(control):
+        return Start.STANDBY
     if control["wal_level setting"] != "replica":
         # A standby refuses minimal WAL. With logical replication slots, it does not start while hot_standby is off.
         return Start.PLAIN
-    if state != "in archive recovery" and not serves_readers(control):
+    if not serves_readers(control):
         # The server crashed again before the first checkpoint after a promotion: a standby would PANIC.
         return Start.PLAIN
     return Start.STANDBY
 
 
+def was_standby(control: Mapping[str, str]) -> bool:
+    """The last server followed another region, or ended before its promotion."""
+    return control["Database cluster state"] in ("in archive recovery", "shut down in recovery")
+
+
 def serves_readers(control: Mapping[str, str]) -> bool:
     """Can a reader start on this view? Between a promotion of the writer and its next checkpoint, the reader would PANIC."""
-    return not any(int(half, 16) for half in control["Minimum recovery ending location"].split("/"))
+    end = control["Minimum recovery ending location"]
+    return was_standby(control) or not any(int(half, 16) for half in end.split("/"))
 
 
 def can_be_standby(control: Mapping[str, str]) -> bool:
@@ -56,6 +64,16 @@ def can_be_standby(control: Mapping[str, str]) -> bool:
 def sizes_of_writer(control: Mapping[str, str]) -> dict[str, int]:
     """The settings that must be at least as large on a reader. Otherwise PostgreSQL pauses the reader's replay for good."""
     return {setting: int(control[line]) for setting, line in _SIZES.items()}
+
+
+def like_writer(control: Mapping[str, str], chosen: Mapping[str, str]) -> dict[str, str]:
+    """The settings that a standby takes from its writer. ALTER SYSTEM may have set values that the writer does not use yet."""
+    sizes = {
+        setting: str(size)
+        for setting, size in sizes_of_writer(control).items()
+        if not (own := chosen.get(setting, "")).isdecimal() or int(own) < size
+    }
+    return {**sizes, "wal_level": control["wal_level setting"]}
 
 
 def newest_timeline(control: Mapping[str, str]) -> int:

@@ -1,0 +1,57 @@
+"""Asks the control plane of a region. proto/regions.proto says what each request means."""
+
+import re
+from dataclasses import asdict
+from typing import Final
+
+from clients.as_json import json_object
+from clients.service import Service
+from proto import regions_pb2 as pb
+from runtime.addresses import host_and_port
+from runtime.transport import Transport
+from volume.errors import InvalidRequest
+from volume.regions import Charter, Progress, Region, Reign, Standing
+
+REGIONS: Final = Service(pb.DESCRIPTOR)
+
+_NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
+
+
+async def meet(
+    transport: Transport, region: Region, charter: Charter, awaits: str, timeout_s: float
+) -> tuple[Charter, Progress]:
+    request = pb.MeetRequest(charter=pb.Charter(**asdict(charter)), region=region.name, awaits=awaits)
+    reply = await REGIONS.ask(transport, region.control, request, pb.MeetReply, timeout_s)
+    return charter_from(reply.charter), progress_from(reply.progress)
+
+
+def region_from(told: pb.Region) -> Region:
+    if not _NAME.fullmatch(told.name):
+        raise InvalidRequest("the name of a region has up to 40 small letters, digits and '-', as in eu-west")
+    try:
+        host_and_port(told.sql)
+        host_and_port(told.control)
+    except ValueError as error:
+        raise InvalidRequest(f"the address of a region: {error}") from None
+    return Region(told.name, told.sql, told.control)
+
+
+def charter_from(told: pb.Charter) -> Charter:
+    regions = tuple(map(region_from, told.regions))
+    reigns = tuple(Reign(**json_object(each)) for each in told.reigns)
+    if not reigns or all(each.name != reigns[-1].primary for each in regions):
+        raise InvalidRequest("the charter of a global database names no primary")
+    return Charter(told.id, regions, reigns, told.user, told.revision, told.max_lag_s)
+
+
+def standing_from(told: pb.Standing) -> Standing:
+    charter = charter_from(told.charter) if told.HasField("charter") else None
+    return Standing(told.own, charter, told.serial, told.pause, told.back_to_s)
+
+
+def standing_message(standing: Standing) -> pb.Standing | None:
+    return pb.Standing(**asdict(standing)) if standing.charter else None
+
+
+def progress_from(told: pb.Progress) -> Progress:
+    return Progress(**json_object(told))

@@ -1,0 +1,166 @@
+"""Decides which region is the primary. Each rule returns the region's next standing, or raises InvalidRequest. Pure.
+
+A switchover has one deciding step: the old primary, which has stopped writing, records the next reign. Before that step
+no other region may write; after it the old primary may not. So an interruption never leaves two primaries.
+
+A promotion asks nobody. The old primary follows as soon as it hears of the higher term.
+"""
+
+from dataclasses import replace
+from itertools import count
+from typing import Any, Final
+
+from control_plane.decisions.state import State
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+from volume.regions import Charter, Progress, Region, Reign, Standing
+
+REIGNS_KEPT: Final = 64
+MAX_LAG_S: Final = (1.0, 86_400.0)
+"""The smallest and the largest limit of the lag."""
+
+
+def with_standing(state: State, standing: Standing) -> State:
+    """A follower that begins to write continues the primary's database, although its volume began as a copy."""
+    if standing == state.standing:
+        return state
+    if state.standing.follows and not standing.follows:
+        old = state.record(MAIN_VOLUME)
+        new = replace(old, owner=0, histories_used=0, history=max(old.history, old.histories_used))
+        state = replace(state, records={**state.records, old.volume.id: new})
+    return replace(state, standing=replace(standing, serial=state.standing.serial + 1))
+
+
+def charter_of(standing: Standing) -> Charter:
+    if standing.charter is None or not standing.others:
+        raise InvalidRequest("this cluster has no other regions; `sixfold follow` starts one")
+    return standing.charter
+
+
+def founded(own: Region, user: str, id: str, now_s: float) -> Standing:
+    """A new global database with one region."""
+    return Standing(own.name, Charter(id, (own,), (Reign(1, id, own.name, now_s, begun=True),), user))
+
+
+def revised(standing: Standing, **changes: Any) -> Standing:
+    charter = standing.charter
+    assert charter is not None
+    if standing.follows:
+        raise InvalidRequest(f"{standing.own} is not the primary: ask {charter.primary.name} at {charter.primary.sql}")
+    return replace(standing, charter=replace(charter, revision=charter.revision + 1, **changes))
+
+
+def joined(standing: Standing, new: Region, primary: Region) -> Standing:
+    """The new region is the last one. It takes the place of a follower with the same address."""
+    assert standing.charter is not None
+    known = standing.charter.regions if standing.others else (replace(primary, name=standing.own),)
+    kept = [each for each in known if each.sql != new.sql or each.name == standing.own]
+    if any(each.sql == new.sql for each in kept):
+        raise InvalidRequest(f"{new.sql} is the address of {standing.own}: choose another --base-port or --own-url")
+    names = {each.name for each in kept}
+    if new.name in names:
+        raise InvalidRequest(f"a region is called {new.name} already: choose another --name")
+    name = new.name or next(name for number in count(2) if (name := f"region{number}") not in names)
+    return revised(standing, regions=(*kept, replace(new, name=name)))
+
+
+def follower(standing: Standing, name: str) -> Region:
+    """The primary's follower of this name. Without a name, its only follower."""
+    charter_of(standing)
+    found = [each for each in standing.others if name in ("", each.name)]
+    if len(found) != 1:
+        names = ", ".join(each.name for each in standing.others)
+        raise InvalidRequest(f"{standing.own} is the primary: name one of its followers ({names})")
+    return found[0]
+
+
+def without(standing: Standing, name: str) -> Standing:
+    charter, gone = charter_of(standing), follower(standing, name or standing.own)
+    left = tuple(each for each in charter.regions if each != gone)
+    return revised(standing, regions=left, max_lag_s=charter.max_lag_s if len(left) > 1 else 0.0)
+
+
+def limited(standing: Standing, max_lag_s: float) -> Standing:
+    charter_of(standing)
+    if max_lag_s and not MAX_LAG_S[0] <= max_lag_s <= MAX_LAG_S[1]:
+        raise InvalidRequest("choose a limit of the lag from 1 second to 1 day, or off")
+    return revised(standing, max_lag_s=max_lag_s)
+
+
+def paused(standing: Standing) -> Standing:
+    if standing.follows or standing.pause or not charter_of(standing).reign.begun:
+        raise InvalidRequest("the primary is changing already; `sixfold regions` shows it")
+    return replace(standing, pause=standing.serial + 1)
+
+
+def resumed(standing: Standing) -> Standing:
+    return replace(standing, pause=0)
+
+
+def handed_over(standing: Standing, pause: int, to: str, id: str, now_s: float) -> Standing:
+    """`pause`: the one in which the follower was found to have the whole log."""
+    charter = charter_of(standing)
+    if standing.pause != pause:
+        raise InvalidRequest(f"{charter.reign.primary} has become the primary meanwhile")
+    reign = Reign(charter.reign.term + 1, id, follower(standing, to).name, now_s)
+    return resumed(revised(standing, reigns=(*charter.reigns, reign)[-REIGNS_KEPT:]))
+
+
+def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standing:
+    """With two regions the limit of the lag ends: no follower is left, so every commit would wait."""
+    charter = charter_of(standing)
+    if not standing.follows:
+        raise InvalidRequest(f"{standing.own} is the primary already")
+    if charter.region(standing.own) is None:
+        raise InvalidRequest(f"{standing.own} was removed; `sixfold leave` lets it accept writes")
+    if charter.reign.is_undecided:  # this region has nothing of that reign
+        before, cut_s = charter.reigns[:-1], charter.reign.cut_s
+    elif own.serves and own.complete_s:
+        before, cut_s = charter.reigns, own.complete_s
+    else:
+        raise InvalidRequest(f"{standing.own} cannot take over now: {own.problem}")
+    reigns = (*before, Reign(charter.reign.term + 1, id, standing.own, now_s, cut_s))[-REIGNS_KEPT:]
+    max_lag_s = charter.max_lag_s if len(standing.others) > 1 else 0.0
+    return replace(standing, charter=replace(charter, reigns=reigns, max_lag_s=max_lag_s))
+
+
+def served(standing: Standing, mark: str, parting: str, user: str) -> Standing:
+    """The primary's writer answers clients under this mark."""
+    charter = standing.charter
+    if charter is None or charter.mark != mark or (charter.reign.begun and charter.user == user):
+        return standing
+    reign = replace(charter.reign, begun=True, parting=charter.reign.parting or parting)
+    return revised(standing, reigns=(*charter.reigns[:-1], reign), user=user)
+
+
+def heard(standing: Standing, told: Charter) -> Standing:
+    """Take another region's charter if it is newer. Of two promotions in one term, the later one counts."""
+    own = standing.charter
+    if own is None or own.id != told.id:
+        raise InvalidRequest("the two regions do not belong to the same global database")
+    if _rank(told) <= _rank(own):
+        return standing
+    shared = {each.id for each in own.reigns} & {each.id for each in told.reigns}
+    cuts = [
+        each.cut_s or each.since_s
+        for each in (*own.reigns, *told.reigns)
+        if each.id not in shared and each.term >= told.reigns[0].term
+    ]
+    return replace(standing, charter=told, pause=0, back_to_s=min(cuts, default=standing.back_to_s))
+
+
+def _rank(charter: Charter) -> tuple[int, float, str, int]:
+    return charter.reign.term, charter.reign.since_s, charter.reign.id, charter.revision
+
+
+def way_back_s(standing: Standing, tries: int) -> float:
+    """The time to which a diverged region takes its volume. Too early is right, and too late is noticed: clocks may differ."""
+    return standing.back_to_s - 0.25 * 4.0**tries
+
+
+def refuse_backtrack(standing: Standing, cluster: str) -> None:
+    if cluster == MAIN_VOLUME and standing.others:
+        raise InvalidRequest(
+            f"backtrack {cluster}: its other regions cannot go back with it. Get the old data with"
+            " `sixfold clone NEW --at TIME`, or run `sixfold leave` in each follower first"
+        )

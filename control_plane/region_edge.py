@@ -1,0 +1,192 @@
+"""The gRPC edge for requests about regions: join, switch over, promote, leave."""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from clients.instance import ask_writer
+from clients.regions import FIRST_STANDING, REGIONS, charter_from, region_from, standing_from, standing_message
+from control_plane.agents import Agents
+from control_plane.decisions import regions as rules
+from control_plane.metadata.metadata import Metadata
+from control_plane.regions import LOST, SOON_S, Regions, events
+from proto import regions_pb2 as pb
+from runtime.clock import Clock
+from runtime.transport import Transport
+from runtime.uninterrupted import uninterrupted
+from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, UnknownFormat, VolumeBusy, VolumeError
+from volume.ids import MAIN_VOLUME
+from volume.regions import Progress, Region, Standing
+
+_STEP_S: Final = 15.0
+"""How long each step of a switchover may take."""
+
+_SIGN_OF_LIFE_S: Final = 0.6
+
+
+class RegionEdge:
+    def __init__(self, regions: Regions, metadata: Metadata, transport: Transport, clock: Clock) -> None:
+        self._regions = regions
+        self._metadata = metadata
+        self._transport = transport
+        self._clock = clock
+
+    async def start(self, folder: Path) -> None:
+        """`folder`: where `sixfold follow` leaves the first standing."""
+        file = folder / FIRST_STANDING
+        try:
+            first = standing_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
+        except DecodeError as error:
+            raise UnknownFormat(f"{file} is damaged: run `sixfold follow` with an empty --dir") from error
+        await self._regions.start(first)
+        file.unlink(missing_ok=True)
+
+    async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
+        regions, told = self._regions, charter_from(request.charter)
+        if request.region != regions.standing.own:
+            raise InvalidRequest(f"another cluster answers at the address of {request.region}")
+        await regions.change(lambda own: rules.heard(own, told))
+        progress = await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
+        return pb.MeetReply(charter=asdict(regions.standing)["charter"], progress=pb.Progress(**progress._asdict()))
+
+    async def join(self, request: pb.JoinRequest) -> pb.Standing | None:
+        regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
+        writer, volume = await regions.writer(), await self._metadata.volume(MAIN_VOLUME)
+        news = await ask_writer(self._transport, writer.address, volume.id)
+        if news.refuses_readers:
+            raise InvalidRequest(f"no region can follow a primary with {news.refuses_readers}")
+        first = rules.founded(replace(own, name=own.name or "region1"), news.login.user, *self._stamp())
+        standing = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
+        await self._until(regions.survey, lambda it: it.serves, "the primary does not keep its log yet")
+        return standing_message(Standing(standing.others[-1].name, standing.charter))
+
+    async def switchover(self, request: pb.SwitchoverRequest) -> pb.Standing | None:
+        standing = self._standing(request.database)
+        if standing.follows:
+            request.to = request.to or standing.own
+            return await self._pass_on(request, 5 * _STEP_S)
+        return standing_message(await uninterrupted(self._hand_over(rules.follower(standing, request.to))))
+
+    async def _hand_over(self, to: Region) -> Standing:
+        regions = self._regions
+        stays = f"{regions.standing.own} stays the primary"
+        behind = f"{stays}, because {to.name} does not catch up"
+        await Agents(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
+        own = await self._until(regions.survey, lambda it: it.serves, stays)
+        await self._until(partial(regions.meet, to, own.position), lambda it: it.reached and not it.problem, behind)
+        pause = (await regions.change(rules.paused)).pause
+        try:
+            end = (await self._until(regions.survey, lambda it: it.paused, stays)).position
+            if not end:
+                raise VolumeBusy(f"{stays}, because its writer did not end cleanly; try again")
+            await self._until(partial(regions.meet, to, end), lambda it: it.reached, behind)
+            return await regions.change(lambda now: rules.handed_over(now, pause, to.name, *self._stamp()))
+        finally:
+            await regions.change(rules.resumed)
+
+    async def promote(self, request: pb.PromoteRequest) -> pb.Standing | None:
+        regions, primary = self._regions, rules.charter_of(self._regions.standing).primary
+        may_live = regions.standing.follows and not request.force
+        if may_live and (await regions.meet(primary, timeout_s=_SIGN_OF_LIFE_S)).serves:
+            raise InvalidRequest(
+                f"the primary {primary.name} answers: `sixfold switchover` loses nothing. --force promotes all the same"
+            )
+        own, surveyed = await regions.survey(), regions.standing
+
+        def rule(now: Standing) -> Standing:
+            if now.course != surveyed.course:
+                raise VolumeBusy("the primary has just changed; `sixfold regions` shows it")
+            return rules.promoted(now, own, *self._stamp())
+
+        return standing_message(await regions.change(rule))
+
+    async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
+        if self._standing(request.database).follows:
+            return await self._pass_on(request)
+        return standing_message(await self._regions.change(lambda now: rules.limited(now, request.max_lag_s)))
+
+    async def leave(self, request: pb.LeaveRequest) -> pb.Standing | None:
+        """A follower that leaves returns its last standing: if that still lists it, the primary was not told."""
+        regions, standing = self._regions, self._standing(request.database)
+        if not standing.follows:
+            return standing_message(await regions.change(lambda now: rules.without(now, request.region)))
+        if request.region not in ("", standing.own):
+            return await self._pass_on(request)
+        try:
+            await self._pass_on(pb.LeaveRequest(region=standing.own))
+        except VolumeError as error:
+            events.warning("region.left_unheard", reason=str(error))
+        last, charter = regions.standing, rules.charter_of(standing)
+        own = replace(charter.primary, name=standing.own)  # its first follower will correct the addresses
+        await regions.change(lambda _: rules.founded(own, charter.user, *self._stamp()))
+        await self._until(regions.survey, lambda it: it.serves, f"{own.name} has left, but does not answer yet")
+        return standing_message(last)
+
+    async def status(self) -> pb.GlobalStatus | None:
+        standing, charter = self._regions.standing, self._regions.standing.charter
+        if charter is None or not standing.others:
+            return None
+        return pb.GlobalStatus(
+            own=standing.own,
+            primary=charter.reign.primary,
+            max_lag_s=charter.max_lag_s,
+            members=[self._member(each, follows=each != charter.primary) for each in charter.regions],
+            reigns=[pb.Reign(**asdict(each)) for each in charter.reigns],
+            trouble=self._regions.stuck if charter.region(standing.own) else "the primary has removed it",
+            lost=[each.name for each in await self._metadata.volumes() if each.name.removeprefix(LOST).isdecimal() and each.name.startswith(LOST)],
+        )
+
+    def _member(self, region: Region, *, follows: bool) -> pb.RegionStatus:
+        seen = self._regions.progress_of(region.name)
+        found = pb.RegionStatus(
+            name=region.name,
+            role="follower" if follows else "primary",
+            sql=region.sql,
+            state=seen.problem or "ok",
+            holds_commits=seen.holds_commits,
+        )
+        if follows and not seen.problem:
+            found.lag_s, found.lag_bytes = seen.lag_s, seen.lag_bytes
+        elif follows and seen.complete_s:
+            found.lag_s = max(0.0, self._clock.now() - seen.complete_s)
+        return found
+
+    def _standing(self, database: str) -> Standing:
+        """Refuses a request that a region has passed on, unless this is its primary."""
+        standing = self._regions.standing
+        if database and (database != rules.charter_of(standing).id or standing.follows):
+            raise InvalidRequest("the primary has changed; `sixfold regions` shows it")
+        return standing
+
+    async def _pass_on(
+        self, request: pb.SwitchoverRequest | pb.LimitLagRequest | pb.LeaveRequest, timeout_s: float = 5.0
+    ) -> pb.Standing | None:
+        charter = rules.charter_of(self._regions.standing)
+        request.database = charter.id
+        try:
+            reply = await REGIONS.ask(self._transport, charter.primary.control, request, pb.Standing, timeout_s)
+        except (PeerUnavailable, DeadlineExceeded) as error:
+            raise VolumeBusy(
+                f"the primary {charter.primary.name} does not answer; if it is lost, `sixfold promote` takes over"
+            ) from error
+        return standing_message(await self._regions.change(lambda now: rules.heard(now, charter_from(reply.charter))))
+
+    async def _until(
+        self, ask: Callable[[], Awaitable[Progress]], is_done: Callable[[Progress], bool], failure: str
+    ) -> Progress:
+        give_up_s = self._clock.monotonic() + _STEP_S
+        while not is_done(progress := await ask()):
+            if self._clock.monotonic() > give_up_s:
+                raise VolumeBusy(f"{failure}: {progress.problem or f'it is {progress.lag_s:.1f} s behind'}")
+            await asyncio.sleep(SOON_S)
+        return progress
+
+    def _stamp(self) -> tuple[str, float]:
+        """A new id, and the time."""
+        return secrets.token_hex(8), self._clock.now()

@@ -1,0 +1,174 @@
+"""Keeps this region in step with the others: exchanges charters, watches its own writer, and takes the way back."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from clients.instance import login_from, survey
+from clients.regions import meet
+from control_plane.clusters import Clusters
+from control_plane.decisions import regions as rules
+from control_plane.decisions.model import Instance
+from control_plane.metadata.metadata import Metadata
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from runtime.transport import Transport
+from volume.errors import InvalidRequest, LsnCollected, VolumeBusy, VolumeError
+from volume.ids import MAIN_VOLUME
+from volume.regions import Progress, Region, Standing
+
+events = get_logger("control.regions")
+
+LOST: Final = "lost-"
+"""With a term, the name of the snapshot that keeps what this region gave up on its way back."""
+
+SOON_S: Final = 0.05
+_LOOK_S: Final = 1.0
+_HURRY_S: Final = 5.0
+"""For this long after a change, the writer is asked more often until it serves."""
+
+_MEET_S: Final = 3.0
+_UNKNOWN: Final = Progress(problem="not heard yet")
+
+
+class Regions:
+    def __init__(self, metadata: Metadata, clusters: Clusters, transport: Transport, clock: Clock) -> None:
+        self.standing = Standing()
+        self.stuck = ""
+        """Why the way back has failed."""
+        self._seen: dict[str, Progress] = {}
+        self._metadata = metadata
+        self._clusters = clusters
+        self._transport = transport
+        self._clock = clock
+        self._news = asyncio.Event()
+        self._surveying = asyncio.Lock()
+        self._changed_s = 0.0
+        self._tries = 0
+
+    def progress_of(self, name: str) -> Progress:
+        return self._seen.get(name, _UNKNOWN)
+
+    async def start(self, first: Standing | None) -> None:
+        """Call this before any instance gets orders: another region may have been promoted while this one was away.
+
+        `first`: the standing of a new follower. A switchover that was not decided is given up.
+        """
+        await self.change(lambda own: rules.resumed(first if first and not own.charter else own))
+        await asyncio.gather(*map(self.meet, self.standing.others))
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            self._news.clear()
+            async with asyncio.TaskGroup() as group:
+                meetings = [group.create_task(self._keep_meeting(each)) for each in self.standing.others]
+                while not self._news.is_set():
+                    pause_s = await self._act() if self.standing.charter else None
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(self._news.wait(), pause_s)
+                for each in meetings:
+                    each.cancel()
+
+    async def change(self, rule: Callable[[Standing], Standing]) -> Standing:
+        """Record the next standing. It takes effect even if the caller is cancelled."""
+        return await asyncio.shield(self._change(rule))
+
+    async def _change(self, rule: Callable[[Standing], Standing]) -> Standing:
+        state = await self._metadata.change(lambda state: rules.with_standing(state, rule(state.standing)))
+        old, new = self.standing, state.standing
+        if new != old and (charter := new.charter):
+            self.standing, self._changed_s = new, self._clock.monotonic()
+            if old.charter is None or old.charter.mark != charter.mark:
+                self._seen, self._tries, self.stuck = {}, 0, ""
+                events.info("region.primary", primary=charter.reign.primary, term=charter.reign.term)
+            self._clusters.directory.lead_to_primary(charter if new.follows else None)
+            self._clusters.wake()
+            self._news.set()
+        return new
+
+    async def meet(self, region: Region, awaits: str = "", timeout_s: float = _MEET_S) -> Progress:
+        assert self.standing.charter is not None
+        try:
+            told, progress = await meet(self._transport, region, self.standing.charter, awaits, timeout_s)
+            await self.change(lambda own: rules.heard(own, told))
+        except VolumeError as error:
+            progress = Progress(problem=str(error) if isinstance(error, InvalidRequest) else "no answer")
+        else:
+            if told.mark != self.standing.charter.mark:
+                return _UNKNOWN
+        return self._note(region.name, progress)
+
+    async def _keep_meeting(self, region: Region) -> None:
+        while True:
+            await self.meet(region)
+            await self._clock.sleep(until_tick(_LOOK_S))
+
+    async def survey(self, awaits: str = "") -> Progress:
+        """Ask this region's writer. Its answer holds for the present standing."""
+        async with self._surveying:
+            try:
+                database, writer = await self._metadata.database(MAIN_VOLUME), await self.writer()
+                positions = {name: each.position for name, each in self._seen.items()}
+                progress = await survey(self._transport, writer.address, database, positions, awaits)
+                if await self.writer() != writer or database.standing != self.standing:
+                    return _UNKNOWN
+            except VolumeError as error:
+                progress = Progress(problem=str(error))
+            return self._note(self.standing.own, progress)
+
+    def _note(self, name: str, progress: Progress) -> Progress:
+        before = self.progress_of(name)
+        if bool(before.problem) != bool(progress.problem):
+            events.info("region.state", region=name, state=progress.problem or "ok")
+        self._seen[name] = progress._replace(complete_s=max(before.complete_s, progress.complete_s))
+        return self._seen[name]
+
+    async def writer(self) -> Instance:
+        state = await self._metadata.state()
+        newest = [each.writer for each in state.appointments(MAIN_VOLUME)[:1]]
+        for each in state.instances:
+            if each.id in newest:
+                return each
+        raise VolumeBusy("the cluster has no writer yet")
+
+    async def user(self) -> str:
+        """The role with which followers can log in to this region. Raises VolumeError if none can follow."""
+        writer = await self.writer()
+        seen = self._clusters.failover_of(MAIN_VOLUME).attendance.seen.get(writer.id)
+        if seen is None or seen.report is None or not seen.report.serves:
+            raise VolumeBusy(f"{writer.id} does not answer clients yet; try again")
+        return login_from(seen.report.login).user
+
+    async def _act(self) -> float | None:
+        """Returns the time until the next round; None if only a change needs one."""
+        own, standing = await self.survey(), self.standing
+        assert standing.charter is not None
+        try:
+            if own.diverged and not self.stuck:
+                await self._go_back(standing.charter.reign.term)
+            elif own.serves and not standing.follows:
+                mark, user = standing.charter.mark, await self.user()
+                await self.change(lambda now: rules.served(now, mark, own.parting, user))
+                return until_tick(_LOOK_S) if standing.others else None
+        except VolumeError as error:
+            events.info("region.round_failed", reason=str(error))
+        is_settled = standing.follows and not own.problem
+        hurries = not is_settled and self._clock.monotonic() < self._changed_s + _HURRY_S
+        return SOON_S if hurries else until_tick(_LOOK_S)
+
+    async def _go_back(self, term: int) -> None:
+        """Keep the volume as a snapshot, and go on from a moment before the histories parted."""
+        if (time_s := rules.way_back_s(self.standing, self._tries)) <= 0:
+            self.stuck = "its data does not lead to the primary's"
+            return
+        if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
+            await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
+        try:
+            await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * min(time_s, self._clock.now())))
+        except LsnCollected:
+            self.stuck = "its history does not reach back to the promotion"
+        else:
+            self._tries += 1
+            events.warning("region.went_back", to_s=time_s, snapshot=f"{LOST}{term}")

@@ -1,0 +1,198 @@
+"""PostgreSQL's WAL between regions. `engine.Shipping` describes the methods.
+
+A position is a number of bytes of WAL; a parting is "TIMELINE:BYTES". Each region has a replication slot for every other
+one. The primary's slots move as followers receive WAL. A follower moves its slots itself: they are needed once it is promoted.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import psycopg
+
+from db_instance.engines.engine import EngineError
+from db_instance.engines.postgres.data import DataDirectory, output_of
+from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.sandbox import Sandbox
+from db_instance.engines.postgres.settings import HOLD_FILE, configuration
+from db_instance.engines.postgres.start import newest_timeline, serves_readers
+from volume.limits import GIB, MIB
+from volume.regions import Progress
+
+_SLOT: Final = "sixfold_region_"
+DELETE_SLOTS_OF_USERS: Final = f"find pg_replslot -mindepth 1 -maxdepth 1 ! -name '{_SLOT}*' -exec rm -r {{}} +"
+
+_MARK: Final = "region"
+"""A file on the volume: its mark and, if the region became the primary under this mark, its first own timeline."""
+
+_MARGIN_BYTES: Final = 64 * MIB
+"""A region that goes back lands a little before the parting, and needs the WAL from there on."""
+
+_KEPT_BYTES_MAX: Final = 16 * GIB
+"""For a region that is away."""
+
+_POSITION: Final = """
+(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0')::bigint
+"""
+
+_SLOTS: Final = f"""
+{_POSITION} AS position, pg_is_in_recovery() AS follows,
+(SELECT coalesce(json_object_agg(slot_name, json_build_array(restart_lsn - '0/0', active_pid)), '{{}}')
+   FROM pg_replication_slots WHERE starts_with(slot_name, '{_SLOT}')) AS slots
+"""
+
+_PROGRESS: Final = f"""
+{_POSITION} AS position, pg_is_in_recovery() AS follows, extract(epoch FROM now())::float8 AS now_s,
+extract(epoch FROM greatest(pg_last_xact_replay_timestamp(), checkpoint_time))::float8 AS repeated_s,
+(latest_end_lsn - '0/0')::bigint AS known_end,
+extract(epoch FROM last_msg_send_time)::float8 AS sent_s,
+extract(epoch FROM last_msg_receipt_time)::float8 AS received_s
+-- A receiver sets both times to its own start. They differ once a message has arrived.
+FROM pg_control_checkpoint() LEFT JOIN pg_stat_wal_receiver
+  ON status = 'streaming' AND last_msg_send_time <> last_msg_receipt_time
+"""
+
+
+def slot_of(region: str) -> str:
+    """The name of the region's slots, and of its connection to the primary."""
+    return _SLOT + region.replace("-", "_")
+
+
+class WalShipping:
+    def __init__(self, data: DataDirectory, sandbox: Sandbox, monitor: Monitor) -> None:
+        self.server_runs = False
+        self._data = data
+        self._sandbox = sandbox
+        self._monitor = monitor
+        self._turn = asyncio.Lock()
+        self._own_timeline = 0
+        self._complete_s = 0.0
+        self._has_others = False
+        sandbox.folder.write(HOLD_FILE, b"")
+
+    async def mark(self) -> str:
+        return (await self._data.note(_MARK)).partition(" ")[0]
+
+    async def set_mark(self, mark: str, *, parts: bool) -> None:
+        if await self.mark() != mark:
+            timeline = await self._last_timeline(await self._control()) + 1 if parts else 0
+            await self._data.write_note(_MARK, f"{mark} {timeline}")
+        if parts:
+            self._own_timeline = int((await self._data.note(_MARK)).split()[1])
+
+    async def must_part(self) -> bool:
+        """Must the next start begin a timeline?"""
+        return bool(self._own_timeline) and not await self._history(self._own_timeline)
+
+    async def can_follow(self, partings: Sequence[str]) -> bool:
+        control = await self._control()
+        for parting in partings:
+            timeline, position = map(_number, parting.partition(":")[::2])
+            if (
+                await self._last_timeline(control) > timeline
+                or _bytes(control["Latest checkpoint location"]) >= position
+                or await self._has_record(timeline, position)
+            ):
+                return False
+        return serves_readers(control)
+
+    async def _has_record(self, timeline: int, position: int) -> bool:
+        """Does a whole record begin at the position, or after it?"""
+        program = self._sandbox.binaries.folder / "pg_waldump"
+        if await output_of(program, "--version") is None:
+            raise EngineError(f"{program} does not run")
+        where = ("-p", str(self._data.path / "pg_wal"), "-t", str(timeline), "-s", _lsn(position))
+        return await output_of(program, *where, "--limit=1", "--quiet") is not None
+
+    async def final_position(self) -> str:
+        control = await self._control()
+        if control["Database cluster state"] != "shut down":
+            return ""
+        # The last record begins here. A follower repeats whole records, so it is past this byte only at the end.
+        return str(_bytes(control["Latest checkpoint location"]) + 1)
+
+    async def keep_log(self, positions: Mapping[str, str]) -> None:
+        self._has_others = bool(positions)
+        wanted = {slot_of(name): _number(position or "0") for name, position in positions.items()}
+        row = await self._ask(_SLOTS)
+        for slot, (kept_from, sender) in row.slots.items():
+            if slot not in wanted or kept_from is None:
+                await self._ask("pg_terminate_backend(%s::int, 1000), pg_drop_replication_slot(%s)", sender, slot)
+                continue
+            needed = min(wanted[slot], row.position) - _MARGIN_BYTES if row.follows else 0
+            needed = max(needed, row.position - _KEPT_BYTES_MAX)
+            if needed > kept_from and not sender:
+                await self._ask("pg_replication_slot_advance(%s, %s)", slot, _lsn(needed))
+        for slot in wanted.keys() - row.slots.keys():
+            await self._ask("pg_create_physical_replication_slot(%s, true)", slot)
+
+    async def progress(self, awaits: str) -> Progress:
+        row = await self._ask(_PROGRESS)
+        found = Progress(True, str(row.position), reached=bool(awaits) and row.position >= _number(awaits))
+        if not row.follows:
+            return found._replace(parting=await self._parting())
+        has_all = row.known_end is not None and row.position >= row.known_end
+        self._complete_s = max(self._complete_s, row.repeated_s, row.sent_s if has_all else 0.0)
+        if row.sent_s is None:
+            found = found._replace(problem=f"receives nothing: {self._sandbox.last_error() or 'it connects'}")
+        return found._replace(
+            complete_s=self._complete_s,
+            lag_s=max(0.0, (row.received_s if has_all else row.now_s) - self._complete_s),
+            lag_bytes=max(0, (row.known_end or 0) - row.position),
+        )
+
+    async def is_delivered(self, position: str) -> bool:
+        slots = (await self._ask(_SLOTS)).slots
+        return any((received or 0) >= _number(position) for received, _ in slots.values())
+
+    async def hold_commits(self, regions: Sequence[str]) -> None:
+        names = ", ".join(map(slot_of, regions))
+        settings = {"synchronous_standby_names": f"ANY 1 ({names})"} if regions else {}
+        self._sandbox.folder.write(HOLD_FILE, configuration(settings).encode())
+        if self.server_runs:
+            await self._ask("pg_reload_conf()")
+
+    def close(self) -> None:
+        self._monitor.close()
+
+    async def _parting(self) -> str:
+        if not self._own_timeline:
+            return ""
+        parent, position, *_ = (await self._history(self._own_timeline)).splitlines()[-1].split()
+        return f"{parent}:{_bytes(position)}"
+
+    async def _history(self, timeline: int) -> str:
+        return (await self._data.read(f"pg_wal/{timeline:08X}.history")).decode().strip()
+
+    async def _last_timeline(self, control: Mapping[str, str]) -> int:
+        timeline = newest_timeline(control)
+        while await self._history(timeline + 1):
+            timeline += 1
+        return timeline
+
+    async def _control(self) -> dict[str, str]:
+        return await self._data.control_data(self._sandbox.binaries)
+
+    async def _ask(self, columns: str, *values: object) -> Any:
+        """Without other regions no further question comes, so the session must not stay."""
+        leaves = MUST_LEAVE if self._has_others else "true AS must_leave"
+        try:
+            async with self._turn:
+                return await self._monitor.ask(f"SELECT {leaves}, {columns}", values)
+        except psycopg.Error as error:
+            raise EngineError(str(error)) from error
+
+
+def _number(text: str) -> int:
+    if not text.isdecimal():
+        raise EngineError(f"{text!r} is no position in PostgreSQL's WAL")
+    return int(text)
+
+
+def _bytes(lsn: str) -> int:
+    high, low = lsn.split("/")
+    return int(high, 16) << 32 | int(low, 16)
+
+
+def _lsn(position: int) -> str:
+    return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"

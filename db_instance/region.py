@@ -1,0 +1,88 @@
+"""What a writer does because its cluster is a region of a global database.
+
+In a following region the writer owns the volume as usual, but its engine only repeats the primary's log.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from db_instance.engines.engine import Engine, EngineError, Shipping
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from volume.regions import Progress, Standing
+
+events = get_logger("instance")
+
+_LAG_LOOK_S: Final = 0.25
+
+
+class RegionDuties:
+    def __init__(self, standing: Standing, clock: Clock) -> None:
+        self.standing = standing
+        self.halted: Progress | None = None
+        """Why the engine must not start in this life."""
+        self._clock = clock
+        self._holds_for: tuple[str, ...] = ()
+        self._news = asyncio.Event()
+
+    def accept(self, standing: Standing) -> None:
+        self.standing = standing
+        self._news.set()
+
+    async def prepare(self, shipping: Shipping) -> None:
+        """Call this before the engine starts. It may set `halted`."""
+        charter = self.standing.charter
+        assert charter is not None
+        primary = charter.reign.primary
+        if self.standing.pause:
+            end = await shipping.final_position()
+            self.halted = Progress(position=end, paused=True, problem="handing over to another region")
+        elif not self.standing.follows:
+            await shipping.set_mark(charter.mark, parts=not charter.reign.begun)
+            self._holds_for = self._guarantors()
+            await shipping.hold_commits(self._holds_for)
+        elif charter.reign.is_undecided:
+            self.halted = Progress(problem=f"waiting for {primary}, which was promoted")
+        elif (ends := charter.partings_since(await shipping.mark())) is not None and await shipping.can_follow(ends):
+            await shipping.set_mark(charter.mark, parts=False)
+        else:
+            self.halted = Progress(diverged=True, problem=f"going back: it has changes that {primary} lacks")
+
+    async def survey(self, shipping: Shipping, positions: Mapping[str, str], awaits: str) -> Progress:
+        """Keep the log that the other regions need, and say how far this one is. Raises EngineError."""
+        await shipping.keep_log({each.name: positions.get(each.name, "") for each in self.standing.others})
+        return (await shipping.progress(awaits))._replace(holds_commits=bool(self._holds_for))
+
+    async def limit_lag(self, engine: Engine) -> None:
+        """Let commits wait while no follower has the log of `max_lag_s` ago. This needs no control plane."""
+        recent: deque[tuple[float, str]] = deque()
+        while True:
+            self._news.clear()
+            with suppress(EngineError):  # the engine is busy or ending
+                is_near = not self._guarantors() or await self._is_near(engine.shipping, recent)
+                wanted = () if is_near else self._guarantors()
+                if wanted != self._holds_for:
+                    await engine.shipping.hold_commits(wanted)
+                    self._holds_for = wanted
+                    events.info("region.commits_wait" if wanted else "region.commits_go_on")
+            if self._guarantors() or self._holds_for:
+                await self._clock.sleep(until_tick(_LAG_LOOK_S))
+            else:
+                await self._news.wait()
+
+    async def _is_near(self, shipping: Shipping, recent: deque[tuple[float, str]]) -> bool:
+        assert self.standing.charter is not None
+        now_s = self._clock.monotonic()
+        recent.append((now_s, (await shipping.progress("")).position))
+        while recent[0][0] < now_s - self.standing.charter.max_lag_s:
+            recent.popleft()
+        return await shipping.is_delivered(recent[0][1])
+
+    def _guarantors(self) -> tuple[str, ...]:
+        """The regions of which one must be near. None if the lag has no limit."""
+        standing = self.standing
+        is_limited = standing.charter and standing.charter.max_lag_s and not standing.follows
+        return tuple(each.name for each in standing.others) if is_limited else ()
