@@ -22,55 +22,62 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from proto import regions_pb2 as proto_dot_regions__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/instance.proto\x12\x10sixfold.instance\"\x0f\n\rStatusRequest\"\xf7\x01\n\rAttendRequest\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x0e\n\x06writer\x18\x02 \x01(\t\x12\x16\n\x0ewriter_address\x18\x03 \x01(\t\x12\x12\n\nwriter_sql\x18\x04 \x01(\t\x12\x15\n\rknown_version\x18\x05 \x01(\x04\x12\x0f\n\x07wait_ms\x18\x06 \x01(\r\x12\r\n\x05\x61lone\x18\x07 \x01(\x08\x12\x0e\n\x06renews\x18\x08 \x01(\t\x12,\n\x08\x64\x61tabase\x18\t \x01(\x0b\x32\x1a.sixfold.instance.Database\x12\x10\n\x08instance\x18\n \x01(\t\x12\x15\n\rwriter_serves\x18\x0b \x01(\x08\"Q\n\x08\x44\x61tabase\x12\x0e\n\x06volume\x18\x01 \x01(\x04\x12\r\n\x05owner\x18\x02 \x01(\x04\x12\x16\n\x0etimelines_used\x18\x03 \x01(\r\x12\x0e\n\x06\x62\x65\x66ore\x18\x04 \x03(\t\"\x13\n\x11\x43heckpointRequest\"\x8c\x01\n\x0f\x43heckpointReply\x12\x46\n\x0bstart_files\x18\x01 \x03(\x0b\x32\x31.sixfold.instance.CheckpointReply.StartFilesEntry\x1a\x31\n\x0fStartFilesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"\x8c\x01\n\x0fTryStartRequest\x12\x46\n\x0bstart_files\x18\x01 \x03(\x0b\x32\x31.sixfold.instance.TryStartRequest.StartFilesEntry\x1a\x31\n\x0fStartFilesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\" \n\rTryStartReply\x12\x0f\n\x07problem\x18\x01 \x01(\t\"1\n\x0fStepDownRequest\x12\x10\n\x08instance\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x04\"\x0f\n\rStepDownReply\"\'\n\x05Login\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\"<\n\nStaleIndex\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\t\x12\x0e\n\x06schema\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"\x15\n\x13GetReadPointRequest\"\xc6\x01\n\tReadPoint\x12\x0b\n\x03lsn\x18\x01 \x01(\x04\x12\x16\n\x0etimeline_epoch\x18\x02 \x01(\x04\x12\r\n\x05group\x18\x03 \x03(\r\x12\x0e\n\x06volume\x18\x05 \x01(\x04\x12\x11\n\tgroup_end\x18\x04 \x03(\x04\x12\x0f\n\x07stalled\x18\x06 \x01(\x08\x12&\n\x05login\x18\x07 \x01(\x0b\x32\x17.sixfold.instance.Login\x12\x10\n\x08position\x18\x08 \x01(\x04\x12\x17\n\x0frefuses_readers\x18\t \x01(\t\"\xf2\x04\n\x0bStatusReply\x12\x10\n\x08instance\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\r\n\x05state\x18\x03 \x01(\t\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x0b\n\x03vdl\x18\x05 \x01(\x04\x12\x13\n\x0b\x63onnections\x18\x08 \x01(\r\x12\x13\n\x0b\x63\x61\x63he_bytes\x18\t \x01(\x04\x12\x13\n\x0bsql_address\x18\n \x01(\t\x12\x11\n\twal_bytes\x18\x0c \x01(\x04\x12(\n\x04node\x18\x0b \x03(\x0b\x32\x1a.sixfold.instance.NodeSeen\x12\x0f\n\x07version\x18\r \x01(\x04\x12\x0e\n\x06serves\x18\x0e \x01(\x08\x12\x0c\n\x04term\x18\x0f \x01(\x04\x12\x0c\n\x04\x63pus\x18\x10 \x01(\r\x12\x11\n\tlag_bytes\x18\x11 \x01(\x04\x12\x0e\n\x06lag_ms\x18\x12 \x01(\r\x12\x10\n\x08is_large\x18\x14 \x01(\x08\x12\x10\n\x08timeline\x18\x15 \x01(\r\x12\x15\n\rprivate_bytes\x18\x13 \x01(\x04\x12\x12\n\nused_bytes\x18\x16 \x01(\x04\x12\x12\n\nused_up_to\x18\x17 \x01(\x04\x12\x0f\n\x07\x66\x61ilure\x18\x18 \x01(\t\x12&\n\x05login\x18\x19 \x01(\x0b\x32\x17.sixfold.instance.Login\x12\x33\n\rstale_indexes\x18\x1a \x03(\x0b\x32\x1c.sixfold.instance.StaleIndex\x12\x11\n\tstands_by\x18\x1b \x01(\x08\x12\x13\n\x0b\x66\x65ll_behind\x18\x1c \x01(\t\x12\x37\n\x0blocal_cache\x18\x1d \x01(\x0b\x32\".sixfold.instance.LocalCacheStatusJ\x04\x08\x06\x10\x07J\x04\x08\x07\x10\x08\"y\n\x10LocalCacheStatus\x12\r\n\x05state\x18\x01 \x01(\t\x12\x0f\n\x07problem\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x04\x12\x13\n\x0blimit_bytes\x18\x04 \x01(\x04\x12\x0c\n\x04hits\x18\x05 \x01(\x04\x12\x0e\n\x06misses\x18\x06 \x01(\x04\"G\n\x08NodeSeen\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0f\n\x07read_us\x18\x03 \x01(\r\x12\x10\n\x08lost_log\x18\x05 \x01(\x08J\x04\x08\x02\x10\x03J\x04\x08\x04\x10\x05\x32\xe8\x03\n\x08Instance\x12H\n\x06Status\x12\x1f.sixfold.instance.StatusRequest\x1a\x1d.sixfold.instance.StatusReply\x12H\n\x06\x41ttend\x12\x1f.sixfold.instance.AttendRequest\x1a\x1d.sixfold.instance.StatusReply\x12T\n\nCheckpoint\x12#.sixfold.instance.CheckpointRequest\x1a!.sixfold.instance.CheckpointReply\x12N\n\x08TryStart\x12!.sixfold.instance.TryStartRequest\x1a\x1f.sixfold.instance.TryStartReply\x12N\n\x08StepDown\x12!.sixfold.instance.StepDownRequest\x1a\x1f.sixfold.instance.StepDownReply\x12R\n\x0cGetReadPoint\x12%.sixfold.instance.GetReadPointRequest\x1a\x1b.sixfold.instance.ReadPointb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/instance.proto\x12\x10sixfold.instance\x1a\x13proto/regions.proto\"\x0f\n\rStatusRequest\"\xf7\x01\n\rAttendRequest\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x0e\n\x06writer\x18\x02 \x01(\t\x12\x16\n\x0ewriter_address\x18\x03 \x01(\t\x12\x12\n\nwriter_sql\x18\x04 \x01(\t\x12\x15\n\rknown_version\x18\x05 \x01(\x04\x12\x0f\n\x07wait_ms\x18\x06 \x01(\r\x12\r\n\x05\x61lone\x18\x07 \x01(\x08\x12\x0e\n\x06renews\x18\x08 \x01(\t\x12,\n\x08\x64\x61tabase\x18\t \x01(\x0b\x32\x1a.sixfold.instance.Database\x12\x10\n\x08instance\x18\n \x01(\t\x12\x15\n\rwriter_serves\x18\x0b \x01(\x08\"~\n\x08\x44\x61tabase\x12\x0e\n\x06volume\x18\x01 \x01(\x04\x12\r\n\x05owner\x18\x02 \x01(\x04\x12\x16\n\x0etimelines_used\x18\x03 \x01(\r\x12\x0e\n\x06\x62\x65\x66ore\x18\x04 \x03(\t\x12+\n\x08standing\x18\x05 \x01(\x0b\x32\x19.sixfold.regions.Standing\"\xb4\x01\n\rSurveyRequest\x12\x0e\n\x06volume\x18\x01 \x01(\x04\x12\x0e\n\x06serial\x18\x02 \x01(\x04\x12\x41\n\tpositions\x18\x03 \x03(\x0b\x32..sixfold.instance.SurveyRequest.PositionsEntry\x12\x0e\n\x06\x61waits\x18\x04 \x01(\t\x1a\x30\n\x0ePositionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x13\n\x11\x43heckpointRequest\"\x8c\x01\n\x0f\x43heckpointReply\x12\x46\n\x0bstart_files\x18\x01 \x03(\x0b\x32\x31.sixfold.instance.CheckpointReply.StartFilesEntry\x1a\x31\n\x0fStartFilesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"\x8c\x01\n\x0fTryStartRequest\x12\x46\n\x0bstart_files\x18\x01 \x03(\x0b\x32\x31.sixfold.instance.TryStartRequest.StartFilesEntry\x1a\x31\n\x0fStartFilesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\" \n\rTryStartReply\x12\x0f\n\x07problem\x18\x01 \x01(\t\"1\n\x0fStepDownRequest\x12\x10\n\x08instance\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x04\"\x0f\n\rStepDownReply\"\'\n\x05Login\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\"<\n\nStaleIndex\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\t\x12\x0e\n\x06schema\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"\x15\n\x13GetReadPointRequest\"\xd8\x01\n\tReadPoint\x12\x0b\n\x03lsn\x18\x01 \x01(\x04\x12\x16\n\x0etimeline_epoch\x18\x02 \x01(\x04\x12\r\n\x05group\x18\x03 \x03(\r\x12\x0e\n\x06volume\x18\x05 \x01(\x04\x12\x11\n\tgroup_end\x18\x04 \x03(\x04\x12\x0f\n\x07stalled\x18\x06 \x01(\x08\x12&\n\x05login\x18\x07 \x01(\x0b\x32\x17.sixfold.instance.Login\x12\x10\n\x08position\x18\x08 \x01(\x04\x12\x17\n\x0frefuses_readers\x18\t \x01(\t\x12\x10\n\x08last_cut\x18\n \x01(\t\"\xf2\x04\n\x0bStatusReply\x12\x10\n\x08instance\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\r\n\x05state\x18\x03 \x01(\t\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x0b\n\x03vdl\x18\x05 \x01(\x04\x12\x13\n\x0b\x63onnections\x18\x08 \x01(\r\x12\x13\n\x0b\x63\x61\x63he_bytes\x18\t \x01(\x04\x12\x13\n\x0bsql_address\x18\n \x01(\t\x12\x11\n\twal_bytes\x18\x0c \x01(\x04\x12(\n\x04node\x18\x0b \x03(\x0b\x32\x1a.sixfold.instance.NodeSeen\x12\x0f\n\x07version\x18\r \x01(\x04\x12\x0e\n\x06serves\x18\x0e \x01(\x08\x12\x0c\n\x04term\x18\x0f \x01(\x04\x12\x0c\n\x04\x63pus\x18\x10 \x01(\r\x12\x11\n\tlag_bytes\x18\x11 \x01(\x04\x12\x0e\n\x06lag_ms\x18\x12 \x01(\r\x12\x10\n\x08is_large\x18\x14 \x01(\x08\x12\x10\n\x08timeline\x18\x15 \x01(\r\x12\x15\n\rprivate_bytes\x18\x13 \x01(\x04\x12\x12\n\nused_bytes\x18\x16 \x01(\x04\x12\x12\n\nused_up_to\x18\x17 \x01(\x04\x12\x0f\n\x07\x66\x61ilure\x18\x18 \x01(\t\x12&\n\x05login\x18\x19 \x01(\x0b\x32\x17.sixfold.instance.Login\x12\x33\n\rstale_indexes\x18\x1a \x03(\x0b\x32\x1c.sixfold.instance.StaleIndex\x12\x11\n\tstands_by\x18\x1b \x01(\x08\x12\x13\n\x0b\x66\x65ll_behind\x18\x1c \x01(\t\x12\x37\n\x0blocal_cache\x18\x1d \x01(\x0b\x32\".sixfold.instance.LocalCacheStatusJ\x04\x08\x06\x10\x07J\x04\x08\x07\x10\x08\"y\n\x10LocalCacheStatus\x12\r\n\x05state\x18\x01 \x01(\t\x12\x0f\n\x07problem\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x04\x12\x13\n\x0blimit_bytes\x18\x04 \x01(\x04\x12\x0c\n\x04hits\x18\x05 \x01(\x04\x12\x0e\n\x06misses\x18\x06 \x01(\x04\"G\n\x08NodeSeen\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0f\n\x07read_us\x18\x03 \x01(\r\x12\x10\n\x08lost_log\x18\x05 \x01(\x08J\x04\x08\x02\x10\x03J\x04\x08\x04\x10\x05\x32\xae\x04\n\x08Instance\x12H\n\x06Status\x12\x1f.sixfold.instance.StatusRequest\x1a\x1d.sixfold.instance.StatusReply\x12H\n\x06\x41ttend\x12\x1f.sixfold.instance.AttendRequest\x1a\x1d.sixfold.instance.StatusReply\x12T\n\nCheckpoint\x12#.sixfold.instance.CheckpointRequest\x1a!.sixfold.instance.CheckpointReply\x12N\n\x08TryStart\x12!.sixfold.instance.TryStartRequest\x1a\x1f.sixfold.instance.TryStartReply\x12N\n\x08StepDown\x12!.sixfold.instance.StepDownRequest\x1a\x1f.sixfold.instance.StepDownReply\x12R\n\x0cGetReadPoint\x12%.sixfold.instance.GetReadPointRequest\x1a\x1b.sixfold.instance.ReadPoint\x12\x44\n\x06Survey\x12\x1f.sixfold.instance.SurveyRequest\x1a\x19.sixfold.regions.Progressb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.instance_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_SURVEYREQUEST_POSITIONSENTRY']._loaded_options = None
+  _globals['_SURVEYREQUEST_POSITIONSENTRY']._serialized_options = b'8\001'
   _globals['_CHECKPOINTREPLY_STARTFILESENTRY']._loaded_options = None
   _globals['_CHECKPOINTREPLY_STARTFILESENTRY']._serialized_options = b'8\001'
   _globals['_TRYSTARTREQUEST_STARTFILESENTRY']._loaded_options = None
   _globals['_TRYSTARTREQUEST_STARTFILESENTRY']._serialized_options = b'8\001'
-  _globals['_STATUSREQUEST']._serialized_start=42
-  _globals['_STATUSREQUEST']._serialized_end=57
-  _globals['_ATTENDREQUEST']._serialized_start=60
-  _globals['_ATTENDREQUEST']._serialized_end=307
-  _globals['_DATABASE']._serialized_start=309
-  _globals['_DATABASE']._serialized_end=390
-  _globals['_CHECKPOINTREQUEST']._serialized_start=392
-  _globals['_CHECKPOINTREQUEST']._serialized_end=411
-  _globals['_CHECKPOINTREPLY']._serialized_start=414
-  _globals['_CHECKPOINTREPLY']._serialized_end=554
-  _globals['_CHECKPOINTREPLY_STARTFILESENTRY']._serialized_start=505
-  _globals['_CHECKPOINTREPLY_STARTFILESENTRY']._serialized_end=554
-  _globals['_TRYSTARTREQUEST']._serialized_start=557
-  _globals['_TRYSTARTREQUEST']._serialized_end=697
-  _globals['_TRYSTARTREQUEST_STARTFILESENTRY']._serialized_start=505
-  _globals['_TRYSTARTREQUEST_STARTFILESENTRY']._serialized_end=554
-  _globals['_TRYSTARTREPLY']._serialized_start=699
-  _globals['_TRYSTARTREPLY']._serialized_end=731
-  _globals['_STEPDOWNREQUEST']._serialized_start=733
-  _globals['_STEPDOWNREQUEST']._serialized_end=782
-  _globals['_STEPDOWNREPLY']._serialized_start=784
-  _globals['_STEPDOWNREPLY']._serialized_end=799
-  _globals['_LOGIN']._serialized_start=801
-  _globals['_LOGIN']._serialized_end=840
-  _globals['_STALEINDEX']._serialized_start=842
-  _globals['_STALEINDEX']._serialized_end=902
-  _globals['_GETREADPOINTREQUEST']._serialized_start=904
-  _globals['_GETREADPOINTREQUEST']._serialized_end=925
-  _globals['_READPOINT']._serialized_start=928
-  _globals['_READPOINT']._serialized_end=1126
-  _globals['_STATUSREPLY']._serialized_start=1129
-  _globals['_STATUSREPLY']._serialized_end=1755
-  _globals['_LOCALCACHESTATUS']._serialized_start=1757
-  _globals['_LOCALCACHESTATUS']._serialized_end=1878
-  _globals['_NODESEEN']._serialized_start=1880
-  _globals['_NODESEEN']._serialized_end=1951
-  _globals['_INSTANCE']._serialized_start=1954
-  _globals['_INSTANCE']._serialized_end=2442
+  _globals['_STATUSREQUEST']._serialized_start=63
+  _globals['_STATUSREQUEST']._serialized_end=78
+  _globals['_ATTENDREQUEST']._serialized_start=81
+  _globals['_ATTENDREQUEST']._serialized_end=328
+  _globals['_DATABASE']._serialized_start=330
+  _globals['_DATABASE']._serialized_end=456
+  _globals['_SURVEYREQUEST']._serialized_start=459
+  _globals['_SURVEYREQUEST']._serialized_end=639
+  _globals['_SURVEYREQUEST_POSITIONSENTRY']._serialized_start=591
+  _globals['_SURVEYREQUEST_POSITIONSENTRY']._serialized_end=639
+  _globals['_CHECKPOINTREQUEST']._serialized_start=641
+  _globals['_CHECKPOINTREQUEST']._serialized_end=660
+  _globals['_CHECKPOINTREPLY']._serialized_start=663
+  _globals['_CHECKPOINTREPLY']._serialized_end=803
+  _globals['_CHECKPOINTREPLY_STARTFILESENTRY']._serialized_start=754
+  _globals['_CHECKPOINTREPLY_STARTFILESENTRY']._serialized_end=803
+  _globals['_TRYSTARTREQUEST']._serialized_start=806
+  _globals['_TRYSTARTREQUEST']._serialized_end=946
+  _globals['_TRYSTARTREQUEST_STARTFILESENTRY']._serialized_start=754
+  _globals['_TRYSTARTREQUEST_STARTFILESENTRY']._serialized_end=803
+  _globals['_TRYSTARTREPLY']._serialized_start=948
+  _globals['_TRYSTARTREPLY']._serialized_end=980
+  _globals['_STEPDOWNREQUEST']._serialized_start=982
+  _globals['_STEPDOWNREQUEST']._serialized_end=1031
+  _globals['_STEPDOWNREPLY']._serialized_start=1033
+  _globals['_STEPDOWNREPLY']._serialized_end=1048
+  _globals['_LOGIN']._serialized_start=1050
+  _globals['_LOGIN']._serialized_end=1089
+  _globals['_STALEINDEX']._serialized_start=1091
+  _globals['_STALEINDEX']._serialized_end=1151
+  _globals['_GETREADPOINTREQUEST']._serialized_start=1153
+  _globals['_GETREADPOINTREQUEST']._serialized_end=1174
+  _globals['_READPOINT']._serialized_start=1177
+  _globals['_READPOINT']._serialized_end=1393
+  _globals['_STATUSREPLY']._serialized_start=1396
+  _globals['_STATUSREPLY']._serialized_end=2022
+  _globals['_LOCALCACHESTATUS']._serialized_start=2024
+  _globals['_LOCALCACHESTATUS']._serialized_end=2145
+  _globals['_NODESEEN']._serialized_start=2147
+  _globals['_NODESEEN']._serialized_end=2218
+  _globals['_INSTANCE']._serialized_start=2221
+  _globals['_INSTANCE']._serialized_end=2779
 # @@protoc_insertion_point(module_scope)

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import regions_pb2 as _regions_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -106,6 +107,7 @@ class Database(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     TIMELINES_USED_FIELD_NUMBER: _builtins.int
     BEFORE_FIELD_NUMBER: _builtins.int
+    STANDING_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     owner: _builtins.int
     """the cluster's number, if it began as a copy of another one; else 0"""
@@ -115,6 +117,8 @@ class Database(_message.Message):
     def before(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """volumes that the cluster used before: their writers may still answer clients"""
 
+    @_builtins.property
+    def standing(self) -> _regions_pb2.Standing: ...
     def __init__(
         self,
         *,
@@ -122,14 +126,70 @@ class Database(_message.Message):
         owner: _builtins.int = ...,
         timelines_used: _builtins.int = ...,
         before: _abc.Iterable[_builtins.str] | None = ...,
+        standing: _regions_pb2.Standing | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["standing", b"standing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "owner", b"owner", "timelines_used", b"timelines_used", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "owner", b"owner", "standing", b"standing", "timelines_used", b"timelines_used", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Database: _TypeAlias = Database  # noqa: Y015
+
+@_typing.final
+class SurveyRequest(_message.Message):
+    """Keep the log that other regions need, and say how far this region is. Refused unless the writer has these orders."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class PositionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    SERIAL_FIELD_NUMBER: _builtins.int
+    POSITIONS_FIELD_NUMBER: _builtins.int
+    AWAITS_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    serial: _builtins.int
+    """of the standing"""
+    awaits: _builtins.str
+    """a position: has this region reached it?"""
+    @_builtins.property
+    def positions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """of other regions, by name"""
+
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        serial: _builtins.int = ...,
+        positions: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        awaits: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits", b"awaits", "positions", b"positions", "serial", b"serial", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SurveyRequest: _TypeAlias = SurveyRequest  # noqa: Y015
 
 @_typing.final
 class CheckpointRequest(_message.Message):
@@ -371,6 +431,7 @@ class ReadPoint(_message.Message):
     LOGIN_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
     REFUSES_READERS_FIELD_NUMBER: _builtins.int
+    LAST_CUT_FIELD_NUMBER: _builtins.int
     lsn: _builtins.int
     timeline_epoch: _builtins.int
     volume: _builtins.int
@@ -380,6 +441,8 @@ class ReadPoint(_message.Message):
     """the end of the engine's log, a moment ago"""
     refuses_readers: _builtins.str
     """the setting that lets no reader follow"""
+    last_cut: _builtins.str
+    """the last promotion of another region that the writer knows of"""
     @_builtins.property
     def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -400,10 +463,11 @@ class ReadPoint(_message.Message):
         login: Global___Login | None = ...,
         position: _builtins.int = ...,
         refuses_readers: _builtins.str = ...,
+        last_cut: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "group_end", b"group_end", "login", b"login", "lsn", b"lsn", "position", b"position", "refuses_readers", b"refuses_readers", "stalled", b"stalled", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "group_end", b"group_end", "last_cut", b"last_cut", "login", b"login", "lsn", b"lsn", "position", b"position", "refuses_readers", b"refuses_readers", "stalled", b"stalled", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
