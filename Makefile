@@ -11,7 +11,7 @@ ARGS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop chaos failovers bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -101,6 +101,9 @@ sim-bugs: $(VENV)/dev-ready ## put deliberate bugs into the code; the simulation
 
 kill-loop: $(VENV)/dev-ready ## kill -9 in mid-load, fifty times: make kill-loop ARGS="--rounds 5 --kill any"
 	@$(BIN)/python -m tests.cluster.kill_loop $(ARGS)
+
+region-loop: $(VENV)/dev-ready ## switchover and promotion at 150 ms, twenty times each: make region-loop ARGS="--rounds 3"
+	@$(BIN)/python -m tests.cluster.region_loop $(ARGS)
 
 chaos: $(VENV)/plot-ready ## faults of all kinds in network namespaces, as root: make chaos ARGS="--minutes 2 --seed 7"
 	@$(BIN)/python -m tests.chaos $(ARGS)

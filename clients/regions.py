@@ -14,6 +14,9 @@ from volume.regions import Charter, Progress, Region, Reign, Standing
 
 REGIONS: Final = Service(pb.DESCRIPTOR)
 
+FIRST_STANDING: Final = "follow"
+"""A file in the folder of a new follower's control plane, which takes it into its metadata: a Standing message."""
+
 _NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
 
 

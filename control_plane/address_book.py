@@ -5,7 +5,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from control_plane.metadata.metadata import Metadata
-from volume.endpoint import WRITER_ENDPOINT, Endpoint, Target
+from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, Endpoint, Target
+from volume.ids import MAIN_VOLUME
+from volume.regions import Charter
 
 
 class AddressBook:
@@ -14,6 +16,8 @@ class AddressBook:
         """Grows with every change."""
         self._targets: dict[str, tuple[Target, ...]] = {}
         """By cluster."""
+        self._primary = ""
+        """The region that this one follows."""
         self._metadata = metadata
         self._changed = asyncio.Event()
 
@@ -23,12 +27,28 @@ class AddressBook:
             self._targets[cluster] = tuple(targets)
             self.note_change()
 
+    def lead_to_primary(self, charter: Charter | None) -> None:
+        """Let the first cluster's endpoint lead to another region; with None, leave it to the own writer.
+
+        Clients wait until the primary has begun. Before that, its endpoint may still lead back here.
+        """
+        self._primary = charter.primary.name if charter else ""
+        addresses = [charter.primary.sql] if charter and charter.reign.begun else []
+        self._targets[PRIMARY_REGION] = tuple(Target(self._primary, each, True, True, PRIMARY_REGION) for each in addresses)
+        self.note_change()
+
     def targets(self) -> list[Target]:
         return [target for of_cluster in self._targets.values() for target in of_cluster]
 
     async def endpoints(self) -> list[Endpoint]:
         """The endpoints that need a relay."""
-        return [each for each in await self._metadata.endpoints() if each.name != WRITER_ENDPOINT]
+        found = []
+        for each in await self._metadata.endpoints():
+            if each.name != WRITER_ENDPOINT:
+                found.append(each)
+            elif each.cluster == MAIN_VOLUME and self._primary:
+                found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
+        return found
 
     async def writer_address(self, cluster: str) -> str:
         """The cluster endpoint. Without one, the present writer's own address; empty if there is no writer."""

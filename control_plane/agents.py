@@ -7,6 +7,7 @@ from archive.recipes import Recipe
 from proto.archive_pb2 import ObjectAccess
 from runtime.object_access import Access
 from clients.instance import INSTANCE
+from clients.regions import standing_message
 from clients.storage import StorageClient
 from control_plane.decisions.fork_points import Bound, Found
 from control_plane.decisions.membership import Joined
@@ -181,6 +182,7 @@ class Agents:
                 owner=orders.database.owner,
                 timelines_used=orders.database.histories_used,
                 before=orders.database.before,
+                standing=standing_message(orders.database.standing),
             ),
         )
         return await INSTANCE.ask(self._transport, instance.address, request, InstanceReport, timeout_s)

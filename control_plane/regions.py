@@ -14,6 +14,7 @@ from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from runtime.transport import Transport
+from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, LsnCollected, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.regions import Progress, Region, Standing
@@ -73,7 +74,7 @@ class Regions:
 
     async def change(self, rule: Callable[[Standing], Standing]) -> Standing:
         """Record the next standing. It takes effect even if the caller is cancelled."""
-        return await asyncio.shield(self._change(rule))
+        return await uninterrupted(self._change(rule))
 
     async def _change(self, rule: Callable[[Standing], Standing]) -> Standing:
         state = await self._metadata.change(lambda state: rules.with_standing(state, rule(state.standing)))
@@ -134,7 +135,7 @@ class Regions:
         raise VolumeBusy("the cluster has no writer yet")
 
     async def user(self) -> str:
-        """The role with which followers can log in to this region. Raises VolumeError if none can follow."""
+        """The role with which followers can log in to this region."""
         writer = await self.writer()
         seen = self._clusters.failover_of(MAIN_VOLUME).attendance.seen.get(writer.id)
         if seen is None or seen.report is None or not seen.report.serves:

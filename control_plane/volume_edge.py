@@ -8,6 +8,7 @@ from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound, Landin
 from control_plane.decisions.kept_history import Moment, forkable_from, time_of
 from control_plane.decisions.model import PlacedVolume, SegmentReport
 from control_plane.decisions.rules import check_name
+from control_plane.decisions.regions import refuse_backtrack
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from proto import control_pb2 as pb
@@ -58,6 +59,7 @@ class VolumeEdge:
 
     async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
         """Runs to its end even if the caller goes away."""
+        refuse_backtrack((await self._metadata.state()).standing, request.cluster or MAIN_VOLUME)
         landing, appointment, left_s = await uninterrupted(
             self._clusters.backtrack(request.cluster or MAIN_VOLUME, request.time_us)
         )

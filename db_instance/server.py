@@ -130,6 +130,7 @@ class InstanceService:
             reply.private_bytes = life.private_bytes
             reply.is_large = life.is_large
         if isinstance(life, Writer) and (volume := life.volume) is not None:
+            reply.follows = life.database.standing.follows
             reply.epoch = volume.epoch
             reply.timeline = life.activity.history
             reply.vdl = volume.vdl

@@ -5,20 +5,21 @@ import asyncio
 import random
 import sys
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from clients.control import endpoints_after
 from endpoints.choice import in_order
-from endpoints.relay import Relay
+from endpoints.relay import RegionRelay, Relay
 from runtime import events
 from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.lifecycle import run
 from runtime.socket_transport import SocketTransport
 from runtime.transport import Transport
-from volume.endpoint import Endpoint, Target
+from volume.endpoint import PRIMARY_REGION, Endpoint, Target
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -26,6 +27,8 @@ log = events.get_logger("endpoints")
 
 _AGAIN_S: Final = (0.2, 2.0)
 """The first and the longest pause between two tries to ask the control plane."""
+
+_TRIES: Final = 5
 
 
 class Endpoints:
@@ -63,9 +66,10 @@ class Endpoints:
         for endpoint in endpoints:
             if endpoint in self._relays:
                 continue
-            relay = Relay(endpoint.address, partial(self._choose, endpoint))
+            kind = RegionRelay if endpoint.cluster == PRIMARY_REGION else Relay
+            relay = kind(endpoint.address, partial(self._choose, endpoint))
             try:
-                await relay.start()
+                await (_start_when_free(relay) if kind is RegionRelay else relay.start())
             except OSError as error:
                 log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
                 continue
@@ -74,6 +78,15 @@ class Endpoints:
 
     def _choose(self, endpoint: Endpoint, connections: Counter[str]) -> list[Target]:
         return in_order(endpoint, self._targets, connections)
+
+
+async def _start_when_free(relay: Relay) -> None:
+    """The writer holds the cluster endpoint until its engine has ended."""
+    for _ in range(_TRIES):
+        with suppress(OSError):
+            return await relay.start()
+        await asyncio.sleep(_AGAIN_S[0])
+    await relay.start()
 
 
 async def serve(control: str, names: str, stopping: asyncio.Event) -> int:

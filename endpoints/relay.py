@@ -20,6 +20,7 @@ _PATIENCE_S: Final = 10.0
 """How long a new client waits for an instance that answers: a failover takes a few seconds."""
 
 _AGAIN_S: Final = 0.2
+_LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
 
 
 class _Half(asyncio.Protocol):
@@ -233,3 +234,20 @@ class Relay:
         else:
             client.join(server)
         return True
+
+
+class RegionRelay(Relay):
+    """Leads to the primary region, which may trust the relay's address. So only clients of this machine get through."""
+
+    async def close(self) -> None:
+        """No session may go on with a region that is not the primary any more."""
+        for client in [each for clients in self._clients.values() for each in clients]:
+            client.transport.close()
+        await super().close()
+
+    async def _connect(self, client: _Client) -> None:
+        if client.host in _LOCAL_HOSTS:
+            await super()._connect(client)
+        else:
+            events.warning("endpoint.refused", client=client.host, reason="it must connect to the primary itself")
+            client.transport.close()

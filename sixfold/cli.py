@@ -32,6 +32,7 @@ COMMANDS: Final = {
         "clusters": ["clone", "backtrack", "snapshot", "clusters", "delete", "window"], "restore": ["restore"]
     },
     "Backup": {"backup": ["backup"]},
+    "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote", "leave"]},
     "Storage nodes": {
         "nodes": ["add-node", "drain", "remove-node"],
         "scrub": ["scrub"],

@@ -15,6 +15,9 @@ from clients.restores import RESTORES
 from proto.archive_pb2 import ObjectAccess
 from proto.restore_pb2 import RestoreReply, RestoreRequest
 from runtime.object_access import Access
+from clients.regions import REGIONS, standing_from
+from proto import regions_pb2
+from volume.regions import Standing
 from clients.service import Reply
 from control_plane.decisions.model import Appointment, Instance, InstanceReport
 from launcher.plan import Wanted
@@ -191,6 +194,10 @@ class ControlClient:
 
     def set_backup(self, request: SetBackupRequest) -> None:
         self._run(lambda transport: BACKUP.ask(transport, self._address, request, SetBackupReply, SLOW_S_MAX))
+    def ask_region(self, request: Message) -> Standing:
+        """`request`: one of proto/regions.proto."""
+        reply, address = regions_pb2.Standing, self._address
+        return standing_from(self._run(lambda it: REGIONS.ask(it, address, request, reply, 2 * SLOW_S_MAX)))
 
     def shutdown(self) -> None:
         self._call(pb.ShutdownRequest(), pb.ShutdownReply, SLOW_S_MAX)

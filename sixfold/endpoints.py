@@ -13,6 +13,7 @@ from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.region_status import follows
 from volume.endpoint import READER_ENDPOINT, Endpoint
 from volume.ids import MAIN_VOLUME
 
@@ -78,7 +79,8 @@ def _table(cluster: str, client: ControlClient) -> Table:
     if not here and cluster != MAIN_VOLUME:
         raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
     writer = next((each.id for each in here if each.writes), "no writer")
-    table.add_row("cluster", client.status(cluster).endpoint, writer)
+    found = client.status(cluster)
+    table.add_row("cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer)
     for endpoint in endpoints:
         if endpoint.cluster == cluster:
             readers = readers_or_writer(in_order(endpoint, here, {}))

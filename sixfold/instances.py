@@ -10,6 +10,7 @@ from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.ready import until_writer_serves, wait_until_ready
+from sixfold.region_status import changes_of_primary
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_LAST, TIER_USUAL
 
@@ -67,10 +68,12 @@ def failover(
 
 
 def events(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = MAIN_VOLUME) -> None:
-    """Show each change of the writer: when, why, and how long clients had none."""
+    """Show each change of the writer and of the primary region: when, why, and how long clients had none."""
     with ControlClient(control_address(dir, control)) as client:
         writers = client.writers(cluster)
+        lines = changes_of_primary(client.status(cluster).regions)
     for each in reversed(writers):
-        when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(each.lost_at_s))
         took = "not yet" if each.served_at_s is None else f"{each.served_at_s - each.lost_at_s:.1f} s"
-        console.out(f"{when}  {each.writer:6} writes  {took:>8}  {each.reason}")
+        lines.append((each.lost_at_s, f"{each.writer:6} writes  {took:>8}  {each.reason}"))
+    for time_s, line in sorted(lines, key=lambda each: each[0]):
+        console.out(f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(time_s))}  {line}")

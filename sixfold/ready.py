@@ -9,6 +9,7 @@ from proto import status_pb2 as pb
 from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
+from sixfold.region_status import is_halted
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -79,7 +80,7 @@ def problem_of(folder: ClusterFolder, process: pb.Process, found: pb.ClusterStat
 def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
     """Why a process cannot be used yet; empty if it can."""
     state = process.state
-    if state == "running" and process.role == "instance":
+    if state == "running" and process.role == "instance" and not is_halted(found):
         own = (
             "ok" if each.report.stands_by else each.state for each in found.instances if each.id == process.id
         )

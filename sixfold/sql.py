@@ -77,6 +77,9 @@ def _server(
         for each in instances:
             if each.report.state == "ok" and each.report.role == "reader":
                 return each.report.sql_address, login
+        for each in instances:
+            if each.report.state == "ok" and each.report.follows:
+                return each.report.sql_address, login
         raise CommandFailed("no reader answers: `sixfold add-reader` starts one")
     if instance is None:
         return endpoint, login

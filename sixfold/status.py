@@ -22,6 +22,7 @@ from proto.archive_pb2 import BackupStatus
 from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.region_status import region_notes, regions_table
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES
@@ -130,6 +131,8 @@ def draw(found: pb.ClusterStatus) -> None:
     console.print(processes_table(found.processes, found.nodes))
     if found.instances:
         console.print(instances_table(found.instances))
+    if found.HasField("regions"):
+        console.print(regions_table(found.regions))
     if found.segments:
         console.print(_segments(found.segments))
     if found.changes:
@@ -168,6 +171,7 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
     lines += [without_read_quorum(group) for group in found.without_read_quorum]
     lines += [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
     texts = [Text(line, style="red") for line in lines]
+    texts += region_notes(found.regions)
     texts += _restore_lines(found.restore)
     for each in found.instances:
         if each.report.fell_behind:
@@ -234,7 +238,7 @@ def instances_table(instances: Sequence[pb.Instance]) -> Table:
         reads = each.report.role == "reader"
         table.add_row(
             each.id,
-            each.report.role,
+            "follower" if each.report.follows else each.report.role,
             str(each.tier),
             each.report.sql_address,
             str(each.report.connections),

@@ -25,6 +25,7 @@ from sixfold.locales import parse_locale
 from sixfold.options import DEFAULT_DIR, Dir
 from sixfold.psql import how_to_connect, how_to_type, login_of
 from sixfold.ready import did_not_start, problem_of
+from sixfold.region_status import follows
 from sixfold.settings import Settings, changes, check_ports, check_postgres, prepare
 from sixfold.status import status_of, warnings
 from sixfold.stop import kill_moved, running, stop
@@ -242,7 +243,7 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                 if problems.get(process.id) == "" and process.id not in shown:
                     shown.add(process.id)
                     console.out(f"  {process.id:9} {process.az or '-':4} {process.sql or process.address}")
-            if not any(problems.values()):
+            if not any(problems.values()) and not (found and follows(found)):  # its primary may be away
                 spinner.update("waiting for the first statement")
                 problems = {spec.instances[0].id: _sql_problem(spec)}
             waits_for = [f"{id} {problem}" for id, problem in problems.items() if problem]

@@ -9,6 +9,9 @@ READER_ENDPOINT: Final = "reader"
 WRITER_ENDPOINT: Final = "~writer"
 """The name of the cluster endpoint. The writer listens there itself, so the endpoints' process never hears of it."""
 
+PRIMARY_REGION: Final = "~primary"
+"""In a following region the cluster endpoint is a relay. It leads to a cluster of this name."""
+
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:

@@ -8,7 +8,8 @@ from control_plane.decisions.model import Appointment, Backup, Instance, Node, P
 from volume.database import Database
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
-from volume.ids import VolumeId
+from volume.ids import MAIN_VOLUME, VolumeId
+from volume.regions import Standing
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +40,8 @@ class State:
     endpoints: tuple[Endpoint, ...] = ()
     records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
     backups: tuple[Backup, ...] = ()
+    standing: Standing = Standing()
+    """Of the first cluster, among the regions of a global database."""
 
     def record(self, name: str) -> VolumeRecord:
         for each in self.records.values():
@@ -75,4 +78,5 @@ class State:
         before: list[str] = []
         while earlier.before and (earlier := self.records[earlier.before]).volume.name not in before:
             before.append(earlier.volume.name)
-        return Database(record.volume.id, record.owner, record.histories_used, tuple(before))
+        standing = self.standing if name == MAIN_VOLUME else Standing()
+        return Database(record.volume.id, record.owner, record.histories_used, tuple(before), standing)

@@ -71,6 +71,7 @@ PROTO_EDGES: Final = {
     "control_plane/server.py",
     "control_plane/volume_edge.py",
     "control_plane/agents.py",
+    "control_plane/region_edge.py",
     "control_plane/restore_edge.py",
     "control_plane/backup/edge.py",
     "control_plane/backup/nodes.py",

@@ -1,0 +1,115 @@
+"""`sixfold follow`: starts a cluster that begins as a backup, and then follows the cluster that the backup is of."""
+
+import asyncio
+import os
+import time
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from archive.recipes import recipe_at
+from archive.store import Archive
+from clients.regions import FIRST_STANDING
+from launcher.local_cluster import ClusterFolder
+from proto import regions_pb2 as pb
+from runtime.object_access import access_from_environment
+from runtime.objects import open_objects
+from sixfold.console import console
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.hints import command
+from sixfold.layout import BASE_PORT, cluster_spec
+from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.region_urls import parse_region
+from sixfold.regions import until_regions
+from sixfold.restore import restore_from
+from sixfold.settings import Settings, check_ports, check_postgres
+from sixfold.up import BasePort, Postgres, Set, checked_settings
+from volume.errors import PeerUnavailable, VolumeError
+from volume.ids import MAIN_VOLUME
+from volume.regions import Region, Standing
+
+_BACKUP_S: Final = 20.0
+_LOOK_S: Final = 0.5
+
+
+def follow(
+    cluster_url: Annotated[str, typer.Argument(metavar="CLUSTER_URL", help="The primary: HOST:PORT, or its URL.")],
+    backup: Annotated[str, typer.Option("--from", metavar="URL", help="The primary's backup.")],
+    name: Annotated[str, typer.Option(metavar="REGION", help="This region's name; by default region2, ...")] = "",
+    primary_name: Annotated[str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")] = "",
+    own_url: Annotated[
+        str | None, typer.Option(metavar="URL", help="Where other regions reach this one; by default its endpoint.")
+    ] = None,
+    readers: Annotated[int, typer.Option(min=0, max=15, help="Start this many readers.")] = 0,
+    dir: Dir = DEFAULT_DIR,
+    base_port: BasePort = None,
+    set: Set = None,
+    postgres: Postgres = None,
+) -> None:
+    """Start another region in an empty folder: a cluster that follows the primary.
+
+    Its reader endpoint answers reads, and its cluster endpoint leads to the primary.
+    """
+    began_s, folder, spec = time.monotonic(), ClusterFolder(dir), cluster_spec(base_port or BASE_PORT)
+    primary, own = parse_region(primary_name, cluster_url), parse_region(name, own_url or spec.endpoint)
+    settings = Settings(None, base_port, postgres and str(Path(postgres).resolve()), checked_settings(set), readers)
+    if folder.exists():
+        raise CommandFailed(f"{folder.path} has a cluster already: choose an empty --dir for the new region")
+    check_ports(spec, ())
+    check_postgres(folder, settings)
+    standing = _join(primary, own, backup)
+    file = folder.data_dir(spec.control.id) / FIRST_STANDING
+    try:
+        _save(standing, file)
+        restore_from(backup, MAIN_VOLUME, dir, settings)
+        with ControlClient(spec.control.address) as client:
+            until_regions(client, _streams, f"is the backup a recent one of {primary.sql}? Nothing arrives")
+    except (CommandFailed, VolumeError, OSError) as error:
+        if not folder.exists():
+            file.unlink(missing_ok=True)
+        undo = command("leave", standing.own, dir=dir, control=primary.control)
+        raise CommandFailed(f"{error}. The primary keeps log for {standing.own} until `{undo}`") from error
+    console.out(f"{standing.own} follows {primary.sql}, after {time.monotonic() - began_s:.1f} s.")
+    console.out(f"  {spec.process('endpoints').address} answers reads")
+    console.out(f"  {spec.endpoint} leads to the primary")
+    console.out(f"  {command('regions', dir=dir)}")
+
+
+def _join(primary: Region, own: Region, backup: str) -> Standing:
+    """The primary keeps its log from now on, so the backup must reach this moment."""
+    asyncio.run(_until_backed_up(backup, 0.0))  # refuse a wrong backup before anything changes
+    joined_s = time.time()
+    try:
+        with ControlClient(primary.control) as client:
+            request = pb.JoinRequest(region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)))
+            standing = client.ask_region(request)
+    except PeerUnavailable as error:
+        raise CommandFailed(
+            f"no control plane answers at {primary.control}: start the primary, or add ?control=HOST:PORT to its URL"
+        ) from error
+    # An older backup may still do: the primary may have been idle since.
+    with console.status("waiting for the backup's next upload"), suppress(TimeoutError):
+        asyncio.run(asyncio.wait_for(_until_backed_up(backup, joined_s), _BACKUP_S))
+    return standing
+
+
+async def _until_backed_up(url: str, time_s: float) -> None:
+    archive = Archive(open_objects(access_from_environment(url)))
+    while (await recipe_at(archive, await archive.index(), None)).mark.time_us < 1e6 * time_s:
+        await asyncio.sleep(_LOOK_S)
+
+
+def _save(standing: Standing, path: Path) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("wb") as file:
+        file.write(pb.Standing(**asdict(standing)).SerializeToString())
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def _streams(found: pb.GlobalStatus) -> bool:
+    return any(each.name == found.own and each.state == "ok" for each in found.members)

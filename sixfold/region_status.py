@@ -1,0 +1,60 @@
+"""What commands show about the regions of a global database."""
+
+from datetime import UTC, datetime
+
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from proto.regions_pb2 import GlobalStatus
+from proto.status_pb2 import ClusterStatus
+
+
+def follows(found: ClusterStatus) -> bool:
+    return found.regions.own != found.regions.primary
+
+
+def is_halted(found: ClusterStatus) -> bool:
+    """May the instances wait for an operator, or for a promoted region that has not begun?"""
+    regions = found.regions
+    return follows(found) and bool(regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun))
+
+
+def regions_table(regions: GlobalStatus) -> Table:
+    table = Table("region", "role", "SQL", "lag", "state", box=box.SIMPLE_HEAD)
+    for each in regions.members:
+        table.add_row(
+            f"{each.name} (this)" if each.name == regions.own else each.name,
+            each.role,
+            each.sql,
+            f"{each.lag_s:.2f} s" if each.HasField("lag_s") else "-",
+            Text(each.state, style="green" if each.state == "ok" else "yellow"),
+        )
+    return table
+
+
+def region_notes(regions: GlobalStatus) -> list[Text]:
+    notes = []
+    if regions.trouble:
+        way_out = "Run `sixfold follow` with an empty --dir, or go on alone with `sixfold leave`."
+        notes.append(Text(f"{regions.own} cannot follow: {regions.trouble}. {way_out}", style="red"))
+    if any(each.holds_commits for each in regions.members):
+        why = f"no follower is within {regions.max_lag_s:g} s of {regions.primary}"
+        notes.append(Text(f"Commits wait: {why}. `sixfold regions --max-lag off` lets them go on.", style="red"))
+    for name in regions.lost:
+        how = f"`sixfold restore {name} NEW` opens it, `sixfold delete {name}` frees its space"
+        notes.append(Text(f"The snapshot {name} has what a promotion left behind here: {how}.", style="yellow"))
+    return notes
+
+
+def changes_of_primary(regions: GlobalStatus) -> list[tuple[float, str]]:
+    """The time of each, and a line about it."""
+    lines = []
+    for each in regions.reigns:
+        how = f"promoted with all commits up to {exact_time(each.cut_s)}" if each.cut_s else "a switchover"
+        lines.append((each.since_s, f"{each.primary} is the primary: {how if each.term > 1 else 'the first one'}"))
+    return lines
+
+
+def exact_time(time_s: float) -> str:
+    return datetime.fromtimestamp(time_s, UTC).astimezone().isoformat(" ", "milliseconds")

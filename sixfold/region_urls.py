@@ -1,0 +1,31 @@
+"""The URL of a cluster, which says where other regions reach it."""
+
+from typing import Final
+from urllib.parse import parse_qs, urlsplit
+
+from runtime.addresses import host_and_port
+from sixfold.errors import CommandFailed
+from sixfold.layout import BASE_PORT, cluster_spec
+from volume.regions import Region
+
+_SCHEMES: Final = ("", "postgresql", "postgres", "sixfold")
+
+
+def parse_region(name: str, url: str) -> Region:
+    """Raises CommandFailed. The error never repeats the URL, which may have a password."""
+    try:
+        parts = urlsplit(url.strip() if "://" in url else f"//{url.strip()}")
+        if parts.scheme not in _SCHEMES or not parts.hostname or " " in parts.hostname:
+            raise ValueError
+        host, port = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname, parts.port or BASE_PORT
+        query = parse_qs(parts.query)
+        control = query.get("control", [str(host_and_port(cluster_spec(port).control.address)[1])])[-1]
+        control = f"{host}:{control}" if control.isdecimal() else control
+        host_and_port(control)
+    except ValueError:
+        raise CommandFailed(
+            "name a cluster as HOST:PORT, or by the URL that `sixfold up` prints: postgresql://sixfold@127.0.0.1:5440/main"
+        ) from None
+    if parts.password or "password" in query:
+        raise CommandFailed("leave the password out of the URL: regions reach each other on loopback, or through a tunnel")
+    return Region(name.strip().lower(), f"{host}:{port}", control)

@@ -1,0 +1,133 @@
+"""`sixfold regions`, `switchover`, `promote` and `leave`: commands about a global database."""
+
+import json
+import time
+from collections.abc import Callable
+from typing import Annotated, Final
+
+import typer
+
+from clients.as_json import json_object
+from proto import regions_pb2 as pb
+from sixfold.console import console
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.ready import READY_S_MAX, look
+from sixfold.region_status import exact_time, region_notes, regions_table
+from sixfold.times import parse_length
+from volume.regions import Reign, Standing
+
+_NO_LIMIT: Final = ("off", "none")
+
+
+def regions(
+    max_lag: Annotated[
+        str | None,
+        typer.Option(metavar="LENGTH", help="Let commits wait while every follower is further behind: '20 s', or off."),
+    ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Show the primary region, its followers and their lag, or limit the lag."""
+    with ControlClient(control_address(dir, control)) as client:
+        if max_lag is not None:
+            client.ask_region(pb.LimitLagRequest(max_lag_s=parse_limit(max_lag)))
+        found = client.status().regions
+    if as_json:
+        typer.echo(json.dumps(json_object(found)))
+    elif not found.members:
+        console.out("This cluster has no other regions; `sixfold follow` starts one.")
+    else:
+        console.print(regions_table(found))
+        if found.max_lag_s:
+            console.out(f"The lag is limited to {found.max_lag_s:g} s.")
+        for note in region_notes(found):
+            console.print(note, soft_wrap=True)
+
+
+def parse_limit(text: str) -> float:
+    """Seconds; 0 for no limit. A limit of zero is refused: it would promise that nothing can be lost."""
+    text = text.strip().lower()
+    if text in _NO_LIMIT:
+        return 0.0
+    if seconds := parse_length(f"{text} s" if text[-1:].isdecimal() else text).total_seconds():
+        return seconds
+    raise CommandFailed("choose a limit of the lag of at least 1 second, or off")
+
+
+def switchover(
+    to: Annotated[
+        str | None, typer.Option(metavar="REGION", help="The new primary; by default this region, or its only follower.")
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Make a following region the primary. No commit is lost, and the old primary follows."""
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        reign = _until_begun(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
+    console.out(f"{reign.primary} is the primary now, after {time.monotonic() - began_s:.1f} s. No commit is lost.")
+
+
+def promote(
+    force: Annotated[bool, typer.Option("--force", help="Even if the primary answers.")] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Make this region the primary, because the old one is lost. Its last commits may be missing.
+
+    When the old primary is back, it keeps those commits in a snapshot, and follows.
+    """
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        before = client.status().regions
+        standing = client.ask_region(pb.PromoteRequest(force=force))
+        reign = _until_begun(client, standing)
+    console.out(f"{reign.primary} is the primary now, after {time.monotonic() - began_s:.1f} s.")
+    console.out(
+        f"It has all that {before.primary} committed up to {exact_time(reign.cut_s)},"
+        f" {max(0.0, reign.since_s - reign.cut_s):.1f} s before the promotion. Later commits are lost here."
+    )
+    console.out(f"When {before.primary} is back, it keeps them in a snapshot, and follows. Until then, keep clients away from it.")
+    if before.max_lag_s and standing.charter and not standing.charter.max_lag_s:
+        console.out("The limit of the lag is off now, because no follower is left.")
+
+
+def leave(
+    region: Annotated[
+        str | None, typer.Argument(metavar="[REGION]", help="Remove this follower instead: one that is gone for good.")
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Stop following, for good. This cluster keeps its data, and accepts writes of its own."""
+    with ControlClient(control_address(dir, control)) as client:
+        last = client.ask_region(pb.LeaveRequest(region=region or ""))
+    if region and region != last.own:
+        console.out(f"{region} is removed. If it still runs, it answers reads with old data until `sixfold leave` there.")
+        return
+    console.out(f"{last.own} has left, and accepts writes of its own.")
+    if last.charter and last.charter.region(last.own):
+        console.out(f"{last.charter.primary.name} did not answer, and still keeps log for it: run `sixfold leave {last.own}` there.")
+
+
+def _until_begun(client: ControlClient, standing: Standing) -> Reign:
+    assert standing.charter is not None
+    reign = standing.charter.reign
+    until_regions(
+        client,
+        lambda found: any(each.id == reign.id and each.begun for each in found.reigns),
+        f"{reign.primary} is the primary, but does not answer clients yet",
+    )
+    return reign
+
+
+def until_regions(client: ControlClient, condition: Callable[[pb.GlobalStatus], bool], failure: str) -> None:
+    give_up_at = time.monotonic() + READY_S_MAX
+    while not condition(found := look(client).regions):
+        if found.trouble or time.monotonic() > give_up_at:
+            states = "; ".join(f"{each.name}: {each.state}" for each in found.members)
+            raise CommandFailed(f"{failure} ({found.trouble or states})")
+        client.until_news()

@@ -1,0 +1,117 @@
+"""Real clusters that are regions of one database, and all SQL that their tests use."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+
+from tests.cluster.real_cluster import Cluster
+from tests.harness.distance import Distance
+
+Refused: Final = psycopg.Error
+
+_FAR, _FAR_CONTROL, _CONTROL = 8, 18, 10
+"""Counted from a cluster's first port. The cluster does not use the first two."""
+
+
+class Rows:
+    """A session with a table of numbers."""
+
+    def __init__(self, port: int) -> None:
+        where = f"host=127.0.0.1 port={port} user=sixfold dbname=main connect_timeout=15"
+        self._connection = psycopg.connect(where, autocommit=True)
+
+    def __enter__(self) -> "Rows":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._connection.close()
+
+    def create(self) -> None:
+        self._connection.execute("CREATE TABLE numbers (n bigint PRIMARY KEY)")
+
+    def add(self, number: int) -> None:
+        self._connection.execute("INSERT INTO numbers VALUES (%s)", [number])
+
+    def above(self, number: int) -> set[int]:
+        return {n for (n,) in self._connection.execute("SELECT n FROM numbers WHERE n > %s", [number])}
+
+    def waiting_commits(self) -> int:
+        return self._connection.execute("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'").rowcount
+
+    def kept_logs(self) -> int:
+        return self._connection.execute("SELECT 1 FROM pg_replication_slots").rowcount
+
+    def check_index(self) -> None:
+        self._connection.execute("CREATE EXTENSION IF NOT EXISTS amcheck")
+        self._connection.execute("SELECT bt_index_check('numbers_pkey', true)")
+
+
+class RealRegion(Cluster):
+    def __init__(self, folder: Path, one_way_s: float) -> None:
+        folder.mkdir()
+        super().__init__(folder)
+        self.name = folder.name
+        self.url = f"127.0.0.1:{self.port + _FAR}"
+        ports = {self.port + _FAR: self.port, self.port + _FAR_CONTROL: self.port + _CONTROL}
+        self.way_in = Distance(ports, one_way_s)
+
+    def writing(self) -> Rows:
+        return Rows(self.port)
+
+    def reading(self) -> Rows:
+        return Rows(self.port + 1)
+
+    def add(self, number: int) -> None:
+        with self.writing() as rows:
+            rows.add(number)
+
+    def numbers(self) -> set[int] | None:
+        """What the reader endpoint answers; None if it does not."""
+        try:
+            with self.reading() as rows:
+                return rows.above(0)
+        except Refused:
+            return None
+
+    def numbers_in(self, *options: str) -> set[int]:
+        return set(map(int, self.must("sql", *options, "COPY numbers TO STDOUT").split()))
+
+    def until_it_has(self, numbers: set[int]) -> None:
+        self.until(lambda: self.numbers() == numbers)
+
+    def regions(self) -> dict[str, Any]:
+        return self.status()["regions"] or {}
+
+    def follows(self, primary: "RealRegion") -> bool:
+        found = self.regions()
+        states = {each["name"]: each["state"] for each in found.get("members", ())}
+        return found.get("primary") == primary.name and states[self.name] == states[primary.name] == "ok"
+
+
+def cut(regions: list[RealRegion], *, is_cut: bool = True) -> None:
+    for each in regions:
+        each.way_in.is_cut = is_cut
+
+
+@contextmanager
+def global_database(folder: Path, count: int, one_way_s: float = 0.0, readers: int = 0) -> Iterator[list[RealRegion]]:
+    """The first region is the primary, and has an empty table."""
+    backup, regions = str(folder / "backup"), list[RealRegion]()
+    with ExitStack() as stack:
+        for number in range(1, count + 1):
+            region = RealRegion(folder / f"region{number}", one_way_s)
+            stack.callback(region.way_in.close)
+            stack.callback(region.down)
+            options = ("--base-port", str(region.port), "--readers", str(readers))
+            if regions:
+                region.must("follow", regions[0].url, "--from", backup, "--own-url", region.url, *options)
+            else:
+                region.must("up", "--detach", *options)
+                with region.writing() as rows:
+                    rows.create()
+                region.must("backup", backup)
+            regions.append(region)
+        yield regions

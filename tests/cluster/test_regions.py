@@ -1,0 +1,124 @@
+"""Real clusters that follow each other. region_loop.py repeats switchover and promotion under load."""
+
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from tests.cluster.real_regions import cut, global_database
+
+
+def test_switchover_promotion_and_the_way_back(tmp_path: Path) -> None:
+    with global_database(tmp_path, 2) as (one, two):
+        two.add(1)  # reaches the primary
+        assert "region2 is the primary" in two.must("switchover")
+        two.add(2)
+        one.until_it_has({1, 2})
+
+        cut([one, two])
+        two.add(3)
+        assert "all that region2 committed up to" in one.must("promote")
+        one.add(4)
+        cut([one, two], is_cut=False)
+        two.until_it_has({1, 2, 4})
+        assert two.regions()["lost"] == ["lost-3"]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_a_third_region_follows_each_primary(tmp_path: Path) -> None:
+    with global_database(tmp_path, 3) as (one, two, three):
+        assert "name one of its followers (region2, region3)" in one.run("switchover").stderr
+        three.must("switchover", "--to", "region2")
+        three.add(1)
+        for each in (one, three):
+            each.until_it_has({1})
+
+        one.down()
+        two.add(2)
+        three.until_it_has({1, 2})  # it is ahead of the region that will be promoted
+        two.kill_everything()
+        one.up()
+        one.must("promote")
+        one.add(3)
+        three.until_it_has({1, 3})
+        three.must("switchover")
+        two.up()  # it has missed two changes
+        assert 2 not in (two.numbers() or ())
+        two.add(4)
+        for each in (one, two, three):
+            each.until_it_has({1, 3, 4})
+        two.must("restore", "lost-4", "old")
+        assert two.numbers_in("--cluster", "old") == {1, 2}
+        assert "region1 is the primary: promoted" in two.must("events")
+
+        three.must("leave", "region1")
+        one.until(lambda: "removed" in one.regions()["trouble"])
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_failovers_copies_a_limit_and_leaving(tmp_path: Path) -> None:
+    with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, readers=1) as (one, two):
+        for number, region in enumerate((one, two), 1):
+            region.kill("db1")
+            region.until(lambda it=region: any(i.get("role") == "writer" and i["id"] == "db2" and i["state"] == "ok" for i in it.status()["instances"]))
+            region.start("db1")
+            region.until(lambda it=region: all(each["state"] == "ok" for each in it.status()["instances"]))
+            region.must("failover")
+            two.add(number)
+        two.until_it_has({1, 2})
+        two.until(lambda: two.follows(one))
+        assert "`sixfold switchover` loses nothing" in two.run("promote").stderr
+        with urlopen(f"http://{two.spec().control.metrics}/metrics") as metrics:
+            assert b'sixfold_region_lag_seconds{region="region2"}' in metrics.read()
+        for each in (one, two):
+            assert "sixfold clone NEW --at" in each.run("backtrack", "1 second ago").stderr
+            assert each.numbers_in("--at", "now") == {1, 2}
+
+        two.must("regions", "--max-lag", "1s")
+        cut([one, two])
+        pool.submit(one.add, 3)
+        one.until(lambda: one.regions()["members"][0]["holds_commits"])
+        held = pool.submit(one.add, 4)
+        with one.writing() as rows:
+            one.until(lambda: rows.waiting_commits() > 0)
+        assert "Commits wait" in one.must("status") and not held.done()
+        cut([one, two], is_cut=False)
+        held.result()
+        two.until_it_has({1, 2, 3, 4})
+        two.until(lambda: two.follows(one))
+
+        two.must("leave")
+        for number, region in ((5, one), (6, two)):
+            region.add(number)
+            region.until_it_has({1, 2, 3, 4, number})
+            with region.writing() as rows:
+                region.until(lambda: rows.kept_logs() == 0)
+            region.must("backtrack", "1 second ago")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
+    with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, one_way_s=0.4) as (one, two):
+        for number, kills in enumerate((True, False), 1):
+            control = one.pids()["control"]
+            switching = pool.submit(one.run, "switchover")
+            one.until(lambda: "handing over" in one.status()["instances"][0]["state"])
+            cut([one, two])
+            if kills:
+                os.kill(control, signal.SIGKILL)
+            switching.result()
+            cut([one, two], is_cut=False)
+            one.up()
+            one.until(lambda: two.follows(one) or one.follows(two))
+            if one.follows(two):  # the interruption came after the decision
+                one.must("switchover")
+            one.add(number)
+            two.add(10 * number)
+        for each in (one, two):
+            each.until_it_has({1, 10, 2, 20})

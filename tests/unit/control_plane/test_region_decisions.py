@@ -1,0 +1,117 @@
+"""Which region is the primary, whatever is interrupted, late or repeated."""
+
+import random
+from contextlib import suppress
+
+import pytest
+
+from clients.regions import standing_from, standing_message
+from control_plane.decisions import regions as rules
+from control_plane.decisions.state import State
+from control_plane.metadata.encoding import decode, encode_changes
+from sixfold.errors import CommandFailed
+from sixfold.region_urls import parse_region
+from sixfold.regions import parse_limit
+from volume.errors import InvalidRequest
+from volume.regions import Progress, Region, Standing
+
+
+def _regions(names: str) -> list[Standing]:
+    first, *others = (Region(name, f"{name}:1", f"{name}:2") for name in names)
+    standing = rules.founded(first, "user", "id", 1.0)
+    for each in others:
+        standing = rules.joined(standing, each, first)
+    return [Standing(name, standing.charter) for name in names]
+
+
+def _begun(standing: Standing, parting: str = "") -> Standing:
+    return rules.served(standing, standing.charter.mark, parting, "user")
+
+
+def _promoted(standing: Standing, complete_s: float, now_s: float) -> Standing:
+    return rules.promoted(standing, Progress(True, complete_s=complete_s), f"at {now_s}", now_s)
+
+
+def test_switchovers_never_let_two_regions_write() -> None:
+    dice, regions = random.Random(1), _regions("abc")
+    sent = [regions[0].charter]
+    for step in range(3000):
+        own = regions[at := dice.randrange(3)]
+        with suppress(InvalidRequest):
+            match dice.randrange(5):
+                case 0:
+                    own = rules.paused(own)
+                case 1:
+                    own = rules.resumed(own)
+                case 2:
+                    own = rules.handed_over(own, 1, dice.choice("abc"), str(step), dice.random())
+                case 3:
+                    own = _begun(own)
+                case 4:
+                    own = rules.heard(own, dice.choice(sent[-200:]))
+        regions[at] = own
+        sent.append(own.charter)
+        assert sum(not each.follows for each in regions) <= 1
+    assert sent[-1].reign.term > 5
+
+
+def test_a_promotion_ends_a_switchover() -> None:
+    a, _, c = _regions("abc")
+    a = rules.paused(a)
+    with pytest.raises(InvalidRequest, match="c has become the primary"):
+        rules.handed_over(rules.heard(a, _promoted(c, 5, 6).charter), a.pause, "b", "x", 7)
+
+
+def test_of_two_promotions_the_later_counts_and_the_other_goes_back() -> None:
+    a, b, c = _regions("abc")
+    b, c = _begun(_promoted(b, 5, 10), "p5"), _begun(_promoted(c, 7, 11), "p7")
+    assert rules.heard(c, b.charter) == c
+    loser = rules.heard(b, c.charter)
+    assert loser.follows and loser.last_cut != b.last_cut
+    assert rules.way_back_s(loser, 1) < rules.way_back_s(loser, 0) < 5
+    marks = ("", a.charter.mark, b.charter.mark, c.charter.mark)
+    assert [c.charter.partings_since(each) for each in marks] == [["p7"], ["p7"], None, []]
+
+
+def test_a_promoted_region_that_never_begins_can_be_replaced() -> None:
+    a, b = _regions("ab")
+    a = rules.heard(a, _promoted(b, 5, 10).charter)
+    a = _begun(rules.promoted(a, Progress(), "x", 11), "end")
+    assert (a.charter.reign.term, a.charter.partings_since("")) == (3, ["end"])
+
+
+@pytest.mark.parametrize(("names", "limit_s"), [("ab", 0), ("abc", 20)])
+def test_the_limit_outlasts_a_promotion_only_if_a_follower_is_left(names: str, limit_s: int) -> None:
+    a, b, *_ = _regions(names)
+    assert _promoted(rules.heard(b, rules.limited(a, 20).charter), 5, 6).charter.max_lag_s == limit_s
+
+
+def test_a_standing_is_stored_and_sent_whole() -> None:
+    standing = _begun(_promoted(_regions("ab")[1], 5, 6), "p")
+    assert decode(encode_changes(State(), State(standing=standing))).standing == standing
+    assert standing_from(standing_message(standing)) == standing
+
+
+@pytest.mark.parametrize(
+    ("url", "sql", "control"),
+    [
+        ("postgresql://sixfold@127.0.0.1:6440/main", "127.0.0.1:6440", "127.0.0.1:6450"),
+        (" localhost", "localhost:5440", "localhost:5450"),
+        ("[::1]:7000?control=7001", "[::1]:7000", "[::1]:7001"),
+    ],
+)
+def test_urls_of_clusters(url: str, sql: str, control: str) -> None:
+    assert parse_region("West", url) == Region("west", sql, control)
+
+
+@pytest.mark.parametrize("url", ["", "/a/folder", "s3://bucket", "a:99999", "a?control=b", "postgres://u:secret@a"])
+def test_wrong_urls_are_refused_without_their_password(url: str) -> None:
+    with pytest.raises(CommandFailed) as refusal:
+        parse_region("", url)
+    assert "secret" not in str(refusal.value)
+
+
+def test_limits_as_people_write_them() -> None:
+    assert [parse_limit(each) for each in ("20", "20s", "2 minutes", "OFF")] == [20, 20, 120, 0]
+    with pytest.raises(CommandFailed):
+        parse_limit("0")
