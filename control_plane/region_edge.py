@@ -15,6 +15,7 @@ from clients.regions import FIRST_STANDING, REGIONS, charter_from, region_from, 
 from control_plane.agents import Agents
 from control_plane.decisions import regions as rules
 from control_plane.metadata.metadata import Metadata
+from control_plane.region_report import global_status
 from control_plane.regions import LOST, SOON_S, Regions, events
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
@@ -129,33 +130,7 @@ class RegionEdge:
         return standing_message(last)
 
     async def status(self) -> pb.GlobalStatus | None:
-        standing, charter = self._regions.standing, self._regions.standing.charter
-        if charter is None or not standing.others:
-            return None
-        return pb.GlobalStatus(
-            own=standing.own,
-            primary=charter.reign.primary,
-            max_lag_s=charter.max_lag_s,
-            members=[self._member(each, follows=each != charter.primary) for each in charter.regions],
-            reigns=[pb.Reign(**asdict(each)) for each in charter.reigns],
-            trouble=self._regions.stuck if charter.region(standing.own) else "the primary has removed it",
-            lost=[each.name for each in await self._metadata.volumes() if each.name.removeprefix(LOST).isdecimal() and each.name.startswith(LOST)],
-        )
-
-    def _member(self, region: Region, *, follows: bool) -> pb.RegionStatus:
-        seen = self._regions.progress_of(region.name)
-        found = pb.RegionStatus(
-            name=region.name,
-            role="follower" if follows else "primary",
-            sql=region.sql,
-            state=seen.problem or "ok",
-            holds_commits=seen.holds_commits,
-        )
-        if follows and not seen.problem:
-            found.lag_s, found.lag_bytes = seen.lag_s, seen.lag_bytes
-        elif follows and seen.complete_s:
-            found.lag_s = max(0.0, self._clock.now() - seen.complete_s)
-        return found
+        return global_status(self._regions, await self._metadata.volumes(), self._clock.now())
 
     def _standing(self, database: str) -> Standing:
         """Refuses a request that a region has passed on, unless this is its primary."""

@@ -52,11 +52,11 @@ class Regions:
         return self._seen.get(name, _UNKNOWN)
 
     async def start(self, first: Standing | None) -> None:
-        """Call this before any instance gets orders: another region may have been promoted while this one was away.
-
-        `first`: the standing of a new follower. A switchover that was not decided is given up.
-        """
+        """`first`: the standing of a new follower. A switchover that was not decided is given up."""
         await self.change(lambda own: rules.resumed(first if first and not own.charter else own))
+
+    async def meet_all(self) -> None:
+        """Call this before any instance gets orders: another region may have been promoted while this one was away."""
         await asyncio.gather(*map(self.meet, self.standing.others))
 
     async def run(self) -> None:

@@ -81,7 +81,8 @@ def follow(
 
 def _join(primary: Region, own: Region, backup: str) -> Standing:
     """The primary keeps its log from now on, so the backup must reach this moment."""
-    asyncio.run(_until_backed_up(backup, 0.0))  # refuse a wrong backup before anything changes
+    with console.status("waiting for the backup's first copy"):
+        asyncio.run(_until_backed_up(backup, 0.0))  # refuse a wrong backup before anything changes
     joined_s = time.time()
     try:
         with ControlClient(primary.control) as client:
@@ -91,15 +92,21 @@ def _join(primary: Region, own: Region, backup: str) -> Standing:
         raise CommandFailed(
             f"no control plane answers at {primary.control}: start the primary, or add ?control=HOST:PORT to its URL"
         ) from error
-    # An older backup may still do: the primary may have been idle since.
-    with console.status("waiting for the backup's next upload"), suppress(TimeoutError):
-        asyncio.run(asyncio.wait_for(_until_backed_up(backup, joined_s), _BACKUP_S))
+    with console.status("waiting for the backup's next upload"):
+        asyncio.run(_until_backed_up(backup, joined_s))
     return standing
 
 
 async def _until_backed_up(url: str, time_s: float) -> None:
+    """After a while an older backup is accepted: the primary may have been idle since."""
+    give_up_at = time.monotonic() + _BACKUP_S
     archive = Archive(open_objects(access_from_environment(url)))
-    while (await recipe_at(archive, await archive.index(), None)).mark.time_us < 1e6 * time_s:
+    while True:
+        index, is_late = await archive.index(), time.monotonic() > give_up_at
+        if is_late or any(span.bases for span in index.spans):
+            end_us = (await recipe_at(archive, index)).mark.time_us
+            if is_late or end_us >= 1e6 * time_s:
+                return
         await asyncio.sleep(_LOOK_S)
 
 

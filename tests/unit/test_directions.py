@@ -72,6 +72,7 @@ PROTO_EDGES: Final = {
     "control_plane/volume_edge.py",
     "control_plane/agents.py",
     "control_plane/region_edge.py",
+    "control_plane/region_report.py",
     "control_plane/restore_edge.py",
     "control_plane/backup/edge.py",
     "control_plane/backup/nodes.py",

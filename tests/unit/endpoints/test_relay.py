@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
-from endpoints.relay import Relay
+from endpoints.relay import RegionRelay, Relay
 from volume.endpoint import Target
 
 _RELAY = "127.0.0.1:23456"
@@ -53,6 +53,23 @@ def test_everything_arrives_in_both_directions() -> None:
         assert await _talk(much) == b"db2:" + much
         await relay.close()
         server.close()
+
+    _run(scene)
+
+
+def test_only_local_clients_reach_the_primary_region_and_only_while_it_is_that() -> None:
+    async def scene() -> None:
+        server = await _server(b"east")
+        relay = RegionRelay(_RELAY, lambda _: [_target("east", server)])
+        await relay.start()
+        # The gate of a container connects from such an address for clients from outside.
+        remote, to_remote = await asyncio.open_connection("127.0.0.1", 23456, local_addr=("127.255.255.254", 0))
+        local, to_local = await asyncio.open_connection("127.0.0.1", 23456)
+        assert (await remote.read(4), await local.read(4)) == (b"", b"east")
+        await relay.close()
+        assert await local.read() == b""
+        for each in (to_remote, to_local, server):
+            each.close()
 
     _run(scene)
 

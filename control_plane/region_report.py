@@ -1,0 +1,64 @@
+"""The regions in `sixfold status` and in the metrics."""
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from control_plane.decisions.model import PlacedVolume
+from control_plane.regions import LOST, Regions
+from proto import regions_pb2 as pb
+from runtime.clock import Clock
+from volume.regions import Progress, Region
+
+
+def global_status(regions: Regions, volumes: Iterable[PlacedVolume], now_s: float) -> pb.GlobalStatus | None:
+    standing, charter = regions.standing, regions.standing.charter
+    if charter is None or not standing.others:
+        return None
+    return pb.GlobalStatus(
+        own=standing.own,
+        primary=charter.reign.primary,
+        max_lag_s=charter.max_lag_s,
+        members=[_member(it, regions.progress_of(it.name), now_s, follows=it != charter.primary) for it in charter.regions],
+        reigns=[pb.Reign(**asdict(each)) for each in charter.reigns],
+        trouble=regions.stuck if charter.region(standing.own) else "the primary has removed it",
+        lost=[each.name for each in volumes if re.fullmatch(rf"{LOST}\d+", each.name)],
+    )
+
+
+def _member(region: Region, seen: Progress, now_s: float, *, follows: bool) -> pb.RegionStatus:
+    found = pb.RegionStatus(
+        name=region.name,
+        role="follower" if follows else "primary",
+        sql=region.sql,
+        state=seen.problem or "ok",
+        holds_commits=seen.holds_commits,
+    )
+    if follows and not seen.problem:
+        found.lag_s, found.lag_bytes = seen.lag_s, seen.lag_bytes
+    elif follows and seen.complete_s:
+        found.lag_s = max(0.0, now_s - seen.complete_s)
+    return found
+
+
+class RegionMetrics:
+    def __init__(self, regions: Regions, clock: Clock) -> None:
+        self._regions = regions
+        self._clock = clock
+
+    def collect(self) -> Iterator[Metric]:
+        by = ["region"]
+        lag = GaugeMetricFamily("sixfold_region_lag_seconds", "Age of a following region's data", labels=by)
+        well = GaugeMetricFamily("sixfold_region_ok", "1 while the region answers and, as a follower, receives", labels=by)
+        primary = GaugeMetricFamily("sixfold_region_primary", "1 for the primary region", labels=by)
+        holds = GaugeMetricFamily("sixfold_region_commits_wait", "1 while no follower is near enough", labels=by)
+        found = global_status(self._regions, (), self._clock.now())
+        for each in found.members if found else ():
+            if each.HasField("lag_s"):
+                lag.add_metric([each.name], each.lag_s)
+            well.add_metric([each.name], each.state == "ok")
+            primary.add_metric([each.name], each.role == "primary")
+            holds.add_metric([each.name], each.holds_commits)
+        yield from (lag, well, primary, holds)
