@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from proto import archive_pb2 as _archive_pb2
 from proto import instance_pb2 as _instance_pb2
+from proto import regions_pb2 as _regions_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -34,6 +35,7 @@ class ClusterStatus(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     SEGMENTS_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
     RESTORE_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
     WITHOUT_READ_QUORUM_FIELD_NUMBER: _builtins.int
@@ -63,6 +65,10 @@ class ClusterStatus(_message.Message):
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
     @_builtins.property
+    def regions(self) -> _regions_pb2.GlobalStatus:
+        """only in a global database"""
+
+    @_builtins.property
     def restore(self) -> Global___RestoreStatus:
         """if the cluster comes from a backup"""
 
@@ -85,6 +91,7 @@ class ClusterStatus(_message.Message):
         nodes: _abc.Iterable[Global___Node] | None = ...,
         segments: _abc.Iterable[Global___Segment] | None = ...,
         changes: _abc.Iterable[Global___Change] | None = ...,
+        regions: _regions_pb2.GlobalStatus | None = ...,
         restore: Global___RestoreStatus | None = ...,
         trouble: _builtins.str = ...,
         without_read_quorum: _abc.Iterable[Global___LostGroup] | None = ...,
@@ -92,9 +99,9 @@ class ClusterStatus(_message.Message):
         endpoint: _builtins.str = ...,
         backup: _archive_pb2.BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
