@@ -11,6 +11,7 @@ from typing import Final
 from clients.as_json import json_object
 from clients.backup import BACKUP
 from clients.control import CONTROL
+from clients.regions import REGIONS
 from control_plane.agents import Agents, member_messages
 from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
@@ -19,6 +20,7 @@ from control_plane.decisions.status import StatusSources, describe
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
+from control_plane.region_edge import RegionEdge
 from control_plane.restore_edge import restore_status
 from control_plane.volume_edge import VolumeEdge
 from control_plane.volumes import Volumes
@@ -48,6 +50,7 @@ class ControlServer:
         machines: Machines,
         end: Callable[[], None],
         backup: BackupEdge | None = None,
+        regions: RegionEdge | None = None,
     ) -> None:
         """`end`: ends the control plane."""
         self._own = own
@@ -60,11 +63,13 @@ class ControlServer:
         self._machines = machines
         self._end = end
         self._backup = backup
+        self._regions = regions
 
     def handlers(self) -> Handlers:
         own = CONTROL.answered_by(self, VolumeEdge(self._metadata, self._observer, self._clusters))
         more = BACKUP.answered_by(self._backup).unary if self._backup else {}
-        return Handlers({**own.unary, **more}, own.stream)
+        regions = REGIONS.answered_by(self._regions).unary if self._regions else {}
+        return Handlers({**own.unary, **more, **regions}, own.stream)
 
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
         volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)
@@ -256,6 +261,8 @@ class ControlServer:
         status.endpoint = await self._clusters.directory.writer_address(cluster)
         if self._backup and (backup := await self._backup.status_of(cluster)):
             status.backup.CopyFrom(backup)
+        if self._regions and cluster == MAIN_VOLUME and (regions := await self._regions.status()):
+            status.regions.CopyFrom(regions)
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
 
     async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:

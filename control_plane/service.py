@@ -24,6 +24,9 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.observer import Observer
 from control_plane.own_machine import OwnMachine, endpoints_of
+from control_plane.region_edge import RegionEdge
+from control_plane.region_report import RegionMetrics
+from control_plane.regions import Regions
 from control_plane.repairs import Repairs
 from control_plane.restore_edge import RestoreEdge
 from control_plane.restores import Restores
@@ -71,8 +74,12 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     backups = Backups(metadata, agents, transport, keyring, clock, dice, configured=lambda: _facts(folder))
     volumes.windows.archived_up_to = backups.floor
     registry.register(backup := BackupEdge(backups))
+    regions = Regions(metadata, clusters, transport, clock)
+    region_edge = RegionEdge(regions, metadata, transport, clock)
+    await region_edge.start(config.dir)
+    registry.register(RegionMetrics(regions, clock))
     control = ControlServer(
-        own, cluster, metadata, volumes, observer, agents, clusters, machines, stop.set, backup=backup
+        own, cluster, metadata, volumes, observer, agents, clusters, machines, stop.set, backup=backup, regions=region_edge
     )
     # Keys that may only read must not replace those of a backup to the same place.
     restore_keys = Keyring(config.dir / "restore")
@@ -80,7 +87,8 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     server = await transport.serve(config.listen, RestoreEdge(restores).beside(control.handlers()))
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
-    supervising = asyncio.gather(supervisor.run(), clusters.run(), restores.run(), backups.run())
+    await regions.meet_all()
+    supervising = asyncio.gather(regions.run(), supervisor.run(), clusters.run(), restores.run(), backups.run())
     try:
         return await _until_stopped(supervising, stop)
     finally:

@@ -35,6 +35,7 @@ _METRICS_FILES: Final = {
     "all": "runtime/metrics.py",
     "control plane": "control_plane/gauges.py",
     "control plane, for each backup": "control_plane/backup/edge.py",
+    "control plane, for each region": "control_plane/region_report.py",
     "storage node": "storage_node/metrics.py",
     "instance": "db_instance/metrics.py",
     "writer": "volume_client/metrics.py",
