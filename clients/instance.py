@@ -3,16 +3,16 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from clients.regions import progress_from
 from clients.service import Service
 from proto import instance_pb2 as pb
-from runtime.transport import Transport
-from clients.regions import progress_from
 from proto import regions_pb2
-from volume.regions import Progress
-from volume.database import Login, Database
+from runtime.transport import Transport
+from volume.database import Database, Login
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.read_point import ReadPoint
+from volume.regions import Progress
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 
@@ -48,7 +48,9 @@ async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> Wri
 async def survey(
     transport: Transport, writer: str, database: Database, positions: Mapping[str, str], awaits: str
 ) -> Progress:
-    request = pb.SurveyRequest(volume=database.volume, serial=database.standing.serial, positions=positions, awaits=awaits)
+    request = pb.SurveyRequest(
+        volume=database.volume, serial=database.standing.serial, positions=positions, awaits=awaits
+    )
     return progress_from(await INSTANCE.ask(transport, writer, request, regions_pb2.Progress))
 
 

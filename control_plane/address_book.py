@@ -34,7 +34,9 @@ class AddressBook:
         """
         self._primary = charter.primary.name if charter else ""
         addresses = [charter.primary.sql] if charter and charter.reign.begun else []
-        self._targets[PRIMARY_REGION] = tuple(Target(self._primary, each, True, True, PRIMARY_REGION) for each in addresses)
+        self._targets[PRIMARY_REGION] = tuple(
+            Target(self._primary, each, True, True, PRIMARY_REGION) for each in addresses
+        )
         self.note_change()
 
     def targets(self) -> list[Target]:

@@ -11,17 +11,31 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from clients.instance import ask_writer
-from clients.regions import FIRST_STANDING, REGIONS, charter_from, region_from, standing_from, standing_message
+from clients.regions import (
+    FIRST_STANDING,
+    REGIONS,
+    charter_from,
+    region_from,
+    standing_from,
+    standing_message,
+)
 from control_plane.agents import Agents
 from control_plane.decisions import regions as rules
 from control_plane.metadata.metadata import Metadata
 from control_plane.region_report import global_status
-from control_plane.regions import LOST, SOON_S, Regions, events
+from control_plane.regions import SOON_S, Regions, events
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
 from runtime.transport import Transport
 from runtime.uninterrupted import uninterrupted
-from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, UnknownFormat, VolumeBusy, VolumeError
+from volume.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    PeerUnavailable,
+    UnknownFormat,
+    VolumeBusy,
+    VolumeError,
+)
 from volume.ids import MAIN_VOLUME
 from volume.regions import Progress, Region, Standing
 
@@ -53,8 +67,12 @@ class RegionEdge:
         if request.region != regions.standing.own:
             raise InvalidRequest(f"another cluster answers at the address of {request.region}")
         await regions.change(lambda own: rules.heard(own, told))
-        progress = await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
-        return pb.MeetReply(charter=asdict(regions.standing)["charter"], progress=pb.Progress(**progress._asdict()))
+        progress = (
+            await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
+        )
+        return pb.MeetReply(
+            charter=asdict(regions.standing)["charter"], progress=pb.Progress(**progress._asdict())
+        )
 
     async def join(self, request: pb.JoinRequest) -> pb.Standing | None:
         regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
@@ -80,7 +98,9 @@ class RegionEdge:
         behind = f"{stays}, because {to.name} does not catch up"
         await Agents(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
         own = await self._until(regions.survey, lambda it: it.serves, stays)
-        await self._until(partial(regions.meet, to, own.position), lambda it: it.reached and not it.problem, behind)
+        await self._until(
+            partial(regions.meet, to, own.position), lambda it: it.reached and not it.problem, behind
+        )
         pause = (await regions.change(rules.paused)).pause
         try:
             end = (await self._until(regions.survey, lambda it: it.paused, stays)).position
@@ -126,7 +146,9 @@ class RegionEdge:
         last, charter = regions.standing, rules.charter_of(standing)
         own = replace(charter.primary, name=standing.own)  # its first follower will correct the addresses
         await regions.change(lambda _: rules.founded(own, charter.user, *self._stamp()))
-        await self._until(regions.survey, lambda it: it.serves, f"{own.name} has left, but does not answer yet")
+        await self._until(
+            regions.survey, lambda it: it.serves, f"{own.name} has left, but does not answer yet"
+        )
         return standing_message(last)
 
     async def status(self) -> pb.GlobalStatus | None:
@@ -145,12 +167,16 @@ class RegionEdge:
         charter = rules.charter_of(self._regions.standing)
         request.database = charter.id
         try:
-            reply = await REGIONS.ask(self._transport, charter.primary.control, request, pb.Standing, timeout_s)
+            reply = await REGIONS.ask(
+                self._transport, charter.primary.control, request, pb.Standing, timeout_s
+            )
         except (PeerUnavailable, DeadlineExceeded) as error:
             raise VolumeBusy(
                 f"the primary {charter.primary.name} does not answer; if it is lost, `sixfold promote` takes over"
             ) from error
-        return standing_message(await self._regions.change(lambda now: rules.heard(now, charter_from(reply.charter))))
+        return standing_message(
+            await self._regions.change(lambda now: rules.heard(now, charter_from(reply.charter)))
+        )
 
     async def _until(
         self, ask: Callable[[], Awaitable[Progress]], is_done: Callable[[Progress], bool], failure: str

@@ -21,7 +21,10 @@ def global_status(regions: Regions, volumes: Iterable[PlacedVolume], now_s: floa
         own=standing.own,
         primary=charter.reign.primary,
         max_lag_s=charter.max_lag_s,
-        members=[_member(it, regions.progress_of(it.name), now_s, follows=it != charter.primary) for it in charter.regions],
+        members=[
+            _member(it, regions.progress_of(it.name), now_s, follows=it != charter.primary)
+            for it in charter.regions
+        ],
         reigns=[pb.Reign(**asdict(each)) for each in charter.reigns],
         trouble=regions.stuck if charter.region(standing.own) else "the primary has removed it",
         lost=[each.name for each in volumes if re.fullmatch(rf"{LOST}\d+", each.name)],
@@ -51,9 +54,13 @@ class RegionMetrics:
     def collect(self) -> Iterator[Metric]:
         by = ["region"]
         lag = GaugeMetricFamily("sixfold_region_lag_seconds", "Age of a following region's data", labels=by)
-        well = GaugeMetricFamily("sixfold_region_ok", "1 while the region answers and, as a follower, receives", labels=by)
+        well = GaugeMetricFamily(
+            "sixfold_region_ok", "1 while the region answers and, as a follower, receives", labels=by
+        )
         primary = GaugeMetricFamily("sixfold_region_primary", "1 for the primary region", labels=by)
-        holds = GaugeMetricFamily("sixfold_region_commits_wait", "1 while no follower is near enough", labels=by)
+        holds = GaugeMetricFamily(
+            "sixfold_region_commits_wait", "1 while no follower is near enough", labels=by
+        )
         found = global_status(self._regions, (), self._clock.now())
         for each in found.members if found else ():
             if each.HasField("lag_s"):

@@ -46,7 +46,9 @@ class RegionDuties:
             await shipping.hold_commits(self._holds_for)
         elif charter.reign.is_undecided:
             self.halted = Progress(problem=f"waiting for {primary}, which was promoted")
-        elif (ends := charter.partings_since(await shipping.mark())) is not None and await shipping.can_follow(ends):
+        elif (
+            ends := charter.partings_since(await shipping.mark())
+        ) is not None and await shipping.can_follow(ends):
             await shipping.set_mark(charter.mark, parts=False)
         else:
             self.halted = Progress(diverged=True, problem=f"going back: it has changes that {primary} lacks")

@@ -3,20 +3,20 @@
 import os
 
 from clients.instance import INSTANCE
+from clients.regions import standing_from
 from db_instance.engines.engine import EngineError
 from db_instance.instance import DbInstance
 from db_instance.orders import Orders
 from db_instance.reader import Reader
 from db_instance.writer import Writer
 from proto import instance_pb2 as pb
-from clients.regions import standing_from
 from proto import regions_pb2
-from volume.regions import Progress
 from runtime.transport import Handlers
 from volume.database import Database
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import VolumeId
 from volume.limits import PAGE_SIZE_BYTES
+from volume.regions import Progress
 from volume_client.local.cache import LocalCache
 
 
@@ -34,7 +34,13 @@ class InstanceService:
         if request.instance != self._instance.config.id:
             raise InvalidRequest(f"orders for {request.instance!r} came to {self._instance.config.id}")
         told = request.database
-        database = Database(VolumeId(told.volume), told.owner, told.timelines_used, tuple(told.before), standing_from(told.standing))
+        database = Database(
+            VolumeId(told.volume),
+            told.owner,
+            told.timelines_used,
+            tuple(told.before),
+            standing_from(told.standing),
+        )
         self._instance.take(
             Orders(
                 request.term,

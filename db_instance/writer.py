@@ -17,12 +17,12 @@ from db_instance.engines.engine import Engine, EngineKilled, Upstream
 from db_instance.life import Life, Surroundings, events
 from db_instance.orders import Orders, Role
 from db_instance.region import RegionDuties
-from volume.database import Login
 from db_instance.served_files import ServedFiles
 from db_instance.tasks import start, until_first_ends
 from db_instance.volume_files import VolumeFiles
 from runtime.clock import until_tick
 from runtime.uninterrupted import ending_in_order
+from volume.database import Login
 from volume.errors import VolumeBusy, VolumeError
 from volume.limits import BEAT_S, LEASE_S
 from volume_client.control_client import VolumeControl
@@ -172,7 +172,9 @@ class Writer(Life):
             emptying = start(stack, empty_free_pages(volume, served.files, self.around.clock))
             steps_down = start(stack, self._steps_down.wait())
             limiting = start(stack, self.region.limit_lag(engine))
-            await self.watch(engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, limiting))
+            await self.watch(
+                engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, limiting)
+            )
 
     async def _start(self, engine: Engine, volume: Volume) -> None:
         standing, left = self.region.standing, partial(self._until_left, volume)

@@ -249,5 +249,7 @@ class RegionRelay(Relay):
         if client.host in _LOCAL_HOSTS:
             await super()._connect(client)
         else:
-            events.warning("endpoint.refused", client=client.host, reason="it must connect to the primary itself")
+            events.warning(
+                "endpoint.refused", client=client.host, reason="it must connect to the primary itself"
+            )
             client.transport.close()

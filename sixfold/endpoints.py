@@ -80,7 +80,9 @@ def _table(cluster: str, client: ControlClient) -> Table:
         raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
     writer = next((each.id for each in here if each.writes), "no writer")
     found = client.status(cluster)
-    table.add_row("cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer)
+    table.add_row(
+        "cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer
+    )
     for endpoint in endpoints:
         if endpoint.cluster == cluster:
             readers = readers_or_writer(in_order(endpoint, here, {}))

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import time
-from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final
@@ -37,12 +36,19 @@ _LOOK_S: Final = 0.5
 
 
 def follow(
-    cluster_url: Annotated[str, typer.Argument(metavar="CLUSTER_URL", help="The primary: HOST:PORT, or its URL.")],
+    cluster_url: Annotated[
+        str, typer.Argument(metavar="CLUSTER_URL", help="The primary: HOST:PORT, or its URL.")
+    ],
     backup: Annotated[str, typer.Option("--from", metavar="URL", help="The primary's backup.")],
-    name: Annotated[str, typer.Option(metavar="REGION", help="This region's name; by default region2, ...")] = "",
-    primary_name: Annotated[str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")] = "",
+    name: Annotated[
+        str, typer.Option(metavar="REGION", help="This region's name; by default region2, ...")
+    ] = "",
+    primary_name: Annotated[
+        str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")
+    ] = "",
     own_url: Annotated[
-        str | None, typer.Option(metavar="URL", help="Where other regions reach this one; by default its endpoint.")
+        str | None,
+        typer.Option(metavar="URL", help="Where other regions reach this one; by default its endpoint."),
     ] = None,
     readers: Annotated[int, typer.Option(min=0, max=15, help="Start this many readers.")] = 0,
     dir: Dir = DEFAULT_DIR,
@@ -56,7 +62,9 @@ def follow(
     """
     began_s, folder, spec = time.monotonic(), ClusterFolder(dir), cluster_spec(base_port or BASE_PORT)
     primary, own = parse_region(primary_name, cluster_url), parse_region(name, own_url or spec.endpoint)
-    settings = Settings(None, base_port, postgres and str(Path(postgres).resolve()), checked_settings(set), readers)
+    settings = Settings(
+        None, base_port, postgres and str(Path(postgres).resolve()), checked_settings(set), readers
+    )
     if folder.exists():
         raise CommandFailed(f"{folder.path} has a cluster already: choose an empty --dir for the new region")
     check_ports(spec, ())

@@ -17,7 +17,9 @@ def follows(found: ClusterStatus) -> bool:
 def is_halted(found: ClusterStatus) -> bool:
     """May the instances wait for an operator, or for a promoted region that has not begun?"""
     regions = found.regions
-    return follows(found) and bool(regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun))
+    return follows(found) and bool(
+        regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun)
+    )
 
 
 def regions_table(regions: GlobalStatus) -> Table:
@@ -40,10 +42,14 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
         notes.append(Text(f"{regions.own} cannot follow: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
         why = f"no follower is within {regions.max_lag_s:g} s of {regions.primary}"
-        notes.append(Text(f"Commits wait: {why}. `sixfold regions --max-lag off` lets them go on.", style="red"))
+        notes.append(
+            Text(f"Commits wait: {why}. `sixfold regions --max-lag off` lets them go on.", style="red")
+        )
     for name in regions.lost:
         how = f"`sixfold restore {name} NEW` opens it, `sixfold delete {name}` frees its space"
-        notes.append(Text(f"The snapshot {name} has what a promotion left behind here: {how}.", style="yellow"))
+        notes.append(
+            Text(f"The snapshot {name} has what a promotion left behind here: {how}.", style="yellow")
+        )
     return notes
 
 
@@ -52,7 +58,9 @@ def changes_of_primary(regions: GlobalStatus) -> list[tuple[float, str]]:
     lines = []
     for each in regions.reigns:
         how = f"promoted with all commits up to {exact_time(each.cut_s)}" if each.cut_s else "a switchover"
-        lines.append((each.since_s, f"{each.primary} is the primary: {how if each.term > 1 else 'the first one'}"))
+        lines.append(
+            (each.since_s, f"{each.primary} is the primary: {how if each.term > 1 else 'the first one'}")
+        )
     return lines
 
 

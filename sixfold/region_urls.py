@@ -17,7 +17,10 @@ def parse_region(name: str, url: str) -> Region:
         parts = urlsplit(url.strip() if "://" in url else f"//{url.strip()}")
         if parts.scheme not in _SCHEMES or not parts.hostname or " " in parts.hostname:
             raise ValueError
-        host, port = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname, parts.port or BASE_PORT
+        host, port = (
+            f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname,
+            parts.port or BASE_PORT,
+        )
         query = parse_qs(parts.query)
         control = query.get("control", [str(host_and_port(cluster_spec(port).control.address)[1])])[-1]
         control = f"{host}:{control}" if control.isdecimal() else control
@@ -27,5 +30,7 @@ def parse_region(name: str, url: str) -> Region:
             "name a cluster as HOST:PORT, or by the URL that `sixfold up` prints: postgresql://sixfold@127.0.0.1:5440/main"
         ) from None
     if parts.password or "password" in query:
-        raise CommandFailed("leave the password out of the URL: regions reach each other on loopback, or through a tunnel")
+        raise CommandFailed(
+            "leave the password out of the URL: regions reach each other on loopback, or through a tunnel"
+        )
     return Region(name.strip().lower(), f"{host}:{port}", control)

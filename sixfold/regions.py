@@ -24,7 +24,9 @@ _NO_LIMIT: Final = ("off", "none")
 def regions(
     max_lag: Annotated[
         str | None,
-        typer.Option(metavar="LENGTH", help="Let commits wait while every follower is further behind: '20 s', or off."),
+        typer.Option(
+            metavar="LENGTH", help="Let commits wait while every follower is further behind: '20 s', or off."
+        ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     dir: Dir = DEFAULT_DIR,
@@ -59,7 +61,8 @@ def parse_limit(text: str) -> float:
 
 def switchover(
     to: Annotated[
-        str | None, typer.Option(metavar="REGION", help="The new primary; by default this region, or its only follower.")
+        str | None,
+        typer.Option(metavar="REGION", help="The new primary; by default this region, or its only follower."),
     ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
@@ -68,7 +71,9 @@ def switchover(
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         reign = _until_begun(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
-    console.out(f"{reign.primary} is the primary now, after {time.monotonic() - began_s:.1f} s. No commit is lost.")
+    console.out(
+        f"{reign.primary} is the primary now, after {time.monotonic() - began_s:.1f} s. No commit is lost."
+    )
 
 
 def promote(
@@ -90,14 +95,17 @@ def promote(
         f"It has all that {before.primary} committed up to {exact_time(reign.cut_s)},"
         f" {max(0.0, reign.since_s - reign.cut_s):.1f} s before the promotion. Later commits are lost here."
     )
-    console.out(f"When {before.primary} is back, it keeps them in a snapshot, and follows. Until then, keep clients away from it.")
+    console.out(
+        f"When {before.primary} is back, it keeps them in a snapshot, and follows. Until then, keep clients away from it."
+    )
     if before.max_lag_s and standing.charter and not standing.charter.max_lag_s:
         console.out("The limit of the lag is off now, because no follower is left.")
 
 
 def leave(
     region: Annotated[
-        str | None, typer.Argument(metavar="[REGION]", help="Remove this follower instead: one that is gone for good.")
+        str | None,
+        typer.Argument(metavar="[REGION]", help="Remove this follower instead: one that is gone for good."),
     ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
@@ -106,11 +114,15 @@ def leave(
     with ControlClient(control_address(dir, control)) as client:
         last = client.ask_region(pb.LeaveRequest(region=region or ""))
     if region and region != last.own:
-        console.out(f"{region} is removed. If it still runs, it answers reads with old data until `sixfold leave` there.")
+        console.out(
+            f"{region} is removed. If it still runs, it answers reads with old data until `sixfold leave` there."
+        )
         return
     console.out(f"{last.own} has left, and accepts writes of its own.")
     if last.charter and last.charter.region(last.own):
-        console.out(f"{last.charter.primary.name} did not answer, and still keeps log for it: run `sixfold leave {last.own}` there.")
+        console.out(
+            f"{last.charter.primary.name} did not answer, and still keeps log for it: run `sixfold leave {last.own}` there."
+        )
 
 
 def _until_begun(client: ControlClient, standing: Standing) -> Reign:

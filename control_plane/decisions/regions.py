@@ -46,7 +46,9 @@ def revised(standing: Standing, **changes: Any) -> Standing:
     charter = standing.charter
     assert charter is not None
     if standing.follows:
-        raise InvalidRequest(f"{standing.own} is not the primary: ask {charter.primary.name} at {charter.primary.sql}")
+        raise InvalidRequest(
+            f"{standing.own} is not the primary: ask {charter.primary.name} at {charter.primary.sql}"
+        )
     return replace(standing, charter=replace(charter, revision=charter.revision + 1, **changes))
 
 
@@ -56,7 +58,9 @@ def joined(standing: Standing, new: Region, primary: Region) -> Standing:
     known = standing.charter.regions if standing.others else (replace(primary, name=standing.own),)
     kept = [each for each in known if each.sql != new.sql or each.name == standing.own]
     if any(each.sql == new.sql for each in kept):
-        raise InvalidRequest(f"{new.sql} is the address of {standing.own}: choose another --base-port or --own-url")
+        raise InvalidRequest(
+            f"{new.sql} is the address of {standing.own}: choose another --base-port or --own-url"
+        )
     names = {each.name for each in kept}
     if new.name in names:
         raise InvalidRequest(f"a region is called {new.name} already: choose another --name")

@@ -39,7 +39,9 @@ class Rows:
         return {n for (n,) in self._connection.execute("SELECT n FROM numbers WHERE n > %s", [number])}
 
     def waiting_commits(self) -> int:
-        return self._connection.execute("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'").rowcount
+        return self._connection.execute(
+            "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+        ).rowcount
 
     def kept_logs(self) -> int:
         return self._connection.execute("SELECT 1 FROM pg_replication_slots").rowcount
@@ -97,7 +99,9 @@ def cut(regions: list[RealRegion], *, is_cut: bool = True) -> None:
 
 
 @contextmanager
-def global_database(folder: Path, count: int, one_way_s: float = 0.0, readers: int = 0) -> Iterator[list[RealRegion]]:
+def global_database(
+    folder: Path, count: int, one_way_s: float = 0.0, readers: int = 0
+) -> Iterator[list[RealRegion]]:
     """The first region is the primary, and has an empty table."""
     backup, regions = str(folder / "backup"), list[RealRegion]()
     with ExitStack() as stack:

@@ -136,11 +136,17 @@ class Rounds:
 
     def report(self) -> None:
         print(f"{len(self.acknowledged)} acknowledged rows are in both regions; switchovers have lost 0.")
-        print(f"Promotions have lost {self.lost}: all after the time that was told, all in a snapshot, none shown again.")
+        print(
+            f"Promotions have lost {self.lost}: all after the time that was told, all in a snapshot, none shown again."
+        )
         for name, values in self.seconds.items():
             values.sort()
-            figures = f"median {statistics.median(values):.2f} s  99 % {values[len(values) * 99 // 100]:.2f} s"
-            print(f"{name:26}{len(values):5} times  {figures}  max {values[-1]:.2f} s  goal {_GOALS.get(name, '-')}")
+            figures = (
+                f"median {statistics.median(values):.2f} s  99 % {values[len(values) * 99 // 100]:.2f} s"
+            )
+            print(
+                f"{name:26}{len(values):5} times  {figures}  max {values[-1]:.2f} s  goal {_GOALS.get(name, '-')}"
+            )
 
 
 def main() -> None:

@@ -65,7 +65,12 @@ def test_failovers_copies_a_limit_and_leaving(tmp_path: Path) -> None:
     with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, readers=1) as (one, two):
         for number, region in enumerate((one, two), 1):
             region.kill("db1")
-            region.until(lambda it=region: any(i.get("role") == "writer" and i["id"] == "db2" and i["state"] == "ok" for i in it.status()["instances"]))
+            region.until(
+                lambda it=region: any(
+                    i.get("role") == "writer" and i["id"] == "db2" and i["state"] == "ok"
+                    for i in it.status()["instances"]
+                )
+            )
             region.start("db1")
             region.until(lambda it=region: all(each["state"] == "ok" for each in it.status()["instances"]))
             region.must("failover")

@@ -41,10 +41,10 @@ from db_instance.engines.postgres.start import (
     can_be_standby,
     how_to_start,
     like_writer,
-    was_standby,
     newest_timeline,
     serves_readers,
     sizes_of_writer,
+    was_standby,
 )
 from db_instance.engines.postgres.trial import START_FILES
 from db_instance.engines.process import EngineProcess
@@ -172,7 +172,9 @@ class Postgres:
     async def start_follower(self, primary: Upstream, region: str) -> None:
         control = await self._control()
         if await self._has_new_icu():
-            raise EngineError(f"the primary sorts with ICU {await self._data.note(_ICU)}: install the same version here")
+            raise EngineError(
+                f"the primary sorts with ICU {await self._data.note(_ICU)}: install the same version here"
+            )
         self._upstream, self._sessions.hint, self._is_follower = primary, primary.login, True
         self._sizes = sizes_of_writer(control)
         await self._data.run(DELETE_SLOTS_OF_USERS)
@@ -390,7 +392,9 @@ class Postgres:
 def _connection(writer: Upstream, name: str, **secret: str | None) -> str:
     """A standby's connection to its writer, as PostgreSQL's setting `primary_conninfo`."""
     host, port = host_and_port(writer.address)
-    return make_conninfo("", host=host, port=port, user=writer.login.user, application_name=name, connect_timeout=2, **secret)
+    return make_conninfo(
+        "", host=host, port=port, user=writer.login.user, application_name=name, connect_timeout=2, **secret
+    )
 
 
 _SESSIONS: Final = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"

@@ -20,7 +20,9 @@ from volume.limits import GIB, MIB
 from volume.regions import Progress
 
 _SLOT: Final = "sixfold_region_"
-DELETE_SLOTS_OF_USERS: Final = f"find pg_replslot -mindepth 1 -maxdepth 1 ! -name '{_SLOT}*' -exec rm -r {{}} +"
+DELETE_SLOTS_OF_USERS: Final = (
+    f"find pg_replslot -mindepth 1 -maxdepth 1 ! -name '{_SLOT}*' -exec rm -r {{}} +"
+)
 
 _MARK: Final = "region"
 """A file on the volume: its mark and, if the region became the primary under this mark, its first own timeline."""
@@ -117,7 +119,9 @@ class WalShipping:
         row = await self._ask(_SLOTS)
         for slot, (kept_from, sender) in row.slots.items():
             if slot not in wanted or kept_from is None:
-                await self._ask("pg_terminate_backend(%s::int, 1000), pg_drop_replication_slot(%s)", sender, slot)
+                await self._ask(
+                    "pg_terminate_backend(%s::int, 1000), pg_drop_replication_slot(%s)", sender, slot
+                )
                 continue
             needed = min(wanted[slot], row.position) - _MARGIN_BYTES if row.follows else 0
             needed = max(needed, row.position - _KEPT_BYTES_MAX)

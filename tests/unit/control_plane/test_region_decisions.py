@@ -104,7 +104,9 @@ def test_urls_of_clusters(url: str, sql: str, control: str) -> None:
     assert parse_region("West", url) == Region("west", sql, control)
 
 
-@pytest.mark.parametrize("url", ["", "/a/folder", "s3://bucket", "a:99999", "a?control=b", "postgres://u:secret@a"])
+@pytest.mark.parametrize(
+    "url", ["", "/a/folder", "s3://bucket", "a:99999", "a?control=b", "postgres://u:secret@a"]
+)
 def test_wrong_urls_are_refused_without_their_password(url: str) -> None:
     with pytest.raises(CommandFailed) as refusal:
         parse_region("", url)

@@ -63,7 +63,9 @@ def test_only_local_clients_reach_the_primary_region_and_only_while_it_is_that()
         relay = RegionRelay(_RELAY, lambda _: [_target("east", server)])
         await relay.start()
         # The gate of a container connects from such an address for clients from outside.
-        remote, to_remote = await asyncio.open_connection("127.0.0.1", 23456, local_addr=("127.255.255.254", 0))
+        remote, to_remote = await asyncio.open_connection(
+            "127.0.0.1", 23456, local_addr=("127.255.255.254", 0)
+        )
         local, to_local = await asyncio.open_connection("127.0.0.1", 23456)
         assert (await remote.read(4), await local.read(4)) == (b"", b"east")
         await relay.close()
