@@ -1,0 +1,155 @@
+"""Destroys a cluster under load again and again, and restores it from its backup. Then restores random times.
+
+Each restored cluster is the next one to be destroyed, and begins its own backup while it still fetches. Only ledger.py and
+amcheck.py know the engine and its SQL.
+"""
+
+import argparse
+import random
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+from tests.cluster.amcheck import amcheck
+from tests.cluster.ledger import Ledger, Load, look, until_acknowledged
+from tests.cluster.real_cluster import Cluster
+
+
+class TimedLedger(Ledger):
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster.connect)
+        self.sent_s: dict[int, float] = {}
+        self.acknowledged_s: dict[int, float] = {}
+        self.undone_s: dict[int, float] = {}
+        """When a loss or a backtrack took the transaction away."""
+
+    def move(self, number: int, source: set[int], target: set[int]) -> None:
+        (self.sent_s if target is self.in_doubt else self.acknowledged_s)[number] = time.time()
+        super().move(number, source, target)
+
+    def compare(self, cluster: Cluster, time_s: float) -> set[int]:
+        """The cluster must be what clients had at that time. Returns its transactions."""
+        with cluster.connect() as connection:
+            seen, half = look(connection)
+        undone = {each for each, when_s in self.undone_s.items() if when_s < time_s}
+        needed = {each for each, when_s in self.acknowledged_s.items() if when_s <= time_s} - undone
+        allowed = {each for each, when_s in self.sent_s.items() if when_s <= time_s} - undone
+        assert not half, half
+        assert needed <= seen, f"lost: {sorted(needed - seen)}"
+        assert seen <= allowed, f"too many: {sorted(seen - allowed)}"
+        return seen
+
+    def go_on_with(self, seen: set[int]) -> None:
+        self.undone_s = dict.fromkeys(self.sent_s.keys() - seen, time.time()) | self.undone_s
+
+
+@contextmanager
+def under_load(ledger: Ledger, dice: random.Random) -> Iterator[None]:
+    load = Load(ledger, dice)
+    try:
+        until_acknowledged(ledger, 10)
+        yield
+    finally:
+        load.stop()
+
+
+def as_typed(time_s: float) -> str:
+    return str(datetime.fromtimestamp(time_s, UTC))
+
+
+def remove(cluster: Cluster) -> None:
+    cluster.must("down")  # after a kill, this removes the mount
+    shutil.rmtree(cluster.folder.path)
+
+
+def restore(cluster: Cluster, backup: Path, *words: str) -> str:
+    return cluster.must("restore", "--from", str(backup), "--base-port", str(cluster.port), *words, "again")
+
+
+def check_indexes(cluster: Cluster) -> None:
+    assert not (damage := amcheck(PGHOST="127.0.0.1", PGPORT=str(cluster.port))), damage
+
+
+def lose_everything(cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random, load_s: float) -> str:
+    """One round. Returns a line about it."""
+    with under_load(ledger, dice):
+        promised_s = time.time()
+        cluster.must("backup", str(backup), "--wait")
+        pids = cluster.pids()
+        time.sleep(load_s)
+        archived = cluster.status()["backup"]["lsn"]
+        cluster.kill_everything(pids)
+        killed_s = time.time()
+    remove(cluster)
+    restore(cluster, backup)
+    restored = cluster.status()["restore"]
+    end_s = restored["time_us"] / 1e6
+    assert restored["lsn"] >= archived
+    seen = ledger.compare(cluster, max(end_s, promised_s))
+    ledger.go_on_with(seen)
+    return f"{len(seen)} rows; the backup ends {killed_s - end_s:.1f} s before the loss"
+
+
+def make_history(cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random) -> list[tuple[float, float]]:
+    """Returns times with load: before a failover, across it, after it (a backtrack undoes this), after the backtrack."""
+    cluster.must("add-reader")
+    cluster.must("backup", str(backup), "--wait")
+    periods = []
+    for period in range(4):
+        if period == 3:
+            back_s = dice.uniform(*periods[0])
+            cluster.must("backtrack", as_typed(back_s))
+            ledger.go_on_with(ledger.compare(cluster, back_s))
+            time.sleep(1.0)  # the second of a backtrack belongs to the old volume
+        with under_load(ledger, dice):
+            began_s = time.time()
+            if period == 1:
+                cluster.kill(cluster.status()["writer"])
+            until_acknowledged(ledger, 300)
+            periods.append((began_s, time.time()))
+    cluster.must("backup", "--wait")
+    return periods
+
+
+def run(cluster: Cluster, folder: Path, rounds: int, times: int, dice: random.Random) -> None:
+    cluster.must("up", "--detach", "--base-port", str(cluster.port), "--segment-size", "32MiB")
+    ledger = TimedLedger(cluster)
+    ledger.set_up()
+    for number in range(1, rounds + 1):
+        line = lose_everything(cluster, ledger, folder / f"backup-{number}", dice, dice.uniform(0, 6))
+        shutil.rmtree(folder / f"backup-{number - 1}", ignore_errors=True)
+        check_indexes(cluster)
+        print(f"loss {number}: {line}", flush=True)
+    periods = make_history(cluster, ledger, folder / "history", dice) if times else []
+    for number in range(times):
+        time_s = dice.uniform(*periods[number % len(periods)])
+        remove(cluster)
+        restore(cluster, folder / "history", "--at", as_typed(time_s))
+        seen = ledger.compare(cluster, time_s)
+        check_indexes(cluster)
+        print(f"time {as_typed(time_s)}: {len(seen)} rows", flush=True)
+    print(f"{rounds} total losses, {times} times: no row lost, none half, none too many; indexes sound")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--times", type=int, default=12)
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    given = parser.parse_args()
+    folder = Path(tempfile.mkdtemp(prefix="sixfold-restores-"))
+    print(f"seed {given.seed}; {folder} stays after a failure", flush=True)
+    cluster = Cluster(folder)
+    try:
+        run(cluster, folder, given.rounds, given.times, random.Random(given.seed))
+    finally:
+        cluster.down()
+    shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,141 @@
+"""`sixfold restore --from` with real processes."""
+
+import os
+import random
+import shutil
+import signal
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from sixfold.status import status_of
+from tests.cluster.real_cluster import Cluster
+from tests.cluster.restore_loop import TimedLedger, lose_everything, remove, restore
+
+
+def test_a_destroyed_cluster_comes_back_from_its_backup(cluster: Cluster, tmp_path: Path) -> None:
+    ledger = TimedLedger(cluster)
+    ledger.set_up()
+    lose_everything(cluster, ledger, tmp_path / "backup", random.Random(1), load_s=0)
+    assert cluster.status()["cluster"] == "again"
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A backup with 777 in its log, and a snapshot with 555."""
+    source = Cluster(folder := tmp_path_factory.mktemp("source"))
+    try:
+        source.must("up", "--detach", "--base-port", str(source.port), "--set", "work_mem=13MB")
+        source.must("sql", "CREATE TABLE t AS SELECT 555 AS n")
+        source.must("snapshot", "monday")
+        source.must("backup", str(folder / "backup"), "--wait")
+        source.until(lambda: "snapshot monday" in source.must("restore", "--from", str(folder / "backup")))
+        source.must("sql", "UPDATE t SET n = 777")
+        source.must("backup", "--wait")
+    finally:
+        remove(source)
+    return folder / "backup"
+
+
+@pytest.fixture
+def backup(original: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(original, tmp_path / "backup")
+
+
+@pytest.fixture
+def empty(tmp_path: Path) -> Iterator[Cluster]:
+    yield (made := Cluster(tmp_path))
+    made.down()
+
+
+def _files(folder: Path) -> list[Path]:
+    return sorted(each for each in folder.rglob("*") if each.is_file())
+
+
+def _damage(file: Path) -> None:
+    data = file.read_bytes()
+    file.write_bytes(data[:-1] + bytes([data[-1] ^ 1]))
+
+
+@pytest.mark.long
+def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, backup: Path) -> None:
+    restore(empty, backup)
+    empty.must("clone", "copy")
+    empty.must("restore", "--from", str(backup), "monday", "old")
+    assert "already the name" in empty.run("restore", "--from", str(backup), "copy").stderr
+    empty.kill_everything()
+    empty.up()
+    empty.until(lambda: {status_of(empty.folder, each).restore.state for each in ("main", "old")} == {"complete"})
+    empty.must("down")
+    shutil.rmtree(backup)
+    empty.up()
+    assert "13MB" in empty.must("sql", "SHOW work_mem")
+    for name, value in {"again": "777", "copy": "777", "old": "555"}.items():
+        empty.until(lambda: value in empty.run("sql", "--cluster", name, "TABLE t").stdout)  # noqa: B023
+    empty.must("scrub")
+
+
+@pytest.mark.long
+def test_a_restore_goes_on_after_everything_was_killed_while_it_was_prepared(empty: Cluster, backup: Path) -> None:
+    restore(empty, backup)
+    empty.pause("az1")
+    empty.pause("s3")
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(empty.run, "restore", "--from", str(backup), "next")
+        empty.until(lambda: status_of(empty.folder, "next").restore.state == "preparing")
+        assert empty.run("sql", "--cluster", "next", "SELECT 1").returncode == 1
+        for pid in empty.pids().values():
+            os.kill(pid, signal.SIGKILL)
+        assert command.result().returncode == 1
+    empty.up()
+    empty.until(lambda: "777" in empty.run("sql", "--cluster", "next", "TABLE t").stdout)
+
+
+@pytest.mark.long
+def test_a_failed_restore_leaves_no_cluster_and_can_be_repeated(empty: Cluster, backup: Path, original: Path) -> None:
+    for piece in _files(backup / "log"):
+        _damage(piece)
+    failed = empty.run("restore", "--from", str(backup), "--base-port", str(empty.port), "first")
+    assert "damaged" in failed.stderr
+    assert "has no cluster" in empty.run("up", "--detach").stderr
+    restore(empty, original)
+    assert "777" in empty.must("sql", "TABLE t")
+
+
+@pytest.mark.long
+def test_missing_layers_are_named_and_can_be_put_back(empty: Cluster, backup: Path) -> None:
+    (backup / "layers").rename(backup / "away")
+    failed = empty.run("restore", "--from", str(backup), "--base-port", str(empty.port), "first")
+    assert "is missing" in failed.stderr
+    (backup / "away").rename(backup / "layers")
+    empty.until(lambda: "777" in empty.run("sql", "TABLE t").stdout)
+
+
+@pytest.mark.long
+def test_what_is_no_whole_backup_is_refused_before_anything_starts(empty: Cluster, backup: Path) -> None:
+    def refusal(url: Path, *words: str) -> str:
+        return empty.run("restore", "--from", str(url), "--base-port", str(empty.port), *words, "new").stderr
+
+    assert "there is no backup" in refusal(backup / "layers")
+    assert "does not have" in refusal(backup, "--at", "yesterday 10:00")
+    assert "keeps no snapshot" in refusal(backup, "friday")
+    first, *later = _files(backup / "index")
+    _damage(later[-1])
+    assert "damaged" in refusal(backup)
+    for each in later:
+        each.unlink()
+    assert "not restorable yet" in refusal(backup)
+    first.write_text("the file of another program")
+    assert "no part of a backup" in refusal(backup)
+    assert not empty.folder.exists()
+
+
+@pytest.mark.long
+def test_a_lost_quorum_offers_the_restore_first(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.must("backup", str(tmp_path / "backup"), "--wait")
+    cluster.kill("az1")
+    cluster.kill("az2")
+    assert "sixfold restore --from" in cluster.must("status")
+    assert "sixfold restore --from" in cluster.run("accept-loss", "pg0", stdin="no\n").stdout
