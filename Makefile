@@ -11,7 +11,7 @@ ARGS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers restores bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -110,6 +110,9 @@ chaos: $(VENV)/plot-ready ## faults of all kinds in network namespaces, as root:
 
 failovers: $(VENV)/dev-ready ## lose the writer 200 times under load, as root; repeat it to continue: make failovers ARGS="--rounds 12"
 	@$(BIN)/python -m tests.chaos.failover_loop $(ARGS)
+
+restores: $(VENV)/dev-ready ## destroy a cluster under load 20 times, and restore it from its backup: make restores ARGS="--rounds 2"
+	@$(BIN)/python -m tests.cluster.restore_loop $(ARGS)
 
 bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minutes: make bench ARGS="--quick --only TPC-B"
 	@$(BIN)/python -m bench.run $(ARGS)

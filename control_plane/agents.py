@@ -53,7 +53,13 @@ class Agents:
         await self._node(nodes[member.node].address).ask(request, pb.CreateSegmentReply)
 
     async def restore_segment(
-        self, volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node], access: Access, recipe: Recipe
+        self,
+        volume: PlacedVolume,
+        group: Group,
+        member: SlotHolder,
+        nodes: Mapping[NodeId, Node],
+        access: Access,
+        recipe: Recipe,
     ) -> bool:
         """Make a segment from a backup. False if the node still works on it."""
         request = pb.RestoreSegmentRequest(
@@ -201,7 +207,9 @@ def member_messages(group: Group, nodes: Mapping[NodeId, Node]) -> list[pb.Membe
     ]
 
 
-def _segment_request(volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node]) -> pb.CreateSegmentRequest:
+def _segment_request(
+    volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node]
+) -> pb.CreateSegmentRequest:
     return pb.CreateSegmentRequest(
         volume=volume.id,
         group=group.id,

@@ -66,7 +66,9 @@ def parse(words: Sequence[str] | None = None) -> Config:
         metavar="HOST:PORT",
         help="where the endpoints' process listens for clients that read",
     )
-    parser.add_argument(AWAITS_RESTORE, action="store_true", help="make no empty first cluster: a restore makes it")
+    parser.add_argument(
+        AWAITS_RESTORE, action="store_true", help="make no empty first cluster: a restore makes it"
+    )
     return Config(**vars(parser.parse_args(words)))
 
 

@@ -56,4 +56,6 @@ def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
 
 
 def _status(restored: Restored, state: str, problem: str = "") -> RestoreStatus:
-    return RestoreStatus(state=state, url=restored.wish.url, time_us=restored.time_us, problem=problem)
+    return RestoreStatus(
+        state=state, url=restored.wish.url, time_us=restored.time_us, lsn=restored.lsn, problem=problem
+    )

@@ -19,7 +19,15 @@ from archive.store import Archive
 from control_plane.agents import Agents
 from control_plane.asking import answers_of
 from control_plane.decisions import restoring
-from control_plane.decisions.model import RESTORING, Group, NodeId, PlacedVolume, Restored, RestoreWish, SlotHolder
+from control_plane.decisions.model import (
+    RESTORING,
+    Group,
+    NodeId,
+    PlacedVolume,
+    Restored,
+    RestoreWish,
+    SlotHolder,
+)
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from runtime.clock import Clock
@@ -136,7 +144,9 @@ class Restores:
             else:
                 access = self._keyring.access(restored.wish.url)
                 stuck = {node for node, it in reports.items() if any(s.remote_problem for s in it.segments)}
-                await answers_of(self._agents.set_keys(access, it.address) for it in state.nodes if it.id in stuck)
+                await answers_of(
+                    self._agents.set_keys(access, it.address) for it in state.nodes if it.id in stuck
+                )
                 if self._clock.now() >= self._renew_at_s.get(restored.holder, 0.0):
                     with suppress(VolumeError):  # storage nodes report the store's trouble
                         await self._hold(Archive(self._keyring.open(access.url)), restored.holder)
@@ -158,7 +168,9 @@ class Restores:
 
     async def _record(self, wish: RestoreWish, holder: str, recipe: Recipe) -> None:
         fit, now_us = self._observer.fit() - self._observer.refusing(), int(1e6 * self._clock.now())
-        state = await self._metadata.change(lambda it: restoring.begin_restore(it, wish, holder, recipe, fit, now_us))
+        state = await self._metadata.change(
+            lambda it: restoring.begin_restore(it, wish, holder, recipe, fit, now_us)
+        )
         self._recipes[state.volume(wish.name + RESTORING).id] = recipe
         events.info("restore.begun", cluster=wish.name, url=wish.url, lsn=recipe.mark.lsn)
 
@@ -196,7 +208,9 @@ class Restores:
         made: set[tuple[GroupId, NodeId]] = set()
         patient_until_s = self._clock.monotonic() + _NODES_S
         while await self._is_wanted(volume):
-            left = [(g, member) for g in volume.groups for member in g.members if (g.id, member.node) not in made]
+            left = [
+                (g, member) for g in volume.groups for member in g.members if (g.id, member.node) not in made
+            ]
             answers = await asyncio.gather(*(self._ask(volume, recipe, *each) for each in left))
             made |= {(g.id, member.node) for (g, member), it in zip(left, answers, strict=True) if it is True}
             errors = [each for each in answers if isinstance(each, VolumeError)]
@@ -210,7 +224,9 @@ class Restores:
             await self._wait_for(volume, str(errors[0]) if errors else "")
         return False
 
-    async def _ask(self, volume: PlacedVolume, recipe: Recipe, group: Group, member: SlotHolder) -> bool | VolumeError:
+    async def _ask(
+        self, volume: PlacedVolume, recipe: Recipe, group: Group, member: SlotHolder
+    ) -> bool | VolumeError:
         assert volume.restored is not None
         access = self._keyring.access(volume.restored.wish.url)
         nodes = {node.id: node for node in await self._metadata.nodes()}

@@ -79,7 +79,17 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     await region_edge.start(config.dir)
     registry.register(RegionMetrics(regions, clock))
     control = ControlServer(
-        own, cluster, metadata, volumes, observer, agents, clusters, machines, stop.set, backup=backup, regions=region_edge
+        own,
+        cluster,
+        metadata,
+        volumes,
+        observer,
+        agents,
+        clusters,
+        machines,
+        stop.set,
+        backup=backup,
+        regions=region_edge,
     )
     # Keys that may only read must not replace those of a backup to the same place.
     restore_keys = Keyring(config.dir / "restore")
@@ -88,7 +98,9 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
     await regions.meet_all()
-    supervising = asyncio.gather(regions.run(), supervisor.run(), clusters.run(), restores.run(), backups.run())
+    supervising = asyncio.gather(
+        regions.run(), supervisor.run(), clusters.run(), restores.run(), backups.run()
+    )
     try:
         return await _until_stopped(supervising, stop)
     finally:

@@ -183,6 +183,7 @@ class RestoreStatus(_message.Message):
     BYTES_TOTAL_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     DAMAGED_FIELD_NUMBER: _builtins.int
+    LSN_FIELD_NUMBER: _builtins.int
     state: _builtins.str
     """preparing, fetching, complete, failed"""
     url: _builtins.str
@@ -194,6 +195,8 @@ class RestoreStatus(_message.Message):
     problem: _builtins.str
     damaged: _builtins.bool
     """the problem is a damaged layer in the backup"""
+    lsn: _builtins.int
+    """of the last commit that was restored"""
     def __init__(
         self,
         *,
@@ -204,10 +207,11 @@ class RestoreStatus(_message.Message):
         bytes_total: _builtins.int = ...,
         problem: _builtins.str = ...,
         damaged: _builtins.bool = ...,
+        lsn: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_done", b"bytes_done", "bytes_total", b"bytes_total", "damaged", b"damaged", "problem", b"problem", "state", b"state", "time_us", b"time_us", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_done", b"bytes_done", "bytes_total", b"bytes_total", "damaged", b"damaged", "lsn", b"lsn", "problem", b"problem", "state", b"state", "time_us", b"time_us", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -29,7 +29,8 @@ COMMANDS: Final = {
         "endpoints": ["endpoints"],
     },
     "Copies and the past": {
-        "clusters": ["clone", "backtrack", "snapshot", "clusters", "delete", "window"], "restore": ["restore"]
+        "clusters": ["clone", "backtrack", "snapshot", "clusters", "delete", "window"],
+        "restore": ["restore"],
     },
     "Backup": {"backup": ["backup"]},
     "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote", "leave"]},

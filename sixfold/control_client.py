@@ -194,6 +194,7 @@ class ControlClient:
 
     def set_backup(self, request: SetBackupRequest) -> None:
         self._run(lambda transport: BACKUP.ask(transport, self._address, request, SetBackupReply, SLOW_S_MAX))
+
     def ask_region(self, request: Message) -> Standing:
         """`request`: one of proto/regions.proto."""
         reply, address = regions_pb2.Standing, self._address

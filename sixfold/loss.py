@@ -9,7 +9,7 @@ from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
-from sixfold.status import without_read_quorum
+from sixfold.status import offer_of_restore, without_read_quorum
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES
 
@@ -25,7 +25,7 @@ def accept_loss(
 
     Only for a group that has lost its read quorum for good: at least four of
     its six copies will never come back. If one of them still can, bring it
-    back instead.
+    back instead. With a backup, `sixfold restore --from URL` is the safer way.
 
     What is lost: all data that is on none of the remaining copies. Acknowledged
     commits may be missing, and tables that also lie in other groups may be
@@ -35,10 +35,12 @@ def accept_loss(
     number = group_of(group)
     name = f"pg{number}"
     with ControlClient(control_address(dir, control)) as client:
-        found = client.status(cluster).without_read_quorum
-        lost = next((each for each in found if each.group == number), None)
+        found = client.status(cluster)
+        lost = next((each for each in found.without_read_quorum if each.group == number), None)
         if lost is None:
             raise CommandFailed(f"{name} has its read quorum, or is no group of this volume: nothing is lost")
+        for line in offer_of_restore(found):
+            console.out(line)
         if not lost.copies:
             raise CommandFailed(f"no copy of {name} is there: nothing is left to rebuild it from")
         lost.loss_accepted = False  # the question is the same when it is asked again

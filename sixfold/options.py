@@ -14,7 +14,9 @@ DEFAULT_DIR: Final = Path(".sixfold")
 INTERRUPTED: Final = 130
 """The exit status of a command that Ctrl-C has ended, by custom."""
 
-Dir = Annotated[Path, typer.Option(metavar="DIR", envvar="SIXFOLD_DIR", is_eager=True, help="The cluster's folder.")]
+Dir = Annotated[
+    Path, typer.Option(metavar="DIR", envvar="SIXFOLD_DIR", is_eager=True, help="The cluster's folder.")
+]
 
 
 def _unless_dir_is_typed(context: typer.Context, address: str | None) -> str | None:
@@ -49,7 +51,10 @@ def _own_name(context: typer.Context, name: str) -> str:
 
 
 Cluster = Annotated[
-    str, typer.Option(metavar="NAME", envvar="SIXFOLD_CLUSTER", callback=_own_name, help="The cluster: `main`, or a clone.")
+    str,
+    typer.Option(
+        metavar="NAME", envvar="SIXFOLD_CLUSTER", callback=_own_name, help="The cluster: `main`, or a clone."
+    ),
 ]
 
 

@@ -48,7 +48,11 @@ def restore(
     ] = None,
     url: Annotated[
         str | None,
-        typer.Option("--from", metavar="URL", help="A backup: a folder, s3://, gs:// or az://. Without NEW, show what it has."),
+        typer.Option(
+            "--from",
+            metavar="URL",
+            help="A backup: a folder, s3://, gs:// or az://. Without NEW, show what it has.",
+        ),
     ] = None,
     at: At = None,
     dir: Dir = DEFAULT_DIR,
@@ -93,7 +97,9 @@ def restore_from(
     access, folder, cluster = access_from_environment(url), ClusterFolder(dir), new
     time_us = moment_us(at) if at else None
     if time_us is not None and time_us > 1e6 * time.time():
-        raise CommandFailed(f"{to_millisecond(time_us)} has not come yet; without --at, all of the backup is restored")
+        raise CommandFailed(
+            f"{to_millisecond(time_us)} has not come yet; without --at, all of the backup is restored"
+        )
     if control is None:
         recipe = asyncio.run(_look_into(access, time_us, snapshot))
         cluster = _start(folder, new, recipe.facts, settings)
@@ -118,7 +124,9 @@ async def _look_into(access: Access, time_us: int | None, snapshot: str) -> Reci
     archive = Archive(open_objects(access))
     index = await archive.index()
     _tell_contents(access.url, index)
-    recipe = await (recipe_of_snapshot(archive, index, snapshot) if snapshot else recipe_at(archive, index, time_us))
+    recipe = await (
+        recipe_of_snapshot(archive, index, snapshot) if snapshot else recipe_at(archive, index, time_us)
+    )
     layers = sum(layer.size_bytes for group in recipe.base.layers for layer in group)
     size = size_text(layers + sum(piece.size_bytes for piece in recipe.pieces))
     moment = to_millisecond(recipe.mark.time_us)
@@ -150,7 +158,9 @@ def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) ->
         spec = spec.without(spec.control.id).with_process(replace(spec.control, options=(AWAITS_RESTORE,)))
     check_postgres(folder, settings)
     folder.make()
-    folder.save(replace(spec, name=new, segment_size=facts.segment_size, settings=facts.settings, locale=facts.locale))
+    folder.save(
+        replace(spec, name=new, segment_size=facts.segment_size, settings=facts.settings, locale=facts.locale)
+    )
     start_processes(folder, settings)
     return MAIN_VOLUME
 
@@ -159,10 +169,14 @@ def _check_empty(folder: ClusterFolder, spec: ClusterSpec) -> None:
     """Old segments could have the number of the new volume."""
     for process in spec.processes:
         if any((folder.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
-            raise CommandFailed(f"{folder.path} has remains of a cluster in {process.id}; choose another --dir")
+            raise CommandFailed(
+                f"{folder.path} has remains of a cluster in {process.id}; choose another --dir"
+            )
 
 
-def _until_it_answers(client: ControlClient, folder: ClusterFolder, cluster: str, watch: str) -> ClusterStatus:
+def _until_it_answers(
+    client: ControlClient, folder: ClusterFolder, cluster: str, watch: str
+) -> ClusterStatus:
     give_up_at = time.monotonic() + _STUCK_S
     with console.status("restoring") as spinner:
         while True:
@@ -171,7 +185,9 @@ def _until_it_answers(client: ControlClient, folder: ClusterFolder, cluster: str
             if state in ("", "failed"):
                 raise CommandFailed(f"nothing was restored: {problem or 'the restore was deleted'}")
             if state != "preparing":
-                waits = [problem_of(folder, each, found) for each in found.processes if each.role == "instance"]
+                waits = [
+                    problem_of(folder, each, found) for each in found.processes if each.role == "instance"
+                ]
                 if waits and not any(waits):
                     return found
                 problem = problem or next(filter(None, waits), "no instance has started")
@@ -187,12 +203,18 @@ def _until_it_answers(client: ControlClient, folder: ClusterFolder, cluster: str
 
 def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, control: str | None) -> None:
     cluster, login = found.volume.name, login_of(found.instances)
-    console.out(f"{new} begins as of {to_millisecond(found.restore.time_us)}; it answers after {took_s:.1f} s.")
+    console.out(
+        f"{new} begins as of {to_millisecond(found.restore.time_us)}; it answers after {took_s:.1f} s."
+    )
     if found.restore.state != "complete":
         watch = command("status", dir=dir, control=control, cluster=cluster)
         console.out(f"It fetches the rest meanwhile. Keep the backup while `{watch}` says so.")
-    console.out(f"It has no backup of its own yet: `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`")
+    console.out(
+        f"It has no backup of its own yet: `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`"
+    )
     folder = ClusterFolder(dir)
     is_first = cluster == MAIN_VOLUME and control is None
-    for line in what_next(folder.load(), folder, login) if is_first else how_to_connect(found.endpoint, login):
+    for line in (
+        what_next(folder.load(), folder, login) if is_first else how_to_connect(found.endpoint, login)
+    ):
         console.out(line)

@@ -2,6 +2,7 @@
 
 import json
 import math
+import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -61,7 +62,7 @@ def status_object(found: pb.ClusterStatus) -> dict[str, Any]:
     """What `--json` prints. Fields that only the control plane knows are left out while it is down."""
     shown = json_object(found)
     if found.control_plane == "down":
-        del shown["volume"], shown["endpoint"], shown["backup"]
+        del shown["volume"], shown["endpoint"], shown["restore"], shown["backup"]
         for process in shown["processes"]:
             del process["crashes"], process["last_exit"]
     return shown
@@ -168,6 +169,7 @@ def backup_line(backup: BackupStatus) -> Text:
 
 def warnings(found: pb.ClusterStatus) -> list[Text]:
     lines = [found.trouble] if found.trouble else []
+    lines += offer_of_restore(found)
     lines += [without_read_quorum(group) for group in found.without_read_quorum]
     lines += [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
     texts = [Text(line, style="red") for line in lines]
@@ -196,9 +198,24 @@ def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
     how_far = {
         "preparing": "storage nodes read its log; there is no cluster yet",
         "failed": "failed; there is no cluster",
-    }.get(restore.state, f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} are here; keep that backup")
+    }.get(
+        restore.state,
+        f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} are here; keep that backup",
+    )
     problem = [Text(restore.problem, style="red")] if restore.problem else []
     return [Text(f"restore from {restore.url}: {how_far}", style="yellow"), *problem]
+
+
+def offer_of_restore(found: pb.ClusterStatus) -> list[str]:
+    """A line if copies are lost and there is a backup."""
+    backup = found.backup
+    is_unfinished = backup.HasField("restorable") and not backup.restorable
+    if is_unfinished or not backup.url or all(each.loss_accepted for each in found.without_read_quorum):
+        return []
+    return [
+        "If the lost copies never come back, the backup is the safer way, since it has only whole transactions:"
+        f" `sixfold restore --from {shlex.quote(backup.url)} --dir NEW_FOLDER NEW`"
+    ]
 
 
 def without_read_quorum(group: pb.LostGroup) -> str:

@@ -44,7 +44,15 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
             # Lock first: opening removes unfinished files, and a node that still runs may be writing them.
             until_stopped.enter_context(held(arguments.dir))
             disk = RealDisk(arguments.dir)
-            node = StorageNode(arguments.id, arguments.az, disk, transport, RealClock(), random.Random(), Keyring(arguments.dir))
+            node = StorageNode(
+                arguments.id,
+                arguments.az,
+                disk,
+                transport,
+                RealClock(),
+                random.Random(),
+                Keyring(arguments.dir),
+            )
             await node.open()
             server = await transport.serve(arguments.listen, StorageService(node).handlers())
             metrics = await serve_metrics(*host_and_port(arguments.metrics), registry_of(node))

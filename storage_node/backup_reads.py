@@ -61,7 +61,9 @@ class BackupReads:
         source = id.file.source
         try:
             async with self._turns:
-                data = await self.archive(source.url).layer_bytes(source.layer, id.number * CHUNK_BYTES, CHUNK_BYTES)
+                data = await self.archive(source.url).layer_bytes(
+                    source.layer, id.number * CHUNK_BYTES, CHUNK_BYTES
+                )
         except VolumeError as error:
             return error
         finally:

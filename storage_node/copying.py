@@ -92,7 +92,9 @@ class Copier:
         stream = StorageClient(self._transport, source.address).open_stream(pb.CopyLayerRequest)
         layer = pb.Layer(name=info.name, size=info.size_bytes, crc=info.crc)
         try:
-            await self._copy_layer(stream, segment, layer, file, CopyProgress(source.node, 0, 0.0), only_local=True)
+            await self._copy_layer(
+                stream, segment, layer, file, CopyProgress(source.node, 0, 0.0), only_local=True
+            )
         finally:
             stream.cancel()
 
@@ -205,10 +207,19 @@ class Copier:
         return found == crc
 
     async def _copy_layer(
-        self, stream: Stream, segment: SegmentStore, layer: pb.Layer, file: File, fill: CopyProgress, *, only_local: bool = False
+        self,
+        stream: Stream,
+        segment: SegmentStore,
+        layer: pb.Layer,
+        file: File,
+        fill: CopyProgress,
+        *,
+        only_local: bool = False,
     ) -> None:
         """Copy one layer. Raises CorruptPage if it arrives damaged: damage must not spread."""
-        request = pb.CopyLayerRequest(volume=segment.volume, group=segment.id.group, name=layer.name, only_local=only_local)
+        request = pb.CopyLayerRequest(
+            volume=segment.volume, group=segment.id.group, name=layer.name, only_local=only_local
+        )
         loop = asyncio.get_running_loop()
         crc = 0
         portions = _Portions(file)

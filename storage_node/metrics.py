@@ -28,7 +28,9 @@ class _NodeCollector:
         yield GaugeMetricFamily("sixfold_hot_bytes", "Log held in memory", value=node.flusher.hot_bytes)
         yield GaugeMetricFamily("sixfold_free_bytes", "Free space on the disk", value=host.free_bytes)
         remote = sum(map(node.fetcher.bytes_left, host.segments.values()))
-        yield GaugeMetricFamily("sixfold_restore_left_bytes", "Bytes that restores must still fetch", value=remote)
+        yield GaugeMetricFamily(
+            "sixfold_restore_left_bytes", "Bytes that restores must still fetch", value=remote
+        )
         yield from memory_metrics()
         scl = GaugeMetricFamily("sixfold_scl", "Segment complete LSN", labels=["volume", "segment"])
         vdl = GaugeMetricFamily("sixfold_known_vdl", "Highest VDL heard of", labels=["volume", "segment"])

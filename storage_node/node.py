@@ -45,7 +45,14 @@ _IDLE_TICK_S: Final = 1.0
 
 class StorageNode:
     def __init__(
-        self, id: str, az: str, disk: Disk, transport: Transport, clock: Clock, dice: random.Random, keyring: Keyring | None = None
+        self,
+        id: str,
+        az: str,
+        disk: Disk,
+        transport: Transport,
+        clock: Clock,
+        dice: random.Random,
+        keyring: Keyring | None = None,
     ) -> None:
         self.id = id
         self.az = az

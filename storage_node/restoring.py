@@ -55,7 +55,9 @@ class Restorer:
     def is_idle(self) -> bool:
         return all(task.done() for task in self._making.values())
 
-    async def make(self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: BackupOrigin) -> bool:
+    async def make(
+        self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: BackupOrigin
+    ) -> bool:
         """True once the segment exists. Otherwise the work goes on, and the caller asks again."""
         key = volume, id.group
         if key not in self._making:
@@ -91,7 +93,9 @@ class Restorer:
             await segment.save()
         except (VolumeError, OSError) as error:
             await self._host.guard(segment, segment.erase())
-            return error if isinstance(error, VolumeError) else SegmentFailed(f"restore {segment.id}: {error}")
+            return (
+                error if isinstance(error, VolumeError) else SegmentFailed(f"restore {segment.id}: {error}")
+            )
         self._add(segment)
         events.info("segment.restored", volume=segment.volume, segment=str(segment.id), lsn=origin.lsn)
         return None
@@ -133,7 +137,9 @@ async def _write_log(segment: SegmentStore, origin: BackupOrigin, archive: Archi
         raise _gap(origin, segment, last)
 
 
-async def _log_in_portions(recipe: GroupRecipe, archive: Archive) -> AsyncIterator[list[list[tuple[PageNumber, bytes]]]]:
+async def _log_in_portions(
+    recipe: GroupRecipe, archive: Archive
+) -> AsyncIterator[list[list[tuple[PageNumber, bytes]]]]:
     """For each delta layer: the records of its sections."""
     for portion in portions(recipe.sections, _DELTA_BYTES, lambda section: section.size):
         found = []
@@ -143,4 +149,6 @@ async def _log_in_portions(recipe: GroupRecipe, archive: Archive) -> AsyncIterat
 
 
 def _gap(origin: BackupOrigin, segment: SegmentStore, after: Lsn) -> ArchiveDamaged:
-    return ArchiveDamaged(f"the backup at {origin.url} is damaged: pg{segment.id.group} lacks log after lsn {after}")
+    return ArchiveDamaged(
+        f"the backup at {origin.url} is damaged: pg{segment.id.group} lacks log after lsn {after}"
+    )

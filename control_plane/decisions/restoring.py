@@ -1,9 +1,9 @@
 """The states of a volume that comes from a backup. Pure.
 
-    preparing   the volume has a name that no user can choose. Only restores.py makes its segments, and nobody writes
-    fetching    it is a cluster's volume, and storage nodes still read from the backup
-    complete    no copy needs the backup
-    failed      the volume is deleted, and remembers why
+preparing   the volume has a name that no user can choose. Only restores.py makes its segments, and nobody writes
+fetching    it is a cluster's volume, and storage nodes still read from the backup
+complete    no copy needs the backup
+failed      the volume is deleted, and remembers why
 """
 
 from collections.abc import Collection, Mapping
@@ -11,7 +11,16 @@ from dataclasses import replace
 from typing import Any
 
 from archive.recipes import Recipe
-from control_plane.decisions.model import RESTORING, Group, NodeId, NodeReport, PlacedVolume, Restored, RestoreWish, segments_by_node
+from control_plane.decisions.model import (
+    RESTORING,
+    Group,
+    NodeId,
+    NodeReport,
+    PlacedVolume,
+    Restored,
+    RestoreWish,
+    segments_by_node,
+)
 from control_plane.decisions.placement import place
 from control_plane.decisions.rules import HISTORIES_UNHEARD, delete_volume
 from control_plane.decisions.state import State, VolumeRecord
@@ -19,7 +28,9 @@ from volume.errors import InvalidRequest
 from volume.ids import Epoch, GroupId, VolumeId
 
 
-def begin_restore(state: State, wish: RestoreWish, holder: str, recipe: Recipe, fit: Collection[NodeId], now_us: int) -> State:
+def begin_restore(
+    state: State, wish: RestoreWish, holder: str, recipe: Recipe, fit: Collection[NodeId], now_us: int
+) -> State:
     """Place the volume. An earlier attempt is deleted: the new one has a number that no node knows."""
     if state.has_volume(wish.name):
         raise InvalidRequest(f"restore: {wish.name!r} is already the name of a cluster or snapshot")
@@ -33,7 +44,14 @@ def begin_restore(state: State, wish: RestoreWish, holder: str, recipe: Recipe, 
     id = VolumeId(max(state.records, default=0) + 1)
     restored = Restored(wish, holder, recipe.mark.lsn, recipe.mark.time_us)
     volume = PlacedVolume(
-        id, name, facts.segment_size, recipe.timeline.epoch, "", tuple(groups), window_s=facts.window_s, restored=restored
+        id,
+        name,
+        facts.segment_size,
+        recipe.timeline.epoch,
+        "",
+        tuple(groups),
+        window_s=facts.window_s,
+        restored=restored,
     )
     # The volume's number will not do as its owner: the source may have had the same one.
     record = VolumeRecord(volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD)
@@ -43,17 +61,25 @@ def begin_restore(state: State, wish: RestoreWish, holder: str, recipe: Recipe, 
 def is_begun(state: State, wish: RestoreWish) -> bool:
     """Is this restore under way already? Raises InvalidRequest if another one prepares a cluster of that name."""
     for volume in state.volumes():
-        if volume.name in (wish.name, wish.name + RESTORING) and volume.restored and not volume.restored.complete:
+        if (
+            volume.name in (wish.name, wish.name + RESTORING)
+            and volume.restored
+            and not volume.restored.complete
+        ):
             if volume.restored.wish == wish:
                 return True
             if volume.is_being_prepared:
-                raise InvalidRequest(f"another restore makes {wish.name}; `sixfold delete {wish.name}` ends it")
+                raise InvalidRequest(
+                    f"another restore makes {wish.name}; `sixfold delete {wish.name}` ends it"
+                )
     return False
 
 
 def note_made(state: State, id: VolumeId, made: Collection[tuple[GroupId, NodeId]]) -> State:
     groups = (
-        replace(group, members=tuple(replace(it, created=(group.id, it.node) in made) for it in group.members))
+        replace(
+            group, members=tuple(replace(it, created=(group.id, it.node) in made) for it in group.members)
+        )
         for group in state.records[id].volume.groups
     )
     return _changed(state, id, groups=tuple(groups))
@@ -82,7 +108,9 @@ def give_name(state: State, name: str) -> State:
 
 def _changed(state: State, id: VolumeId, **fields: Any) -> State:
     record = state.records[id]
-    return replace(state, records={**state.records, id: replace(record, volume=replace(record.volume, **fields))})
+    return replace(
+        state, records={**state.records, id: replace(record, volume=replace(record.volume, **fields))}
+    )
 
 
 def unfinished(state: State) -> dict[VolumeId, Restored]:

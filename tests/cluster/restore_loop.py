@@ -74,7 +74,9 @@ def check_indexes(cluster: Cluster) -> None:
     assert not (damage := amcheck(PGHOST="127.0.0.1", PGPORT=str(cluster.port))), damage
 
 
-def lose_everything(cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random, load_s: float) -> str:
+def lose_everything(
+    cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random, load_s: float
+) -> str:
     """One round. Returns a line about it."""
     with under_load(ledger, dice):
         promised_s = time.time()
@@ -94,7 +96,9 @@ def lose_everything(cluster: Cluster, ledger: TimedLedger, backup: Path, dice: r
     return f"{len(seen)} rows; the backup ends {killed_s - end_s:.1f} s before the loss"
 
 
-def make_history(cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random) -> list[tuple[float, float]]:
+def make_history(
+    cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random
+) -> list[tuple[float, float]]:
     """Returns times with load: before a failover, across it, after it (a backtrack undoes this), after the backtrack."""
     cluster.must("add-reader")
     cluster.must("backup", str(backup), "--wait")

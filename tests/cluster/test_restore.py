@@ -67,7 +67,9 @@ def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, b
     assert "already the name" in empty.run("restore", "--from", str(backup), "copy").stderr
     empty.kill_everything()
     empty.up()
-    empty.until(lambda: {status_of(empty.folder, each).restore.state for each in ("main", "old")} == {"complete"})
+    empty.until(
+        lambda: {status_of(empty.folder, each).restore.state for each in ("main", "old")} == {"complete"}
+    )
     empty.must("down")
     shutil.rmtree(backup)
     empty.up()
@@ -78,7 +80,9 @@ def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, b
 
 
 @pytest.mark.long
-def test_a_restore_goes_on_after_everything_was_killed_while_it_was_prepared(empty: Cluster, backup: Path) -> None:
+def test_a_restore_goes_on_after_everything_was_killed_while_it_was_prepared(
+    empty: Cluster, backup: Path
+) -> None:
     restore(empty, backup)
     empty.pause("az1")
     empty.pause("s3")
@@ -94,7 +98,9 @@ def test_a_restore_goes_on_after_everything_was_killed_while_it_was_prepared(emp
 
 
 @pytest.mark.long
-def test_a_failed_restore_leaves_no_cluster_and_can_be_repeated(empty: Cluster, backup: Path, original: Path) -> None:
+def test_a_failed_restore_leaves_no_cluster_and_can_be_repeated(
+    empty: Cluster, backup: Path, original: Path
+) -> None:
     for piece in _files(backup / "log"):
         _damage(piece)
     failed = empty.run("restore", "--from", str(backup), "--base-port", str(empty.port), "first")

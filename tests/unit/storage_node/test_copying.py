@@ -8,6 +8,7 @@ from typing import Final
 import pytest
 
 from proto import storage_pb2
+from runtime.keyring import Keyring
 from storage_node import copying, server
 from storage_node.copying import Copier
 from storage_node.layers.layer_map import LayerMap
@@ -40,6 +41,7 @@ class Seven:
         self.dice = random.Random(seed)
         self.network = Network(self.dice)
         self.log = GroupLog()
+        self.keyring = Keyring(None)
         self.nodes: dict[str, StorageNode] = {}
         self.disks = {name: SimDisk(self.dice) for name in "abcdefg"}
 
@@ -58,7 +60,9 @@ class Seven:
 
     async def start_node(self, name: str) -> StorageNode:
         host = self.network.host(name, Process(name))
-        node = self.nodes[name] = StorageNode(name, "az1", self.disks[name], host, SimClock(), self.dice)
+        node = self.nodes[name] = StorageNode(
+            name, "az1", self.disks[name], host, SimClock(), self.dice, self.keyring
+        )
         await node.open()
         await host.serve(f"{name}:1", StorageService(node).handlers())
         node.start()
