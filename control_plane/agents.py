@@ -4,8 +4,6 @@ from collections.abc import Mapping
 
 from archive.envelope import wrap
 from archive.recipes import Recipe
-from proto.archive_pb2 import ObjectAccess
-from runtime.object_access import Access
 from clients.instance import INSTANCE
 from clients.regions import standing_message
 from clients.storage import StorageClient
@@ -26,6 +24,8 @@ from control_plane.decisions.model import (
 )
 from proto import instance_pb2
 from proto import storage_pb2 as pb
+from proto.archive_pb2 import ObjectAccess
+from runtime.object_access import Access
 from runtime.storage_messages import tail_of
 from runtime.transport import Transport
 from volume.errors import InvalidRequest

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from clients.restores import RESTORES
 from control_plane.decisions.model import NodeReport, Restored, RestoreWish
 from control_plane.decisions.restoring import restore_of
+from control_plane.decisions.rules import check_name
 from control_plane.decisions.state import State
 from control_plane.restores import Restores
-from control_plane.decisions.rules import check_name
 from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import RestoreStatus
 from runtime.object_access import Access

@@ -7,8 +7,8 @@ from control_plane.clusters import Clusters
 from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound, Landing
 from control_plane.decisions.kept_history import Moment, forkable_from, time_of
 from control_plane.decisions.model import PlacedVolume, SegmentReport
-from control_plane.decisions.rules import check_name
 from control_plane.decisions.regions import refuse_backtrack
+from control_plane.decisions.rules import check_name
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from proto import control_pb2 as pb

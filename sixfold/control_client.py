@@ -11,25 +11,23 @@ from google.protobuf.message import Message
 from clients.backup import BACKUP
 from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
-from clients.restores import RESTORES
-from proto.archive_pb2 import ObjectAccess
-from proto.restore_pb2 import RestoreReply, RestoreRequest
-from runtime.object_access import Access
 from clients.regions import REGIONS, standing_from
-from proto import regions_pb2
-from volume.regions import Standing
+from clients.restores import RESTORES
 from clients.service import Reply
 from control_plane.decisions.model import Appointment, Instance, InstanceReport
 from launcher.plan import Wanted
 from proto import control_pb2 as pb
-from proto import instance_pb2
-from proto.archive_pb2 import SetBackupReply, SetBackupRequest
+from proto import instance_pb2, regions_pb2
+from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest
+from proto.restore_pb2 import RestoreReply, RestoreRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.object_access import Access
 from runtime.transport import Transport
 from sixfold.errors import OlderCluster
 from volume.endpoint import Endpoint
 from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
+from volume.regions import Standing
 
 T = TypeVar("T")
 

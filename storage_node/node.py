@@ -16,15 +16,15 @@ from runtime.keyring import Keyring
 from runtime.transport import Transport
 from runtime.uninterrupted import runs_to_its_end
 from storage_node.backup_reads import BackupReads
-from storage_node.fetching import LayerFetcher
-from storage_node.restoring import Restorer
 from storage_node.compactor import Compactor
+from storage_node.fetching import LayerFetcher
 from storage_node.flusher import Flusher
 from storage_node.forking import SegmentOrigin, prepare_source
 from storage_node.gossip import Gossip
 from storage_node.hot_log import SegmentKey
 from storage_node.leases import Leases
 from storage_node.manifest import MANIFEST, clear_folder
+from storage_node.restoring import Restorer
 from storage_node.scrub import Scrub
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_host import SegmentHost
