@@ -97,7 +97,7 @@ sim-long: $(VENV)/dev-ready ## new simulation seeds until stopped
 	@$(BIN)/python -m tests.simulation --forever
 
 sim-bugs: $(VENV)/dev-ready ## put deliberate bugs into the code; the simulation must find each of them
-	@$(BIN)/python -m tests.simulation.bugs $(ARGS)
+	@$(BIN)/python -m tests.simulation.all_bugs $(ARGS)
 
 kill-loop: $(VENV)/dev-ready ## kill -9 in mid-load, fifty times: make kill-loop ARGS="--rounds 5 --kill any"
 	@$(BIN)/python -m tests.cluster.kill_loop $(ARGS)

@@ -15,6 +15,7 @@ HOLD_S: Final = 24 * 3600
 """A restore that is stopped for longer may have to begin again."""
 
 RENEW_S: Final = 3600
+_TRIES: Final = 3
 
 
 async def hold(archive: Archive, holder: str, now_s: float) -> ArchiveIndex:
@@ -27,11 +28,13 @@ async def hold(archive: Archive, holder: str, now_s: float) -> ArchiveIndex:
         return replace(index, holds=(*_without(index, holder).holds, (holder, int(now_s + HOLD_S))))
 
     index = await archive.index()
-    try:
-        return await archive.change(index.identity, held)
-    except StoreUnavailable as error:
-        events.warning("backup.not_held", holder=holder, reason=str(error))
-        return index
+    for _ in range(_TRIES):
+        try:
+            return await archive.change(index.identity, held)
+        except StoreUnavailable as error:
+            reason = str(error)
+    events.warning("backup.not_held", holder=holder, reason=reason)
+    return index
 
 
 async def release(archive: Archive, holder: str) -> None:

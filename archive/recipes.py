@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
-from archive.contents import ArchivedLayer, ArchiveIndex, Base, Facts, Mark, Span
+from archive.contents import ArchivedLayer, ArchiveIndex, Base, Facts, KeptSnapshot, Mark, Span
 from archive.pieces import Piece, Section
 from archive.store import Archive
 from volume.errors import ArchiveDamaged, NotRestorable
@@ -62,10 +62,16 @@ class Recipe:
 
 async def recipe_of_snapshot(archive: Archive, index: ArchiveIndex, name: str) -> Recipe:
     """Raises NotRestorable."""
+    snapshot = snapshot_called(archive, index, name)
+    base = await archive.base(snapshot.base)
+    return Recipe(base.mark, snapshot.facts, base)
+
+
+def snapshot_called(archive: Archive, index: ArchiveIndex, name: str) -> KeptSnapshot:
+    """Raises NotRestorable."""
     for snapshot in index.snapshots:
         if snapshot.name == name:
-            base = await archive.base(snapshot.base)
-            return Recipe(base.mark, snapshot.facts, base)
+            return snapshot
     kept = ", ".join(each.name for each in index.snapshots) or "none"
     raise NotRestorable(f"{archive.url} keeps no snapshot called {name!r}; it keeps: {kept}")
 

@@ -15,7 +15,7 @@ from control_plane.decisions.backups import needed_by_backups
 from control_plane.decisions.choosing_writer import Appoint
 from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
 from control_plane.decisions.kept_history import is_pending
-from control_plane.decisions.model import RESTORING, Appointment, Instance
+from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment, Instance
 from control_plane.decisions.restoring import give_name
 from control_plane.failover import Failover
 from control_plane.forks import Forks
@@ -30,9 +30,6 @@ from volume.ids import MAIN_VOLUME
 events = get_logger("control.clusters")
 
 _LOOK_S: Final = 1.0
-
-_UNFINISHED: Final = "+"
-"""Marks the name of a fork that a clone or a backtrack is making. Users cannot choose such a name."""
 
 
 class Clusters:
@@ -122,7 +119,7 @@ class Clusters:
         """Make a cluster that begins as the source is, or was. Its volume gets the name together with its writer."""
         if any(each.name == name for each in await self._metadata.volumes()):
             raise InvalidRequest(f"copy {source}: {name!r} is already the name of a cluster or snapshot")
-        fork = name + _UNFINISHED
+        fork = name + UNFINISHED
         landing = await self.forks.fork(source, fork, bound)
         try:
             instance = await start_instance(self._metadata, self._machines, name, fork=fork)
@@ -188,7 +185,7 @@ class Clusters:
         if time_us > 1e6 * self._clock.now():
             raise InvalidRequest(f"backtrack {name}: that time has not come yet")
         until_s = math.ceil(self._clock.now())
-        old_name, fork = f"{name}~{until_s}", f"{name}{_UNFINISHED}{until_s}"
+        old_name, fork = f"{name}~{until_s}", f"{name}{UNFINISHED}{until_s}"
         landing = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
         try:
             await self._metadata.replace_volume(name, fork, old_name, until_s)
@@ -205,7 +202,7 @@ class Clusters:
     async def _delete_unfinished(self) -> None:
         """Delete the forks of clones and backtracks that were interrupted by the end of a control plane."""
         for volume in await self._metadata.volumes():
-            if _UNFINISHED in volume.name:
+            if UNFINISHED in volume.name:
                 await self._metadata.delete_volume(volume.name)
 
     async def _forget_past(self) -> None:

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/archive.proto\x12\x0fsixfold.archive\"\x7f\n\x0cObjectAccess\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x35\n\x04keys\x18\x02 \x03(\x0b\x32\'.sixfold.archive.ObjectAccess.KeysEntry\x1a+\n\tKeysEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"t\n\x10SetBackupRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12-\n\x06\x61\x63\x63\x65ss\x18\x02 \x01(\x0b\x32\x1d.sixfold.archive.ObjectAccess\x12\x0b\n\x03off\x18\x03 \x01(\x08\x12\x13\n\x0b\x62ytes_per_s\x18\x04 \x01(\x04\"\x10\n\x0eSetBackupReply\"\xe5\x02\n\x0c\x42\x61\x63kupStatus\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x17\n\nrestorable\x18\x02 \x01(\x08H\x00\x88\x01\x01\x12\x17\n\nearliest_s\x18\x03 \x01(\x01H\x01\x88\x01\x01\x12\x1a\n\rlast_commit_s\x18\x04 \x01(\x01H\x02\x88\x01\x01\x12\x10\n\x03lsn\x18\x05 \x01(\x04H\x03\x88\x01\x01\x12\x15\n\x08\x62\x65hind_s\x18\x06 \x01(\x01H\x04\x88\x01\x01\x12\x12\n\nsize_bytes\x18\x07 \x01(\x04\x12\x0f\n\x07held_by\x18\x08 \x01(\t\x12\x17\n\x0f\x63opy_bytes_done\x18\t \x01(\x04\x12\x18\n\x10\x63opy_bytes_total\x18\n \x01(\x04\x12\x13\n\x0b\x62ytes_per_s\x18\x0b \x01(\x04\x12\x0c\n\x04gaps\x18\x0c \x01(\r\x12\x11\n\tlog_bytes\x18\r \x01(\x04\x42\r\n\x0b_restorableB\r\n\x0b_earliest_sB\x10\n\x0e_last_commit_sB\x06\n\x04_lsnB\x0b\n\t_behind_s2Y\n\x06\x42\x61\x63kup\x12O\n\tSetBackup\x12!.sixfold.archive.SetBackupRequest\x1a\x1f.sixfold.archive.SetBackupReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/archive.proto\x12\x0fsixfold.archive\"\x7f\n\x0cObjectAccess\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x35\n\x04keys\x18\x02 \x03(\x0b\x32\'.sixfold.archive.ObjectAccess.KeysEntry\x1a+\n\tKeysEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x84\x01\n\x10SetBackupRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12-\n\x06\x61\x63\x63\x65ss\x18\x02 \x01(\x0b\x32\x1d.sixfold.archive.ObjectAccess\x12\x0b\n\x03off\x18\x03 \x01(\x08\x12\x13\n\x0b\x62ytes_per_s\x18\x04 \x01(\x04\x12\x0e\n\x06keep_s\x18\x05 \x01(\x04\"\x10\n\x0eSetBackupReply\"\xf5\x02\n\x0c\x42\x61\x63kupStatus\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x17\n\nrestorable\x18\x02 \x01(\x08H\x00\x88\x01\x01\x12\x17\n\nearliest_s\x18\x03 \x01(\x01H\x01\x88\x01\x01\x12\x1a\n\rlast_commit_s\x18\x04 \x01(\x01H\x02\x88\x01\x01\x12\x10\n\x03lsn\x18\x05 \x01(\x04H\x03\x88\x01\x01\x12\x15\n\x08\x62\x65hind_s\x18\x06 \x01(\x01H\x04\x88\x01\x01\x12\x12\n\nsize_bytes\x18\x07 \x01(\x04\x12\x0f\n\x07held_by\x18\x08 \x01(\t\x12\x17\n\x0f\x63opy_bytes_done\x18\t \x01(\x04\x12\x18\n\x10\x63opy_bytes_total\x18\n \x01(\x04\x12\x13\n\x0b\x62ytes_per_s\x18\x0b \x01(\x04\x12\x0c\n\x04gaps\x18\x0c \x01(\r\x12\x11\n\tlog_bytes\x18\r \x01(\x04\x12\x0e\n\x06keep_s\x18\x0e \x01(\x04\x42\r\n\x0b_restorableB\r\n\x0b_earliest_sB\x10\n\x0e_last_commit_sB\x06\n\x04_lsnB\x0b\n\t_behind_s2Y\n\x06\x42\x61\x63kup\x12O\n\tSetBackup\x12!.sixfold.archive.SetBackupRequest\x1a\x1f.sixfold.archive.SetBackupReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,12 +37,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_OBJECTACCESS']._serialized_end=167
   _globals['_OBJECTACCESS_KEYSENTRY']._serialized_start=124
   _globals['_OBJECTACCESS_KEYSENTRY']._serialized_end=167
-  _globals['_SETBACKUPREQUEST']._serialized_start=169
-  _globals['_SETBACKUPREQUEST']._serialized_end=285
-  _globals['_SETBACKUPREPLY']._serialized_start=287
-  _globals['_SETBACKUPREPLY']._serialized_end=303
-  _globals['_BACKUPSTATUS']._serialized_start=306
-  _globals['_BACKUPSTATUS']._serialized_end=663
-  _globals['_BACKUP']._serialized_start=665
-  _globals['_BACKUP']._serialized_end=754
+  _globals['_SETBACKUPREQUEST']._serialized_start=170
+  _globals['_SETBACKUPREQUEST']._serialized_end=302
+  _globals['_SETBACKUPREPLY']._serialized_start=304
+  _globals['_SETBACKUPREPLY']._serialized_end=320
+  _globals['_BACKUPSTATUS']._serialized_start=323
+  _globals['_BACKUPSTATUS']._serialized_end=696
+  _globals['_BACKUP']._serialized_start=698
+  _globals['_BACKUP']._serialized_end=787
 # @@protoc_insertion_point(module_scope)

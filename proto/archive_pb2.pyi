@@ -73,10 +73,13 @@ class SetBackupRequest(_message.Message):
     ACCESS_FIELD_NUMBER: _builtins.int
     OFF_FIELD_NUMBER: _builtins.int
     BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    KEEP_S_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     off: _builtins.bool
     bytes_per_s: _builtins.int
     """for bases; 0: as before"""
+    keep_s: _builtins.int
+    """the retention period; 0: as before"""
     @_builtins.property
     def access(self) -> Global___ObjectAccess: ...
     def __init__(
@@ -86,10 +89,11 @@ class SetBackupRequest(_message.Message):
         access: Global___ObjectAccess | None = ...,
         off: _builtins.bool = ...,
         bytes_per_s: _builtins.int = ...,
+        keep_s: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "bytes_per_s", b"bytes_per_s", "cluster", b"cluster", "off", b"off"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "bytes_per_s", b"bytes_per_s", "cluster", b"cluster", "keep_s", b"keep_s", "off", b"off"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -129,6 +133,7 @@ class BackupStatus(_message.Message):
     BYTES_PER_S_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
     LOG_BYTES_FIELD_NUMBER: _builtins.int
+    KEEP_S_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     restorable: _builtins.bool
     """not set until the archive has been read"""
@@ -149,6 +154,8 @@ class BackupStatus(_message.Message):
     """periods after earliest_s that cannot be restored"""
     log_bytes: _builtins.int
     """above the last base: a restore repeats it"""
+    keep_s: _builtins.int
+    """the retention period"""
     def __init__(
         self,
         *,
@@ -165,10 +172,11 @@ class BackupStatus(_message.Message):
         bytes_per_s: _builtins.int = ...,
         gaps: _builtins.int = ...,
         log_bytes: _builtins.int = ...,
+        keep_s: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "earliest_s", b"earliest_s", "last_commit_s", b"last_commit_s", "lsn", b"lsn", "restorable", b"restorable"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "bytes_per_s", b"bytes_per_s", "copy_bytes_done", b"copy_bytes_done", "copy_bytes_total", b"copy_bytes_total", "earliest_s", b"earliest_s", "gaps", b"gaps", "held_by", b"held_by", "last_commit_s", b"last_commit_s", "log_bytes", b"log_bytes", "lsn", b"lsn", "restorable", b"restorable", "size_bytes", b"size_bytes", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "bytes_per_s", b"bytes_per_s", "copy_bytes_done", b"copy_bytes_done", "copy_bytes_total", b"copy_bytes_total", "earliest_s", b"earliest_s", "gaps", b"gaps", "held_by", b"held_by", "keep_s", b"keep_s", "last_commit_s", b"last_commit_s", "log_bytes", b"log_bytes", "lsn", b"lsn", "restorable", b"restorable", "size_bytes", b"size_bytes", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__behind_s: _TypeAlias = _typing.Literal["behind_s"]  # noqa: Y015
     _WhichOneofArgType__behind_s: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s"]  # noqa: Y015

@@ -1,24 +1,33 @@
 """`sixfold backup`: turns a cluster's continuous backup on or off, or shows it."""
 
+import asyncio
 import json
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
+from archive.store import Archive
 from clients.as_json import json_object
 from proto import archive_pb2 as pb
 from runtime.object_access import access_from_environment
+from runtime.objects import open_objects
+from sixfold.backup_snapshots import delete_snapshot, list_snapshots
+from sixfold.backup_verify import verify
 from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.layout import parse_size
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.status import backup_line
+from sixfold.times import length_in_words, parse_length
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
+_ACTIONS: Final = ("verify", "snapshots", "delete-snapshot")
+_USAGE: Final = "write `verify [URL] [--no-restore]`, `snapshots [URL]` or `delete-snapshot [URL] NAME`"
 _LOOK_S: Final = 0.25
 _TELL_S: Final = 5.0
 _HELD_S_MAX: Final = 60.0
@@ -34,13 +43,34 @@ def _rate(text: str) -> int:
     return rate
 
 
+def _period(text: str) -> int:
+    if not (seconds := int(parse_length(text).total_seconds())):
+        raise typer.BadParameter(f"{text}: choose a length such as '7 days', at least a second")
+    return seconds
+
+
 def backup(
     where: Annotated[
         str | None,
         typer.Argument(
-            metavar="[URL|off]", help="A folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH."
+            metavar="[URL|off|verify|snapshots|delete-snapshot]",
+            help="A folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.",
         ),
     ] = None,
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[URL] [NAME]",
+            help="The backup to look into, if not the cluster's; the snapshot to delete.",
+        ),
+    ] = None,
+    keep: Annotated[
+        int | None,
+        typer.Option(
+            parser=_period, metavar="LENGTH", help="Keep every moment for this long. At first '7 days'."
+        ),
+    ] = None,
+    no_restore: Annotated[bool, typer.Option("--no-restore", help="With `verify`: only read.")] = False,
     rate: Annotated[
         int | None,
         typer.Option(
@@ -60,9 +90,16 @@ def backup(
     """Back a cluster up continuously, or show how far its backup is.
 
     Keys come from the environment, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. `off` deletes nothing.
+
+    `verify` reads a backup back, and restores it once into a temporary folder. `snapshots` lists the snapshots that it keeps, and `delete-snapshot` deletes one. With a URL, these three need no cluster.
     """
-    if rate and where in (None, "off"):
-        raise typer.BadParameter("name the backup's URL, too", param_hint="--rate")
+    if (rate or keep) and where in (None, "off", *_ACTIONS):
+        raise typer.BadParameter("name the backup's URL, too", param_hint="--rate" if rate else "--keep")
+    if (words and where not in _ACTIONS) or (no_restore and where != "verify"):
+        raise typer.BadParameter(_USAGE)
+    if where in _ACTIONS:
+        _act(where, words or [], lambda: _url_of(cluster, dir, control), not no_restore, as_json)
+        return
     with ControlClient(control_address(dir, control)) as client:
         before = client.status(cluster)
         if not before.HasField("volume"):
@@ -71,7 +108,9 @@ def backup(
             client.set_backup(pb.SetBackupRequest(cluster=cluster, off=True))
         elif where is not None:
             client.set_backup(
-                pb.SetBackupRequest(cluster=cluster, access=_access(where, dir), bytes_per_s=rate or 0)
+                pb.SetBackupRequest(
+                    cluster=cluster, access=_access(where, dir), bytes_per_s=rate or 0, keep_s=keep or 0
+                )
             )
         if wait and where != "off":
             _wait(client, cluster, before.vdl, quietly=as_json)
@@ -85,8 +124,29 @@ def backup(
         console.out(
             f"{cluster} is backed up to {found.url} from now on. `sixfold status` shows how far that is."
         )
+        console.out(f"The backup keeps every moment for {length_in_words(found.keep_s)}.")
     else:
         console.print(backup_line(found), soft_wrap=True)
+
+
+def _act(action: str, words: list[str], own_url: Callable[[], str], restores: bool, as_json: bool) -> None:
+    urls = len(words) - (action == "delete-snapshot")
+    if urls not in (0, 1):
+        raise typer.BadParameter(_USAGE)
+    archive = Archive(open_objects(access_from_environment(words[0] if urls else own_url())))
+    if action == "verify":
+        verify(archive, restores=restores, as_json=as_json)
+    elif action == "snapshots":
+        asyncio.run(list_snapshots(archive, as_json=as_json))
+    else:
+        asyncio.run(delete_snapshot(archive, words[-1], as_json=as_json))
+
+
+def _url_of(cluster: str, dir: Path, control: str | None) -> str:
+    with ControlClient(control_address(dir, control)) as client:
+        if url := client.status(cluster).backup.url:
+            return url
+    raise CommandFailed(f"{cluster} has no backup; name the URL of one")
 
 
 def _access(typed: str, dir: Path) -> pb.ObjectAccess:

@@ -10,6 +10,7 @@ from typing import Final
 from archive.contents import Facts
 from archive.store import Archive
 from control_plane.agents import Agents
+from control_plane.backup.keeper import Keeper
 from control_plane.backup.log_chain import BackupParts
 from control_plane.backup.marks import Marks
 from control_plane.backup.nodes import BackupNodes
@@ -69,7 +70,7 @@ class Backups:
         finally:
             await asyncio.gather(*map(self._end, list(self._tasks)))
 
-    async def turn_on(self, cluster: str, access: Access, bytes_per_s: int = 0) -> None:
+    async def turn_on(self, cluster: str, access: Access, bytes_per_s: int = 0, keep_s: int = 0) -> None:
         """Begin or continue a backup, or give it new keys. If the place is refused, the present backup goes on."""
         async with self._turn:
             state = await self._metadata.state()
@@ -84,6 +85,7 @@ class Backups:
                 raise StoreUnavailable(f"{access.url} does not answer") from None
             self._keyring.remember(access)
             new = replace(old, url=access.url, on=True, bytes_per_s=bytes_per_s or old.bytes_per_s)
+            new = replace(new, keep_s=keep_s or old.keep_s)
             await self._put(new if old.url == new.url else replace(new, needs_from=volume))
             await self._end(cluster)
             await self._follow()
@@ -133,7 +135,12 @@ class Backups:
                 self.unopened[cluster] = str(error)
                 continue
             self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.parts)
-            self._tasks[cluster] = asyncio.create_task(self.uploaders[cluster].run())
+            self._tasks[cluster] = asyncio.create_task(self._run(self.uploaders[cluster]))
+
+    async def _run(self, uploader: Uploader) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(Keeper(uploader, self.parts).run())
+            await uploader.run()
 
     async def _end(self, cluster: str) -> None:
         if task := self._tasks.pop(cluster, None):

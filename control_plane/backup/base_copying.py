@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, Base, BaseEntry, Mark
 from archive.envelope import wrap
@@ -18,6 +18,27 @@ from volume.page import checksum, extend_checksum
 class BaseProgress:
     bytes_total: int = 0
     bytes_done: int = 0
+
+
+@dataclass(slots=True)
+class _Stock:
+    """The layers that a new base may use: those of bases in the index, and those of the present generation.
+
+    Retention may delete all others at any moment.
+    """
+
+    generation: int
+    named: dict[str, ArchivedLayer] = field(default_factory=dict)
+    parts: set[str] = field(default_factory=set)
+
+    def add(self, base: Base) -> None:
+        for layer in (each for layers in base.layers for each in layers):
+            self.named.setdefault(layer.identity, layer)
+            self.parts.update(layer.parts)
+
+    def placed(self, layer: ArchivedLayer) -> ArchivedLayer:
+        known = self.named.get(layer.identity)
+        return replace(layer, generation=known.generation if known else self.generation)
 
 
 class BaseCopier:
@@ -36,11 +57,13 @@ class BaseCopier:
         span = next((each for each in reversed(index.spans) if each.bases), None)
         last = await self._archive.base(span.bases[-1]) if span else Base(mark, ())
         continues = span is not None and span.volume == volume and span == index.spans[-1]
-        there = {part for layers in last.layers for layer in layers for part in layer.parts}
-        if (
-            not continues or self.progress.bytes_done
-        ):  # a fork's source, or an interrupted copy, has left layers
-            there.update(await self._archive.objects.sizes("layers"))
+        there = _Stock(index.generation)
+        there.add(last)
+        if not continues:  # a fork has the layers of its source at that time
+            for entry in sorted(index.bases, key=lambda each: abs(each.time_us - mark.time_us))[:2]:
+                there.add(await self._archive.base(entry))
+        if not continues or self.progress.bytes_done:  # an interrupted copy may have left layers
+            there.parts.update(await self._archive.objects.sizes(f"layers/{index.generation}"))
         suppliers = await self._nodes.suppliers(volume)
         groups = [GroupId(group) for group in range(len(mark.ends))]
         chosen = {group: (node, last.layers[group]) for group, node in zip(groups, last.nodes, strict=False)}
@@ -55,11 +78,11 @@ class BaseCopier:
         for group, (supplier, _) in sizes.items():
             chosen[group] = supplier.node, await self._copy_group(supplier, mark, there)
         nodes, layers = zip(*(chosen[group] for group in groups), strict=True)
-        return await self._finish(volume, Base(mark, layers, nodes))
+        return await self._finish(volume, Base(mark, layers, nodes), index.generation)
 
-    async def _finish(self, volume: VolumeId, base: Base) -> BaseEntry:
+    async def _finish(self, volume: VolumeId, base: Base, generation: int) -> BaseEntry:
         data = wrap(base)
-        name = f"bases/{volume}-{base.mark.lsn:016x}-{checksum(data):08x}"
+        name = f"bases/{generation}/{volume}-{base.mark.lsn:016x}-{checksum(data):08x}"
         with suppress(ObjectExists):
             await self._put(name, data)
         self.progress = BaseProgress()
@@ -89,14 +112,14 @@ class BaseCopier:
         key = supplier.group, supplier.node
         self._failures[key] = self._failures.get(key, 0) + 1
 
-    async def _copy_group(self, supplier: Supplier, mark: Mark, there: set[str]) -> tuple[ArchivedLayer, ...]:
+    async def _copy_group(self, supplier: Supplier, mark: Mark, there: _Stock) -> tuple[ArchivedLayer, ...]:
         stream = self._nodes.open_files(supplier)
         try:
-            files = await self._nodes.layers_at(
-                supplier, mark
-            )  # again: a node keeps listed files only for minutes
+            # Listed again: a node keeps listed files only for minutes.
+            listed = await self._nodes.layers_at(supplier, mark)
+            files = {file: there.placed(layer) for file, layer in listed.items()}
             for file, layer in files.items():
-                if there.issuperset(layer.parts):
+                if there.parts.issuperset(layer.parts):
                     self.progress.bytes_done += layer.size_bytes
                 else:
                     await self._copy_layer(layer, chunks_of(stream, supplier, file, layer.size_bytes))

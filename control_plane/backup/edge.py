@@ -31,14 +31,14 @@ class BackupEdge:
             await uninterrupted(self.backups.turn_off(cluster))
         else:
             access = Access(request.access.url, dict(request.access.keys))
-            await uninterrupted(self.backups.turn_on(cluster, access, request.bytes_per_s))
+            await uninterrupted(self.backups.turn_on(cluster, access, request.bytes_per_s, request.keep_s))
 
     async def status_of(self, cluster: str) -> pb.BackupStatus | None:
         backup = backup_of(await self.backups.parts.metadata.state(), cluster)
         if backup is None or not backup.on:
             return None
         status = self._describe(cluster)
-        status.url, status.bytes_per_s = backup.url, backup.bytes_per_s
+        status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
         return status
 
     def _describe(self, cluster: str) -> pb.BackupStatus:

@@ -136,9 +136,18 @@ class LogChain:
                 parts.nodes, span.volume, end.mark, vdl, timeline, parts.pace.piece_bytes
             )
             await self._archive.objects.put(name, data)
+            await self._check_not_overtaken(end)
             end.add(decode_piece(name, data))
             self.written_bytes += len(data)
             self._misses = 0
+
+    async def _check_not_overtaken(self, end: ChainEnd) -> None:
+        """Below the last base, a piece's name may be free only because retention has deleted it. Raises ObjectExists."""
+        if not await self._archive.is_newest(self.index):
+            await self.change(lambda index: index)
+        span = self.index.spans[-1]
+        if span.number != end.span or (span.bases and span.bases[-1].lsn > end.mark.lsn):
+            raise ObjectExists(f"{self._archive.url} has the log after lsn {end.mark.lsn} already")
 
     async def _find_end(self, span: Span, *, checked: bool) -> ChainEnd:
         start = (await self._archive.base(span.bases[-1])).mark if span.bases else span.start

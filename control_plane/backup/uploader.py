@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from archive.contents import ArchiveIndex, BaseEntry, Mark, Span
@@ -70,7 +71,7 @@ class Uploader:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._make_bases())
             while True:
-                await self._try("log", self.catch_up)
+                await self.attempt("log", self.catch_up)
                 self._round_ended.set()
                 await self._parts.clock.sleep(until_tick(self._parts.pace.round_s))
 
@@ -89,7 +90,7 @@ class Uploader:
         while True:
             await self._round_ended.wait()
             self._round_ended.clear()
-            await self._try("base", self._make_what_is_due)
+            await self.attempt("base", self._make_what_is_due)
 
     async def _make_what_is_due(self) -> None:
         metadata, cluster = self._parts.metadata, self.backup.cluster
@@ -121,9 +122,7 @@ class Uploader:
     async def _make_base(self, span: Span, mark: Mark) -> None:
         self._base_at, before = (span.volume, mark.lsn), self.bases.written_bytes
         try:
-            async with self.copying:
-                entry = await self.bases.copy(span.volume, mark, await self.change(lambda index: index))
-                await self.log.change_span(span.number, lambda old: _with_base(old, entry))
+            await self.store_base(span.volume, mark, partial(_with_base, span.number))
         finally:
             self._base_at = None
         self._based_s = self._parts.clock.monotonic()
@@ -131,7 +130,23 @@ class Uploader:
             "backup.base", cluster=self.backup.cluster, lsn=mark.lsn, bytes=self.bases.written_bytes - before
         )
 
-    async def _try(self, task: str, work: Callable[[], Awaitable[None]]) -> None:
+    async def store_base(
+        self, volume: VolumeId, mark: Mark, enter: Callable[[ArchiveIndex, BaseEntry], ArchiveIndex]
+    ) -> None:
+        """Copy a base, and let `enter` put it into the index."""
+
+        def rule(index: ArchiveIndex) -> ArchiveIndex:
+            if index.generation != began.generation:  # its layers may be deleted
+                raise VolumeBusy("somebody has tidied the backup meanwhile, so the copy begins again")
+            return enter(index, entry)
+
+        async with self.copying:
+            began = await self.change(lambda index: index)
+            entry = await self.bases.copy(volume, mark, began)
+            await self.change(rule)
+
+    async def attempt(self, task: str, work: Callable[[], Awaitable[None]]) -> None:
+        """Do one round of a task. If it fails, `status` says why."""
         try:
             await work()
         except VolumeError as error:
@@ -143,7 +158,8 @@ class Uploader:
                 events.info("backup.goes_on", cluster=self.backup.cluster, task=task)
 
 
-def _with_base(span: Span, entry: BaseEntry) -> Span:
-    return (
-        span if span.bases and span.bases[-1].lsn >= entry.lsn else replace(span, bases=(*span.bases, entry))
-    )
+def _with_base(number: int, index: ArchiveIndex, entry: BaseEntry) -> ArchiveIndex:
+    span = index.span(number)
+    if span is None or (span.bases and span.bases[-1].lsn >= entry.lsn):
+        return index
+    return index.with_span(replace(span, bases=(*span.bases, entry)))

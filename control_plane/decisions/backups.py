@@ -2,8 +2,9 @@
 
 from dataclasses import dataclass, replace
 
-from archive.contents import Facts
-from control_plane.decisions.model import Backup
+from archive.contents import ArchiveIndex, Facts
+from control_plane.decisions.kept_history import is_unmade_fork
+from control_plane.decisions.model import UNFINISHED, Backup, PlacedVolume
 from control_plane.decisions.state import State
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
@@ -19,6 +20,7 @@ class Pace:
     base_bytes: int = 32 * MIB
     base_pieces: int = 256
     base_pause_s: float = 30.0
+    tidy_s: float = 3600.0
 
     def wants_base(self, log_bytes: int, pieces: int, last_round_bytes: int, since_s: float) -> bool:
         """After much log or many pieces; and earlier if a load has just ended."""
@@ -58,6 +60,22 @@ def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
         return []
     names = [*(each.volume for each in state.past() if each.cluster == cluster), cluster]
     return [id for name in names if (id := state.volume(name).id) >= backup.needs_from]
+
+
+def snapshots_to_archive(state: State, cluster: str, index: ArchiveIndex) -> list[PlacedVolume]:
+    """The snapshots of the cluster's present and earlier volumes that its archive has never had."""
+    names = {cluster, *(each.volume for each in state.past() if each.cluster == cluster)}
+    sources = {each.id for each in state.volumes() if each.name in names} | {
+        span.volume for span in index.spans
+    }
+    in_use = {cluster, *(each.cluster for each in state.instances), *(each.volume for each in state.past())}
+    found = []
+    for volume in state.volumes():
+        is_snapshot = not (volume.writer or volume.name in in_use or UNFINISHED in volume.name)
+        if is_snapshot and volume.origin and volume.origin.source in sources:
+            sources.add(volume.id)  # a snapshot of a snapshot counts, too
+            found.append(volume)
+    return [each for each in found if each.id not in index.snapshots_seen and not is_unmade_fork(each)]
 
 
 def needed_by_backups(state: State) -> set[VolumeId]:

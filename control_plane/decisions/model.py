@@ -21,6 +21,9 @@ from volume.timeline import Timeline
 NodeId = NewType("NodeId", str)
 """The name of a storage node, as in `s1`."""
 
+UNFINISHED: Final = "+"
+"""Marks the name of a fork that a clone or a backtrack is making. Users cannot choose such a name."""
+
 WINDOW_S: Final = 24 * 3600
 """How long a new volume keeps its history."""
 
@@ -203,6 +206,8 @@ class Backup:
     bytes_per_s: int = 64 * MIB
     needs_from: int = 0
     """The archive needs nothing more of the cluster's volumes with a lower id."""
+    keep_s: int = 7 * 24 * 3600
+    """The retention period."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,13 +24,13 @@ def temporary_cluster(*options: str) -> Iterator[Cluster]:
     """A new, running cluster. `options` are those of `sixfold up`. Raises CommandFailed if it does not start."""
     if any(option.partition("=")[0] == "--dir" for option in options):
         raise ValueError("a temporary cluster makes its own folder: set TMPDIR instead of --dir")
-    with reserved_ports() as port, _temporary_folder() as commands:
+    with reserved_ports() as port, temporary_folder() as commands:
         output = commands.run("up", "--detach", "--base-port", str(port), *options)
         yield Cluster(commands, FIRST_CLUSTER, url_in(output))
 
 
 @contextmanager
-def _temporary_folder() -> Iterator[Commands]:
+def temporary_folder() -> Iterator[Commands]:
     """A separate process cleans up, so that this also happens after `kill -9` or a second Ctrl-C."""
     folder = Path(tempfile.mkdtemp(prefix="sixfold-")).resolve()
     cleaner = subprocess.Popen(

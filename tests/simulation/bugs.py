@@ -1,4 +1,4 @@
-"""`make sim-bugs`: shows that the judges judge. Each bug below is put into the real code, and seeds are run
+"""Shows that the judges judge. Each bug below is put into the real code, and seeds are run
 until one of them fails. A bug that no seed finds is a hole in the simulation.
 
     python -m tests.simulation.bugs [--only NAME] [--seeds 400] [--remember]

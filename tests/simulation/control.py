@@ -4,7 +4,7 @@ The metadata store is the real one, on a folder in memory: SQLite's own durabili
 """
 
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +26,7 @@ from control_plane.volumes import Volumes
 from tests.harness.machines import no_machines
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
-from tests.simulation.sim_transport import Network
+from tests.simulation.sim_transport import Host, Network
 from volume.ids import GroupId
 
 ADDRESS: Final = "control:1"
@@ -52,6 +52,9 @@ class Control:
         """The newest one granted."""
         self.instances: Sequence[Instance] = ()
         """One of them is appointed to write. Without any, each instance that opens the volume may write it."""
+        self.start_more: Callable[[Host, Agents, Observer, Volumes], None] = lambda *_: None
+        """Starts the parts that only one simulation needs."""
+        self.serves = False
         self._network = network
         self._dice = dice
         self._nodes = [Node(NodeId(name), az, f"{name}:1") for name, az in nodes]
@@ -93,12 +96,15 @@ class Control:
         )
         await host.serve(ADDRESS, server.handlers())
         self.process.spawn(supervisor.run)
+        self.start_more(host, agents, observer, volumes)
+        self.serves = True
 
     async def stop(self) -> None:
         """kill -9."""
         if self.process is None:
             return
         process, self.process = self.process, None
+        self.serves = False
         self.epoch = self.newest_epoch
         self._network.kill("control")
         await process.kill()

@@ -13,7 +13,7 @@ import re
 import signal
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from functools import cache, partial
 from pathlib import Path
@@ -108,6 +108,10 @@ def judge(bug: Bug, simulate: Simulate, seeds_max: int, first_seed: int = 1) -> 
 
 def hunt(all_bugs: Sequence[Bug], simulate: Simulate, program: str) -> int:
     """The command line of a list of bugs. Returns its exit status."""
+    return hunt_all(dict.fromkeys(all_bugs, simulate), program)
+
+
+def hunt_all(all_bugs: Mapping[Bug, Simulate], program: str) -> int:
     by_name = {bug.__name__: bug for bug in all_bugs}
     parser = argparse.ArgumentParser(prog=program, description=__doc__)
     parser.add_argument("--only", nargs="+", choices=by_name, metavar="NAME", help="these bugs")
@@ -116,8 +120,8 @@ def hunt(all_bugs: Sequence[Bug], simulate: Simulate, program: str) -> int:
     arguments = parser.parse_args()
     counts = Counter[str]()
     for name in arguments.only or by_name:
-        started = time.monotonic()
-        kind, reason, seed = judge(by_name[name], simulate, arguments.seeds, remembered().get(name, 1))
+        started, bug = time.monotonic(), by_name[name]
+        kind, reason, seed = judge(bug, all_bugs[bug], arguments.seeds, remembered().get(name, 1))
         counts[kind] += 1
         print(
             f"{name:42} {kind}, {time.monotonic() - started:.0f} s: {' '.join(reason.split())[:130]}",

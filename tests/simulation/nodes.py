@@ -49,6 +49,7 @@ import volume_client.writing.log_writer
 import volume_client.writing.node_client
 import volume_client.writing.redo
 import volume_client.writing.send_queue
+from runtime.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.server import StorageService
 from tests.simulation.process import Process
@@ -156,13 +157,20 @@ def replaced(names: Mapping[Any, Mapping[str, Any]]) -> Iterator[None]:
 
 
 async def start_node(
-    name: str, az: str, disk: SimDisk, host: Host, process: Process, clock: SimClock, dice: random.Random
+    name: str,
+    az: str,
+    disk: SimDisk,
+    host: Host,
+    process: Process,
+    clock: SimClock,
+    dice: random.Random,
+    keyring: Keyring | None = None,
 ) -> StorageNode:
     """As storage_node/__main__.py does it."""
     disk.faults.quick = dice.choice((0.0, 0.0, 0.5))
 
     async def serve() -> StorageNode:
-        node = StorageNode(name, az, disk, host, clock, dice)
+        node = StorageNode(name, az, disk, host, clock, dice, keyring)
         await node.open()
         await host.serve(f"{name}:1", StorageService(node).handlers())
         node.start()

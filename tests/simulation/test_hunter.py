@@ -11,15 +11,13 @@ import pytest
 
 import volume.quorum
 from storage_node.segment.chain import Chain
-from tests.simulation.bugs import BUGS
-from tests.simulation.failover_bugs import FAILOVER_BUGS
-from tests.simulation.fork_bugs import FORK_BUGS
+from tests.simulation.all_bugs import ALL_BUGS
 from tests.simulation.hunter import Simulate, judge, remembered
 from tests.simulation.patches import Bug, StalePatch, applied
 from tests.simulation.simulation import simulate
 from tests.simulation.world import World
 
-_ALL = {bug.__name__: bug for bug in (*BUGS, *FORK_BUGS, *FAILOVER_BUGS)}
+_ALL = {bug.__name__: bug for bug in ALL_BUGS}
 
 
 @pytest.mark.parametrize("name", _ALL)

@@ -19,7 +19,7 @@ import pytest
 import volume.quorum
 import volume_client.opening
 import volume_client.writing.durable_frontier
-from tests.simulation import failovers
+from tests.simulation import archives, failovers
 from tests.simulation.simulation import Outcome, simulate
 
 pytestmark = pytest.mark.timeout(600)
@@ -95,6 +95,16 @@ def test_instances_compete_and_nothing_is_lost(worker: ProcessPoolExecutor, all_
         if enough and not all_seeds:
             break
     assert enough, f"only {terms} terms and {backtracked} backtracks"
+
+
+@pytest.mark.parametrize("seeds_min", [1, pytest.param(12, marks=pytest.mark.long)])
+def test_backups_are_tidied_and_restore_what_clients_saw(worker: ProcessPoolExecutor, seeds_min: int) -> None:
+    met = Counter[str]()
+    for seed in range(1, 13):
+        met.update(worker.submit(archives.simulate, seed).result())
+        if seed >= seeds_min and all(met[kind] for kind in ("restores", "deleted_log", "deleted_layers")):
+            return
+    pytest.fail(f"the seeds have met only {met}")
 
 
 def _digest(seed: int, hash_seed: str) -> str:

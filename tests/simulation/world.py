@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Iterator
 from dataclasses import dataclass, field
 
 from db_instance.files import PagesMissing
+from runtime.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
 from tests.checkers.file_system import check
@@ -46,6 +47,7 @@ class Node:
     clock: SimClock = field(default_factory=SimClock)
     process: Process | None = None
     service: StorageNode | None = None
+    keyring: Keyring | None = None
     damaged: bool = False
     """Bits rotted, or the disk refused writes, since it was last looked at."""
     acknowledged: dict[tuple[VolumeId, GroupId], tuple[Lsn, Epoch]] = field(default_factory=dict)
@@ -248,7 +250,7 @@ class World:
         process = node.process
         try:
             node.service = await start_node(
-                name, self.zones[name], node.disk, host, process, node.clock, self.dice
+                name, self.zones[name], node.disk, host, process, node.clock, self.dice, node.keyring
             )
         except (OSError, VolumeError, asyncio.CancelledError) as error:
             faults = node.disk.faults

@@ -1,0 +1,100 @@
+"""Reads back everything that an index names, and collects what is damaged or missing."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, BaseEntry, Mark, Span
+from archive.pieces import Piece
+from archive.recipes import pieces_from
+from archive.store import Archive
+from volume.errors import ArchiveDamaged, CorruptRecord, UnknownFormat
+from volume.ids import GroupId, Lsn
+from volume.page import extend_checksum
+from volume.redo_record import HEADER
+
+
+@dataclass(slots=True)
+class ArchiveFindings:
+    bases: int = 0
+    layers: int = 0
+    pieces: int = 0
+    size_bytes: int = 0
+    problems: list[str] = field(default_factory=list)
+
+
+class ArchiveCheck:
+    def __init__(self, archive: Archive) -> None:
+        self.found = ArchiveFindings()
+        self._archive = archive
+        self._marks: dict[BaseEntry, Mark] = {}
+        self._layers: set[str] = set()
+
+    async def run(self, index: ArchiveIndex) -> ArchiveFindings:
+        """Raises StoreUnavailable."""
+        for entry in index.bases:
+            with self._noting(entry.name):
+                await self._read_base(entry)
+        for span in index.spans:
+            marks = [self._marks[entry] for entry in span.bases if entry in self._marks]
+            while marks:  # after damage, go on at the next base
+                with self._noting(span.folder):
+                    await self._read_log(span, marks.pop(0), marks)
+        return self.found
+
+    @contextmanager
+    def _noting(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except (ArchiveDamaged, UnknownFormat) as error:
+            self.found.problems.append(str(error))
+        except CorruptRecord as error:
+            self.found.problems.append(f"read {name}: {error}")
+
+    async def _read_base(self, entry: BaseEntry) -> None:
+        base = await self._archive.base(entry)
+        if base.mark.lsn != entry.lsn:
+            raise ArchiveDamaged(f"read {entry.name}: it has the content of another base")
+        self._marks[entry] = base.mark
+        self.found.bases += 1
+        for layer in (each for layers in base.layers for each in layers if each.name not in self._layers):
+            self._layers.add(layer.name)
+            with self._noting(layer.name):
+                await self._read_layer(layer)
+
+    async def _read_layer(self, layer: ArchivedLayer) -> None:
+        crc = 0
+        for offset in range(0, layer.size_bytes, PART_BYTES):
+            data = await self._archive.layer_bytes(layer, offset, PART_BYTES)
+            crc = extend_checksum(crc, data)
+            self.found.size_bytes += len(data)
+        if crc != layer.crc:
+            raise ArchiveDamaged(f"read {layer.name}: it is damaged, its checksum differs")
+        self.found.layers += 1
+
+    async def _read_log(self, span: Span, mark: Mark, ahead: list[Mark]) -> None:
+        """Follow the chain from the mark on. Each base that it reaches is taken from `ahead`."""
+        async for piece in pieces_from(self._archive, span, mark.lsn):
+            with self._noting(piece.name):
+                await self._read_piece(mark, piece)
+            mark = piece.head.end
+            if ahead and ahead[0].lsn == mark.lsn:
+                del ahead[0]
+
+    async def _read_piece(self, before: Mark, piece: Piece) -> None:
+        """Each group's records must follow each other, and together they must have each LSN that counts."""
+        end, sections, count = piece.head.end, piece.sections, 0
+        gap = ArchiveDamaged(f"read {piece.name}: its records do not continue the log")
+        for group in map(GroupId, range(len(end.ends))):
+            last = before.end_of(group)
+            for _, record in await self._archive.records(sections[group]) if group in sections else ():
+                lsn, previous = HEADER.unpack_from(record)[:2]
+                if previous != last:
+                    raise gap
+                last, count = lsn, count + 1
+            if last != end.end_of(group):
+                raise gap
+        if count != sum(high - low + 1 for low, high in end.timeline.kept(Lsn(before.lsn + 1), end.lsn)):
+            raise gap
+        self.found.pieces += 1
+        self.found.size_bytes += piece.size_bytes

@@ -1,0 +1,76 @@
+"""Joins old small pieces into few large ones, so a restore needs few requests.
+
+A joined piece has a name of its own, and never reaches across a base. It counts once the index names it. From then on
+the small pieces are unused.
+"""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import pairwise
+from typing import Final
+
+from archive.contents import ArchiveIndex, Span
+from archive.pieces import decode_piece, encode_piece
+from archive.store import Archive
+from volume.errors import ArchiveDamaged, ObjectExists
+from volume.ids import LSN_ZERO, Lsn
+from volume.limits import MIB
+from volume.page import checksum
+
+_JOINED_BYTES_MAX: Final = 16 * MIB
+_PIECES_MIN: Final = 8
+"""Fewer pieces are not worth another upload."""
+
+_AT_ONCE: Final = 8
+
+
+def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterator[list[Lsn]]:
+    """Runs of listed pieces between two bases from before that time. A run is its pieces' starts, and then its end."""
+    names = (name.removeprefix(f"{span.folder}/") for name in sizes if name.startswith(f"{span.folder}/"))
+    starts = sorted(Lsn(int(name, 16)) for name in names if not name.strip("0123456789abcdef") and name)
+    done = span.joined[-1][1] if span.joined else LSN_ZERO
+    for low, high in pairwise(base.lsn for base in span.bases if base.time_us <= before_us):
+        run: list[Lsn] = []
+        total = 0
+        for start in (*(each for each in starts if max(low, done) <= each < high), high):
+            size = sizes.get(span.piece_name(start), 0)
+            if start == high or total + size > _JOINED_BYTES_MAX:
+                if len(run) >= _PIECES_MIN:
+                    yield [*run, start]
+                run, total = [], 0
+            run.append(start)
+            total += size
+
+
+def with_joined(number: int, after: Lsn, up_to: Lsn, index: ArchiveIndex) -> ArchiveIndex:
+    """Unchanged if another uploader has joined or dropped a part of the range."""
+    span = index.span(number)
+    if span is None or after < span.bases[0].lsn or any(after < end for _, end in span.joined):
+        return index
+    return index.with_span(replace(span, joined=(*span.joined, (after, up_to))))
+
+
+async def join(archive: Archive, index: ArchiveIndex, span: Span, run: list[Lsn]) -> bool:
+    """False if the run is no chain, because the listing was incomplete. Raises ObjectMissing, ArchiveDamaged."""
+    names = [span.piece_name(start) for start in run[:-1]]
+    found: list[bytes] = []
+    for at in range(0, len(names), _AT_ONCE):
+        found += await asyncio.gather(*map(archive.objects.get, names[at : at + _AT_ONCE]))
+    pieces = list(map(decode_piece, names, found))
+    if [piece.head.end.lsn for piece in pieces] != run[1:]:
+        return False
+    frames: list[list[bytes]] = [[] for _ in range(max(len(piece.head.sections) for piece in pieces))]
+    for piece, data in zip(pieces, found, strict=True):
+        for group, section in piece.sections.items():
+            frames[group].append(data[section.offset : section.offset + section.size])
+            if checksum(frames[group][-1]) != section.crc:
+                raise ArchiveDamaged(f"read {piece.name}: its log is damaged, the checksum differs")
+    commit_lsn = max(piece.head.commit_lsn for piece in pieces)
+    data = encode_piece(run[0], pieces[-1].head.end, commit_lsn, [b"".join(each) for each in frames])
+    with suppress(ObjectExists):
+        await archive.objects.put(replace(span, joined=((run[0], run[-1]),)).piece_name(run[0]), data)
+    await archive.change(index.identity, partial(with_joined, span.number, run[0], run[-1]))
+    return True

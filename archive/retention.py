@@ -1,0 +1,81 @@
+"""Decides what leaves the index, and which objects are then unused. Pure.
+
+An object that is unused by one index is unused by every later one. A new base names only layers of its own generation or
+of bases in the index, and the start of the log only moves up. So deleting is safe at any later time, in any order, and
+beside other uploaders. A listing only offers candidates: an object that it omits stays until the next time.
+"""
+
+import re
+from collections.abc import Iterable, Set
+from dataclasses import replace
+from itertools import pairwise
+from typing import Final
+
+from archive.contents import ArchiveIndex, Span
+from volume.ids import Lsn
+
+_DENSE_STEPS: Final = 6
+"""All bases of so many steps stay, because a base close to the wanted time makes a restore quick."""
+
+_OF_BASE: Final = re.compile(r"bases/(\d+)/\d+-[0-9a-f-]+|layers/(\d+)/[a-z]+-[0-9a-f-]+\.\d+")
+_PIECE: Final = re.compile(r"(?:log/(\d+)|joined/(\d+)-[0-9a-f]+)/([0-9a-f]{16})")
+
+
+def trimmed(index: ArchiveIndex, now_s: float, keep_s: float, step_s: float) -> ArchiveIndex:
+    """The index with only what the last `keep_s` seconds need. The newest restorable state stays, however old it is.
+
+    Of older bases, one in each `step_s` stays. The log leads from it to every later moment.
+    """
+    since_us = int(1e6 * (now_s - keep_s))
+    spans = index.spans
+    while any(later.bases for later in spans[1:]) and spans[1].since_us < since_us:
+        spans = spans[1:]
+    spans = tuple(_thinned(_from(span, since_us), now_s, step_s) for span in spans)
+    new = replace(without_ended_holds(index, now_s), spans=spans)
+    return new if new.bases == index.bases else replace(new, generation=index.generation + 1)
+
+
+def without_ended_holds(index: ArchiveIndex, now_s: float) -> ArchiveIndex:
+    return replace(
+        index, holds=tuple((holder, until_s) for holder, until_s in index.holds if until_s > now_s)
+    )
+
+
+def _from(span: Span, since_us: int) -> Span:
+    first = max((at for at, base in enumerate(span.bases) if base.time_us <= since_us), default=0)
+    bases = span.bases[first:]
+    return replace(span, bases=bases, joined=tuple(each for each in span.joined if each[0] >= bases[0].lsn))
+
+
+def _thinned(span: Span, now_s: float, step_s: float) -> Span:
+    dense_from_us, step_us = 1e6 * (now_s - _DENSE_STEPS * step_s), 1e6 * step_s
+    later = (
+        base
+        for before, base in pairwise(span.bases)
+        if base.time_us // step_us != before.time_us // step_us
+        or base.time_us > dense_from_us
+        or base == span.bases[-1]
+    )
+    return replace(span, bases=(*span.bases[:1], *later))
+
+
+def unused(index: ArchiveIndex, parts: Set[str], listed: Iterable[str]) -> list[str]:
+    """The listed objects that may be deleted. `parts`: those of the layers of all bases in the index."""
+    if index.holds:
+        return []
+    named = parts | {base.name for base in index.bases}
+    return sorted(name for name in listed if name not in named and _is_past(index, name))
+
+
+def _is_past(index: ArchiveIndex, name: str) -> bool:
+    """False for an object that an uploader may be about to name, and for one that is not ours."""
+    if found := _OF_BASE.fullmatch(name):
+        return int(found[1] or found[2]) < index.generation
+    if not (found := _PIECE.fullmatch(name)) or not index.spans:
+        return False
+    number, after = int(found[1] or found[2]), Lsn(int(found[3], 16))
+    if (span := index.span(number)) is None:
+        return number < index.spans[0].number
+    if span.bases and after < span.bases[0].lsn:
+        return True
+    return any(low <= after < high and name != span.piece_name(low) for low, high in span.joined)

@@ -1,0 +1,67 @@
+"""Runs beside an uploader: copies the cluster's snapshots into the archive, and removes what has become too old."""
+
+from functools import partial
+from typing import Final
+
+from archive.contents import ArchiveIndex, BaseEntry, KeptSnapshot
+from archive.retention import trimmed
+from archive.snapshots import with_snapshot
+from archive.tidying import delete_unused, join_old_pieces
+from control_plane.backup.log_chain import BackupParts
+from control_plane.backup.uploader import Uploader
+from control_plane.decisions.backups import snapshots_to_archive
+from control_plane.decisions.model import PlacedVolume
+from runtime.clock import until_tick
+from runtime.events import get_logger
+
+events = get_logger("control.backup")
+
+_RETRY_SHARE: Final = 0.1
+"""After a failure, tidying waits for this share of its usual pause."""
+
+
+class Keeper:
+    def __init__(self, uploader: Uploader, parts: BackupParts) -> None:
+        self._uploader = uploader
+        self._parts = parts
+        self._tidy_at_s = 0.0
+        self._attempts = 0
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        clock = self._parts.clock
+        while True:
+            await clock.sleep(until_tick(self._parts.pace.round_s))
+            if any(span.bases for span in self._uploader.index.spans):
+                await self._uploader.attempt("snapshot", self._copy_next_snapshot)
+                if clock.monotonic() >= self._tidy_at_s:
+                    await self._uploader.attempt("retention", self._tidy)
+
+    async def _copy_next_snapshot(self) -> None:
+        """Snapshots take turns, so one that cannot be read delays no other."""
+        state, uploader = await self._parts.metadata.state(), self._uploader
+        if waiting := snapshots_to_archive(state, uploader.backup.cluster, uploader.index):
+            self._attempts += 1
+            await self._copy(waiting[self._attempts % len(waiting)])
+
+    async def _copy(self, snapshot: PlacedVolume) -> None:
+        def enter(index: ArchiveIndex, base: BaseEntry) -> ArchiveIndex:
+            return with_snapshot(index, snapshot.id, KeptSnapshot(snapshot.name, base, index.spans[-1].facts))
+
+        mark = await self._parts.marks.origin(snapshot.id, int(1e6 * self._parts.clock.now()))
+        await self._uploader.store_base(snapshot.id, mark, enter)
+        events.info("backup.snapshot", cluster=self._uploader.backup.cluster, snapshot=snapshot.name)
+
+    async def _tidy(self) -> None:
+        uploader, clock, pause_s = self._uploader, self._parts.clock, self._parts.pace.tidy_s
+        archive, backup = uploader.archive, uploader.backup
+        self._tidy_at_s = clock.monotonic() + _RETRY_SHARE * pause_s
+        async with uploader.copying:  # a new generation would make a running copy useless
+            await uploader.change(partial(trimmed, now_s=clock.now(), keep_s=backup.keep_s, step_s=pause_s))
+        freed = await delete_unused(archive, backup.identity)  # first: a full store cannot join
+        if joined := await join_old_pieces(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
+            freed += await delete_unused(archive, backup.identity)
+        await uploader.measure()
+        self._tidy_at_s = clock.monotonic() + pause_s
+        if freed or joined:
+            events.info("backup.tidied", cluster=backup.cluster, bytes_deleted=freed, pieces_joined=joined)

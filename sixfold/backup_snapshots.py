@@ -1,0 +1,46 @@
+"""`sixfold backup snapshots` and `backup delete-snapshot`. They work on the archive alone, so they need no cluster."""
+
+import json
+import time
+
+import typer
+
+from archive.recipes import snapshot_called
+from archive.retention import without_ended_holds
+from archive.snapshots import without_snapshot
+from archive.store import Archive
+from archive.tidying import delete_unused
+from sixfold.clusters import to_millisecond
+from sixfold.console import console
+from sixfold.status import size_text
+
+
+async def list_snapshots(archive: Archive, *, as_json: bool) -> None:
+    found = []
+    for each in (await archive.index()).snapshots:
+        size = sum(layer.size_bytes for layers in (await archive.base(each.base)).layers for layer in layers)
+        found.append({"name": each.name, "time_s": each.base.time_us / 1e6, "size_bytes": size})
+        if not as_json:
+            console.out(f"{each.name:24} {to_millisecond(each.base.time_us)} {size_text(size):>10}")
+    if as_json:
+        typer.echo(json.dumps({"url": archive.url, "snapshots": found}))
+    elif not found:
+        console.out(f"{archive.url} keeps no snapshot. `sixfold snapshot NAME` makes one.")
+
+
+async def delete_snapshot(archive: Archive, name: str, *, as_json: bool) -> None:
+    index = await archive.index()
+    old = snapshot_called(archive, index, name)
+    index = await archive.change(
+        index.identity, lambda it: without_ended_holds(without_snapshot(it, old), time.time())
+    )
+    freed = await delete_unused(archive, index.identity)
+    if as_json:
+        typer.echo(json.dumps({"url": archive.url, "deleted": name, "freed_bytes": freed}))
+    else:
+        room = (
+            "Its objects stay while a restore reads the backup"
+            if index.holds
+            else f"That frees {size_text(freed)}"
+        )
+        console.out(f"{name} is deleted from {archive.url}. {room}.")

@@ -1,0 +1,109 @@
+"""`sixfold backup verify`: reads a backup back, and restores its end into a temporary folder."""
+
+import asyncio
+import json
+import secrets
+import shutil
+import time
+from dataclasses import asdict
+from typing import Final
+
+import typer
+
+from archive.checking import ArchiveCheck, ArchiveFindings
+from archive.holds import RENEW_S, hold, release
+from archive.recipes import recipe_at
+from archive.store import Archive
+from proto.status_pb2 import ClusterStatus
+from sixfold.clusters import to_millisecond
+from sixfold.console import console, counted
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.options import control_address
+from sixfold.ready import look
+from sixfold.status import size_text
+from sixfold.testing.temporary import reserved_ports, temporary_folder
+from volume.quorum import COPIES
+
+_LOOK_S: Final = 0.5
+_STUCK_S: Final = 180.0
+_RELEASE_S: Final = 10.0
+
+
+def verify(archive: Archive, *, restores: bool, as_json: bool) -> None:
+    """Raises CommandFailed if the backup is damaged."""
+    tell = (lambda _: None) if as_json else console.out
+    found = asyncio.run(_read_back(archive))
+    kinds = f"{counted(found.bases, 'base')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'piece')} of log"
+    tell("\n".join([*found.problems, f"Read {size_text(found.size_bytes)}: {kinds} are sound."]))
+    restored_s = None
+    if not found.problems:
+        recipe = asyncio.run(recipe_at(archive, asyncio.run(archive.index())))
+        if restores:
+            size = sum(each.size_bytes for group in (*recipe.base.layers, recipe.pieces) for each in group)
+            time_us = _restore_once(archive, size)
+            restored_s = time_us / 1e6
+            tell(
+                f"A trial restore as of {to_millisecond(time_us)} has answered a query. It is removed again."
+            )
+    if as_json:
+        typer.echo(json.dumps({"url": archive.url, **asdict(found), "restored_s": restored_s}))
+    if found.problems:
+        raise CommandFailed(
+            f"the backup has {counted(len(found.problems), 'problem')}. "
+            "Put these objects back, or begin a new backup in an empty place"
+        )
+
+
+async def _read_back(archive: Archive) -> ArchiveFindings:
+    holder, check = f"verify {secrets.token_hex(8)}", ArchiveCheck(archive)
+    reading = asyncio.create_task(check.run(await hold(archive, holder, time.time())))
+    renew_at_s = time.monotonic() + RENEW_S
+    try:
+        with console.status("reading") as spinner:
+            while not reading.done():
+                await asyncio.wait([reading], timeout=_LOOK_S)
+                spinner.update(f"{size_text(check.found.size_bytes)} read")
+                if time.monotonic() > renew_at_s:
+                    await hold(archive, holder, time.time())
+                    renew_at_s += RENEW_S
+        return reading.result()
+    finally:
+        reading.cancel()
+        await release(archive, holder)
+
+
+def _restore_once(archive: Archive, size_bytes: int) -> int:
+    """Returns the time of the last restored commit."""
+    others = _holders(archive)
+    with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
+        if shutil.disk_usage(commands.folder).free < COPIES * size_bytes:
+            raise CommandFailed(
+                f"a trial restore needs {size_text(COPIES * size_bytes)} in {commands.folder.parent}; "
+                "set TMPDIR to a larger place, or add --no-restore"
+            )
+        commands.run("restore", "--from", archive.url, "--base-port", str(port), "main")
+        commands.run("sql", stdin="SELECT count(*) FROM pg_class;")
+        with ControlClient(control_address(commands.folder, None)) as client:
+            time_us = _until_fetched(client).restore.time_us
+        give_up_at = time.monotonic() + _RELEASE_S
+        while _holders(archive) - others and time.monotonic() < give_up_at:
+            time.sleep(_LOOK_S)  # a hold that is left would stop retention for a day
+        return time_us
+
+
+def _holders(archive: Archive) -> set[str]:
+    return {holder for holder, _ in asyncio.run(archive.index()).holds}
+
+
+def _until_fetched(client: ControlClient) -> ClusterStatus:
+    last, moved_s = None, time.monotonic()
+    while (found := look(client)).restore.state != "complete":
+        if found.restore != last and not found.restore.problem:
+            last, moved_s = found.restore, time.monotonic()
+        if time.monotonic() - moved_s > _STUCK_S:
+            raise CommandFailed(
+                f"the trial restore does not end: {found.restore.problem or 'nothing is fetched'}"
+            )
+        time.sleep(_LOOK_S)
+    return found

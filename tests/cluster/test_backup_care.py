@@ -1,0 +1,52 @@
+"""Snapshots in a backup outlive their cluster, and `backup verify` finds each kind of damaged object."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from sixfold.testing.cluster import wait_until
+from sixfold.testing.commands import SIXFOLD
+from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+
+def _backup(*words: str, status: int = 0) -> str:
+    done = subprocess.run([*SIXFOLD, "backup", *words], capture_output=True, text=True, timeout=300)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def test_a_backup_is_looked_after_without_its_cluster(tmp_path: Path) -> None:
+    url = str(tmp_path / "backup")
+    with temporary_cluster() as cluster, cluster.connect() as session:
+        session.execute("CREATE TABLE t AS SELECT 'early' AS word")
+        cluster.run("snapshot", "first")
+        assert (
+            json.loads(cluster.run("backup", url, "--keep", "2 days", "--wait", "--json"))["keep_s"]
+            == 172_800
+        )
+        session.execute("UPDATE t SET word = 'late'")
+        cluster.run("backup", "--wait")
+        wait_until(
+            lambda: json.loads(cluster.run("backup", "snapshots", "--json"))["snapshots"], "the snapshot"
+        )
+    assert "first" in _backup("snapshots", url)
+    assert "has answered a query" in _backup("verify", url)
+    with reserved_ports() as port, temporary_folder() as commands:
+        commands.run("restore", "--from", url, "--base-port", str(port), "first", "main")
+        assert "early" in commands.run("sql", stdin="TABLE t;")
+        wait_until(
+            lambda: json.loads(commands.run("status", "--json"))["restore"]["state"] == "complete", "all data"
+        )
+    assert "it keeps: first" in _backup("delete-snapshot", url, "second", status=1)
+    _backup("delete-snapshot", url, "first")
+    assert "keeps no snapshot" in _backup("snapshots", url)
+    assert json.loads(_backup("verify", url, "--no-restore", "--json"))["problems"] == []
+    for folder in ("log", "layers", "bases"):
+        for file in Path(url, folder).glob("*/*"):
+            data = file.read_bytes()
+            file.write_bytes(data[:-1] + bytes([data[-1] ^ 1]))
+        assert f"{folder}/" in _backup("verify", url, status=1)

@@ -1,0 +1,18 @@
+"""`make sim-bugs`: hunts the deliberate bugs of all simulations."""
+
+import sys
+from typing import Final
+
+from tests.simulation import archive_bugs, bugs, failover_bugs, fork_bugs
+from tests.simulation.hunter import hunt_all
+
+ALL_BUGS: Final = {
+    **dict.fromkeys(bugs.BUGS, bugs.simulate),
+    **dict.fromkeys(fork_bugs.FORK_BUGS, fork_bugs.simulate),
+    **dict.fromkeys(failover_bugs.FAILOVER_BUGS, failover_bugs.simulate),
+    **dict.fromkeys(archive_bugs.ARCHIVE_BUGS, archive_bugs.simulate),
+}
+"""Each with the simulation that must find it."""
+
+if __name__ == "__main__":
+    sys.exit(hunt_all(ALL_BUGS, "python -m tests.simulation.all_bugs"))

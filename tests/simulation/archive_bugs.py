@@ -1,0 +1,84 @@
+"""As bugs.py, for the simulation of backups: each bug below is put into the real code, and a seed must find it.
+
+python -m tests.simulation.archive_bugs [--only NAME] [--seeds 40]
+"""
+
+import sys
+from dataclasses import replace
+from typing import Any, Final
+
+from archive import recipes, retention, tidying
+from archive.pieces import decode_piece
+from control_plane.backup import log_chain
+from tests.simulation.archives import simulate
+from tests.simulation.hunter import hunt
+from volume.errors import StoreUnavailable
+
+
+def a_piece_is_missing() -> None:
+    """The uploader goes on as if a failed request had stored its piece."""
+    write = log_chain.LogChain._write
+
+    async def hopeful(self: Any, span: Any, end: Any, vdl: Any, timeline: Any) -> None:
+        try:
+            await write(self, span, end, vdl, timeline)
+        except StoreUnavailable:
+            if end.mark.lsn < vdl:
+                data = await log_chain.fetch_piece(self._parts.nodes, span.volume, end.mark, vdl, timeline, 1)
+                end.add(decode_piece(span.piece_name(end.mark.lsn), data))
+
+    log_chain.LogChain._write = hopeful
+
+
+def an_old_header_is_believed() -> None:
+    """A restore takes the end of a group's log from the header of the piece before, so the last records are lost."""
+    commit_within = recipes._commit_within
+
+    async def believing(archive: Any, before: Any, piece: Any, until_us: Any) -> Any:
+        mark = await commit_within(archive, before, piece, until_us)
+        if mark is None:
+            return None
+        ends = (end if end == mark.lsn else before.end_of(group) for group, end in enumerate(mark.ends))
+        return replace(mark, ends=tuple(ends))
+
+    recipes._commit_within = believing
+
+
+def log_above_the_vdl_counts_as_archived() -> None:
+    known_end = log_chain.known_end
+
+    async def eager(nodes: Any, volume: Any, start: Any) -> Any:
+        _, timeline = await known_end(nodes, volume, start)
+        return max(each.scl for group in await nodes.suppliers(volume) for each in group), timeline
+
+    log_chain.known_end = eager
+
+
+def a_layer_is_deleted_too_early() -> None:
+    """By its age alone, although a newer base shares it."""
+    tidying.unused = lambda index, parts, listed: retention.unused(index, set(), listed)
+
+
+def layers_of_an_unfinished_base_are_deleted() -> None:
+    def impatient(index: Any, parts: Any, listed: Any) -> Any:
+        return retention.unused(replace(index, generation=index.generation + 1), parts, listed)
+
+    tidying.unused = impatient
+
+
+def retention_ignores_a_running_restore() -> None:
+    tidying.unused = lambda index, parts, listed: retention.unused(replace(index, holds=()), parts, listed)
+
+
+ARCHIVE_BUGS: Final = (
+    a_piece_is_missing,
+    an_old_header_is_believed,
+    log_above_the_vdl_counts_as_archived,
+    a_layer_is_deleted_too_early,
+    layers_of_an_unfinished_base_are_deleted,
+    retention_ignores_a_running_restore,
+)
+
+
+if __name__ == "__main__":
+    sys.exit(hunt(ARCHIVE_BUGS, simulate, "python -m tests.simulation.archive_bugs"))

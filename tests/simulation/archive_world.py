@@ -1,0 +1,194 @@
+"""The cluster of archives.py: a control plane that backs up and restores, a second uploader, and writers of pages."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from control_plane.agents import Agents
+from control_plane.backup.backups import Backups
+from control_plane.decisions.backups import Pace
+from control_plane.decisions.model import Node
+from control_plane.decisions.restoring import give_name
+from control_plane.decisions.state import State
+from control_plane.forks import Forks
+from control_plane.observer import Observer
+from control_plane.restores import Restores
+from control_plane.volumes import Volumes
+from runtime.keyring import Keyring
+from tests.simulation import control
+from tests.simulation.archive_ledger import CommitLedger, Entry
+from tests.simulation.forks import PageWriter, Past, UnwatchedWorld
+from tests.simulation.process import Process
+from tests.simulation.sim_clock import SimClock
+from tests.simulation.sim_objects import SimObjects
+from tests.simulation.sim_transport import Host
+from tests.simulation.trace import Trace
+from volume.errors import VolumeError
+from volume.ids import PageNumber, VolumeId
+from volume.limits import PAGE_SIZE_BYTES
+from volume_client.control_client import VolumeControl
+from volume_client.volume import Volume, VolumeSettings
+
+PACE: Final = Pace(0.2, piece_bytes=1_500, base_bytes=20_000, base_pieces=6, base_pause_s=0.5, tidy_s=1.0)
+_PAGES_PER_GROUP: Final = 128
+_PAGES: Final = [PageNumber(group * _PAGES_PER_GROUP + page) for group in range(3) for page in (1, 2, 3, 4)]
+_COMMITS_PER_GROUP: Final = 60
+
+
+class _MetadataView:
+    """What the second uploader knows: the last state that the control plane had. It changes nothing."""
+
+    def __init__(self, world: "ArchiveWorld") -> None:
+        self._world = world
+
+    async def state(self) -> State:
+        return self._world.state
+
+    async def nodes(self) -> tuple[Node, ...]:
+        return self._world.state.nodes
+
+    async def change(self, rule: Callable[[State], State]) -> State:
+        return self._world.state
+
+
+class ArchiveWorld(UnwatchedWorld):
+    writers: list[PageWriter]  # type: ignore[assignment]
+    backups: Backups
+    restores: Restores
+    forks: Forks
+
+    def __init__(self, seed: int, trace: Trace) -> None:
+        super().__init__(seed, trace)
+        self.commits = CommitLedger()
+        self.stores = {cluster: SimObjects(self.dice) for cluster in ("main", "clone")}
+        """The URL of each is "/" and the cluster's name."""
+        self.second: Process | None = None
+        self.found: dict[str, Entry] = {}
+        """By writer: the commit with which its volume ended when it opened it."""
+        self._state = State()
+        self.control._segment_size = _PAGES_PER_GROUP * PAGE_SIZE_BYTES
+        self.control.start_more = self._start_backups
+        for node in self.nodes.values():
+            node.keyring = self._keyring()
+
+    @property
+    def state(self) -> State:
+        if self.control._metadata is not None:
+            self._state = self.control._metadata._state or self._state
+        return self._state
+
+    def _keyring(self) -> Keyring:
+        return Keyring(None, lambda access: self.stores[access.url[1:]])
+
+    def run_in(self, process: Process, work: Callable) -> asyncio.Task[None]:
+        task = process.spawn(work)
+        task.add_done_callback(self._on_ended)
+        return task
+
+    def _start_backups(self, host: Host, agents: Agents, observer: Observer, volumes: Volumes) -> None:
+        async def make_cluster(name: str) -> None:
+            await metadata.change(lambda state: give_name(state, name))
+
+        metadata, clock = self.control.metadata, SimClock()
+        self.forks = Forks(metadata, agents, volumes)
+        self.backups = Backups(metadata, agents, host, self._keyring(), clock, self.dice, PACE)
+        volumes.windows.archived_up_to = self.backups.floor
+        # Only the nodes of a restore meet faults of the store: a restore that cannot write its hold may fail.
+        calm = Keyring(None, lambda access: SimObjects(self.dice, self.stores[access.url[1:]].stored))
+        self.restores = Restores(metadata, agents, observer, calm, clock, self.dice, make_cluster)
+        for work in (self.backups.run, self.restores.run):
+            self.run_in(self.control.process, work)
+
+    def start_second(self) -> None:
+        self.second = Process("second")
+        host, metadata = self.network.host("second", self.second), _MetadataView(self)
+        backups = Backups(metadata, Agents(host), host, self._keyring(), SimClock(), self.dice, PACE)
+        self.run_in(self.second, backups.run)
+
+    async def stop_second(self) -> None:
+        if (process := self.second) is not None:
+            self.second = None
+            self.network.kill("second")
+            await process.kill()
+
+    def read_often(self, writer: object) -> None:
+        """Nothing: a writer of pages has no engine."""
+
+    async def start_writer(self, cluster: str = "main") -> PageWriter:  # type: ignore[override]
+        self.openings += 1
+        name = f"w{self.openings}"
+        writer = PageWriter(name, Past(cluster), Process(name), SimClock())
+        self.trace.note("start", writer=name, volume=cluster)
+        writer.task = self.run_in(writer.process, lambda: self._write(writer))
+        if cluster == "main":
+            self.writers.append(writer)
+        return writer
+
+    async def stop_writer(self, writer: PageWriter) -> None:  # type: ignore[override]
+        if writer in self.writers:
+            self.writers.remove(writer)
+        self.network.kill(writer.name)
+        await writer.process.kill()
+
+    async def _write(self, writer: PageWriter) -> None:
+        if (volume := await self._open(writer)) is None:
+            return
+        last, id = self.found[writer.name], volume.id
+        self.commits.note_durable(id, last)
+        writer.opened.set()
+        writer.instance.state = "serving"
+        with suppress(VolumeError):
+            while not volume.fenced.done():
+                await volume.grow(min(3, 1 + last.number // _COMMITS_PER_GROUP) * _PAGES_PER_GROUP)
+                last = self._commit(volume, id, last)
+                await asyncio.sleep(self.dice.expovariate(20.0))
+                await volume.room()
+        writer.instance.state = "fenced"
+
+    async def _open(self, writer: PageWriter) -> Volume | None:
+        """Open the volume, and read all of it. None: another writer was quicker."""
+        host, volume = self.network.host(writer.name, writer.process), None
+        client = VolumeControl(host, control.ADDRESS, writer.name, writer.past.name)
+        while volume is None or not volume.fenced.done():
+            try:
+                volume = volume or await Volume.open(
+                    client, writer.clock, self.dice, VolumeSettings("az1", 1 << 20)
+                )
+                writer.instance.volume = volume
+                await volume.alone()
+                pages = [page for page in _PAGES if page <= volume.size_pages]
+                numbers = zip(pages, map(_number_in, await volume.read(pages)), strict=True)
+            except VolumeError as error:
+                self.trace.note("not_open_yet", writer=writer.name, reason=repr(error))
+                await asyncio.sleep(0.3)
+            else:
+                found = {page: number for page, number in numbers if number}
+                self.found[writer.name] = self.commits.identify(writer.past.name, found)
+                return volume
+        return None
+
+    def _commit(self, volume: Volume, id: VolumeId, last: Entry) -> Entry:
+        number = len(self.commits.entries)
+        pages = [page for page in _PAGES if page <= volume.size_pages]
+        chosen = self.dice.choices(
+            pages, [1 / (page % 8) ** 3 for page in pages], k=self.dice.choice([1, 2, 5])
+        )
+        changed = dict.fromkeys(chosen[3:], 0) | dict.fromkeys(chosen[:3], number)
+        lsn = volume.commit({page: _page_of(each) for page, each in changed.items()})
+        after = {page: each for page, each in {**last.pages, **changed}.items() if each}
+        entry = Entry(number, id, lsn, int(1e6 * SimClock().now()), after, last)
+        self.commits.entries.append(entry)
+        volume.when_durable(lsn, partial(self.commits.note_durable, id, entry))
+        return entry
+
+
+def _page_of(number: int) -> bytes:
+    return number.to_bytes(8) * (PAGE_SIZE_BYTES // 8)
+
+
+def _number_in(page: bytes) -> int:
+    number = int.from_bytes(page[:8])
+    assert page == _page_of(number), f"nobody wrote the page {page[:24]!r}"
+    return number

@@ -1,0 +1,393 @@
+"""Clusters are backed up, backtracked, cloned and restored at random moments, amid faults.
+
+Goal: the archive is whole at every moment. Each time within the retention period, and each snapshot, is restored as
+clients saw it. Everything else is deleted in the end. Method: the real uploader, retention and restore on the machines of
+simulation.py and a simulated object store, compared with a ledger of all commits.
+
+    python -m tests.simulation.archives --seeds 1-50
+"""
+
+import asyncio
+import math
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import archive.joining
+import archive.store
+import storage_node.fetching
+from archive.checking import ArchiveCheck
+from archive.contents import ArchiveIndex
+from archive.recipes import earliest_us, pieces_from, recipe_at
+from archive.snapshots import without_snapshot
+from archive.store import Archive
+from control_plane.decisions.fork_points import ANY_LSN, Bound
+from control_plane.decisions.model import RESTORING, RestoreWish
+from runtime.object_access import Access
+from tests.simulation.archive_ledger import Entry
+from tests.simulation.archive_world import PACE, ArchiveWorld
+from tests.simulation.command_line import main
+from tests.simulation.faults import Fault, Mischief
+from tests.simulation.forks import ForkMischief, PageWriter
+from tests.simulation.nodes import replaced, small_limits
+from tests.simulation.sim_clock import SimClock
+from tests.simulation.sim_objects import SimObjects, StoreFaults
+from tests.simulation.trace import Trace, stop_capturing
+from tests.simulation.virtual_loop import run
+from volume.errors import ArchiveDamaged, NotRestorable, VolumeError
+from volume.ids import VolumeId
+
+SECONDS: Final = 14.0
+_QUIET_S: Final = 90.0
+_SMALL: Final = {
+    archive.joining: {"_PIECES_MIN": 2, "_JOINED_BYTES_MAX": 6_000},
+    archive.store: {"_INDEXES_KEPT": 4},
+    storage_node.fetching: {"_OPENING_S": 1.5, "_RETRY_S_MAX": 2.0},
+}
+
+
+def _now_us() -> int:
+    return int(1e6 * SimClock().now())
+
+
+async def _until(condition: Callable[[], object]) -> None:
+    while not condition():
+        await asyncio.sleep(0.05)
+
+
+class Users:
+    """What people do with the clusters."""
+
+    def __init__(self, world: ArchiveWorld) -> None:
+        self.world, self.dice, self.ledger = world, world.dice, world.commits
+        self.keep_s = self.dice.choice([3, 6, 12])
+        self.counts = Counter[str]()
+        self.snapshots: dict[str, Entry] = {}
+        """Those that the archive must get, and keep."""
+        self.clone_writers: list[PageWriter] = []
+        self.closed = False
+
+    async def ask(self, work: Callable[[], Awaitable[object]]) -> bool:
+        """Let the control plane do it. After False, it may still have been done."""
+        control = self.world.control
+        await _until(lambda: control.serves)
+        task = control.process.spawn(work)
+        await asyncio.wait([task])
+        await _until(lambda: control.serves)
+        if task.cancelled():
+            return False
+        try:
+            task.result()
+        except ArchiveDamaged:
+            raise
+        except VolumeError as error:
+            self.world.trace.note("refused", reason=repr(error))
+            return False
+        return True
+
+    def name(self, kind: str) -> str:
+        self.counts["names"] += 1
+        return f"{kind}{self.counts['names']}"
+
+    async def back_up(self, cluster: str) -> None:
+        world, access = self.world, Access(f"/{cluster}")
+        self.ledger.used[cluster] = [(0, world.state.volume(cluster).id)]
+        while not await self.ask(lambda: world.backups.turn_on(cluster, access, keep_s=self.keep_s)):
+            pass
+
+    async def repeat(self, pause_s: float, *deeds: Callable[[], Awaitable[None]]) -> None:
+        while not self.closed:
+            await self.dice.choice(deeds)()
+            await asyncio.sleep(self.dice.uniform(0, 2 * pause_s))
+
+    async def _fork(self, name: str) -> VolumeId | None:
+        bound = self.dice.choice([None, Bound(ANY_LSN, _now_us() - self.dice.randrange(1_500_000))])
+        if not await self.ask(lambda: self.world.forks.fork("main", name, bound)):
+            await self.delete(name)
+            return None
+        fork = self.world.state.volume(name)
+        self.ledger.origins[fork.id] = self.ledger.at_lsn(fork.origin.source, fork.origin.lsn)
+        self.ledger.note_durable(fork.id, self.ledger.origins[fork.id])
+        return fork.id
+
+    async def delete(self, name: str) -> None:
+        while self.world.state.has_volume(name):
+            await self.ask(lambda: self.world.control.metadata.delete_volume(name))
+
+    async def backtrack(self) -> None:
+        """As Clusters.backtrack does it."""
+        world, until_s = self.world, math.ceil(SimClock().now())
+        fork, old = self.name("main+"), f"main~{until_s}"
+        if self.counts["backtracks"] >= 2 or (id := await self._fork(fork)) is None:
+            return
+        await self.ask(lambda: world.control.metadata.replace_volume("main", fork, old, until_s))
+        if world.state.volume("main").id == id:
+            self.ledger.used["main"].append((until_s * 10**6, id))
+            self.counts["backtracks"] += 1
+            await asyncio.gather(*map(world.stop_writer, list(world.writers)))
+            await world.start_writer()
+
+    async def clone(self) -> None:
+        if not self.clone_writers and await self._fork("clone"):
+            self.clone_writers.append(await self.world.start_writer("clone"))
+            await self.back_up("clone")
+            self.counts["clones"] += 1
+
+    async def snapshot(self) -> None:
+        if len(self.snapshots) < 2 and (id := await self._fork(name := self.name("snapshot"))):
+            self.snapshots[name] = self.ledger.origins[id]
+
+    async def delete_snapshot(self) -> None:
+        """From the cluster, or from the archive."""
+        archive = Archive(self.world.stores["main"])
+        with suppress(VolumeError):
+            index = await archive.index()
+            for each in [each for each in index.snapshots if each.name in self.snapshots][:1]:
+                if self.dice.random() < 0.5:
+                    await self.delete(each.name)
+                else:
+                    del self.snapshots[each.name]
+                    await archive.change(index.identity, partial(without_snapshot, old=each))
+
+
+class Auditor:
+    """Restores, and compares with the ledger."""
+
+    def __init__(self, users: Users) -> None:
+        self.users, self.world, self.dice, self.ledger = users, users.world, users.dice, users.ledger
+        self._first_us: dict[str, int] = {}
+        """By cluster: the first time that its archive has ever offered."""
+
+    def _frozen(self, cluster: str) -> Archive:
+        """What would be left if all machines were lost now."""
+        return Archive(SimObjects(self.dice, dict(self.world.stores[cluster].stored), way_s=0.0))
+
+    async def _times(self, cluster: str, archive: Archive, index: ArchiveIndex) -> range:
+        """The times that the archive owes. Raises NotRestorable."""
+        end_us = (await recipe_at(archive, index)).mark.time_us
+        first_us = self._first_us.setdefault(cluster, min(earliest_us(it) for it in index.spans if it.bases))
+        archived = [span for span in index.spans if span.bases][-1].volume
+        left_us = [since_us for since_us, volume in self.ledger.used[cluster] if volume > archived]
+        return range(max(first_us, _now_us() - self.users.keep_s * 10**6), min([end_us, *left_us]))
+
+    async def inspect(self, *, at_rest: bool = False) -> None:
+        for cluster in list(self.ledger.used):
+            archive = self._frozen(cluster)
+            try:
+                index = await archive.index()
+                times = await self._times(cluster, archive, index)
+            except NotRestorable:
+                assert cluster not in self._first_us, f"the backup of {cluster} was restorable before"
+                continue
+            problems = (await ArchiveCheck(archive).run(index)).problems
+            assert not problems, problems[0]
+            volume = [span for span in index.spans if span.bases][-1].volume
+            self.ledger.note_durable(
+                volume, self.ledger.at_lsn(volume, (await recipe_at(archive, index)).mark.lsn)
+            )
+            for time_us in (times[0], *self.dice.choices(times, k=20 if at_rest else 2)) if times else ():
+                await self._compare_recipe(cluster, archive, index, time_us, at_rest)
+
+    async def _compare_recipe(
+        self, cluster: str, archive: Archive, index: ArchiveIndex, time_us: int, at_rest: bool
+    ) -> None:
+        try:
+            lsn = (await recipe_at(archive, index, time_us)).mark.lsn
+        except NotRestorable:
+            waits = not at_rest and not all(span.bases for span in index.spans)
+            if not waits and not self.world.trace.logged["warning:backup.gap"]:
+                raise
+        else:
+            self.ledger.judge(
+                cluster, time_us, self.ledger.at_lsn(self.ledger.volume_at(cluster, time_us), lsn)
+            )
+            self.users.counts["times"] += 1
+
+    async def restore_some_time(self) -> None:
+        cluster = self.dice.choice(list(self.ledger.used))
+        archive = self._frozen(cluster)
+        with suppress(NotRestorable):
+            if times := await self._times(cluster, archive, await archive.index()):
+                time_us = self.dice.choice(times)
+                if found := await self._restore(cluster, time_us):
+                    self.ledger.judge(cluster, time_us, found)
+
+    async def _restore(self, cluster: str, time_us: int | None = None, snapshot: str = "") -> Entry | None:
+        """The restored volume is read and written at once, and read again when all is fetched. None: it was refused."""
+        world, name = self.world, self.users.name("restored")
+        wish = RestoreWish(name, f"/{cluster}", time_us, snapshot)
+        await self.users.ask(lambda: world.restores.begin(Access(wish.url), wish))
+        await _until(lambda: not world.state.has_volume(name + RESTORING))
+        if not world.state.has_volume(name):
+            return None
+        found = await self._open(name)
+        await _until(lambda: world.state.volume(name).restored.complete)
+        owed = self.ledger.durable[world.state.volume(name).id]
+        assert owed in (await self._open(name)).history(), f"{name} has lost {owed}"
+        await self.users.delete(name)
+        self.users.counts["restores"] += 1
+        return found
+
+    async def _open(self, name: str) -> Entry:
+        writer = await self.world.start_writer(name)
+        await writer.opened.wait()
+        await asyncio.sleep(0.1)
+        await self.world.stop_writer(writer)
+        return self.world.found[writer.name]
+
+    async def judge_at_rest(self) -> None:
+        await self.inspect(at_rest=True)
+        for cluster in self.ledger.used:
+            await self._check_nothing_is_left(self._frozen(cluster))
+        await asyncio.gather(
+            self.restore_some_time(),
+            *map(self._judge_end, self.ledger.used),
+            *map(self._judge_snapshot, self.users.snapshots),
+        )
+
+    async def _judge_end(self, cluster: str) -> None:
+        found = await self._restore(cluster)
+        assert found is not None, f"{cluster} cannot be restored"
+        self.ledger.judge(cluster, _now_us(), found)
+
+    async def _judge_snapshot(self, name: str) -> None:
+        found, wanted = await self._restore("main", snapshot=name), self.users.snapshots[name]
+        assert found is wanted, f"{name} is restored as {found}, and was {wanted}"
+        self.users.counts["snapshots"] += 1
+
+    async def _check_nothing_is_left(self, archive: Archive) -> None:
+        index = await archive.index()
+        too_old_us = _now_us() - 1e6 * (self.users.keep_s + 2 * PACE.tidy_s)
+        needed = {entry.name for entry in index.bases}
+        for entry in index.bases:
+            layers = (await archive.base(entry)).layers
+            needed |= {part for group in layers for layer in group for part in layer.parts}
+        for span in index.spans:
+            start = span.bases[0].lsn if span.bases else span.start.lsn
+            needed |= {piece.name async for piece in pieces_from(archive, span, start)}
+            assert all(base.time_us > too_old_us for base in span.bases[1:]), f"an old base stays: {span}"
+        young = ("index/", f"layers/{index.generation}/", f"bases/{index.generation}/")
+        left = {name for name in await archive.objects.sizes() if not name.startswith(young)} - needed
+        if left and not index.holds:
+            await asyncio.sleep(2 * PACE.tidy_s)
+            left &= self.world.stores[index.cluster].stored.keys()
+            assert not left, f"nobody needs {sorted(left)[:3]}"
+
+
+async def store_misbehaves(m: Mischief) -> None:
+    faults = StoreFaults(*(m.dice.choice([0.0, 0.0, share]) for share in (0.2, 0.05, 0.1, 0.5)))
+    for store in m.world.stores.values():
+        store.faults = faults
+    try:
+        await m.for_a_while()
+    finally:
+        for store in m.world.stores.values():
+            store.faults = StoreFaults()
+
+
+async def second_uploader_comes_or_dies(m: Mischief) -> None:
+    if m.world.second is None:
+        m.world.start_second()
+    else:
+        await m.world.stop_second()
+
+
+async def second_uploader_is_paused(m: Mischief) -> None:
+    """It stops within a round."""
+    await m.world.stores["main"].until_asked()
+    if (process := m.world.second) is not None and not process.paused:
+        process.pause()
+        try:
+            await asyncio.sleep(m.dice.uniform(0.5, 6.0))
+        finally:
+            process.resume()
+
+
+async def uploader_dies_at_work(m: Mischief) -> None:
+    await m.world.stores["main"].until_asked()
+    if m.world.control.serves:
+        await m.world.control.stop()
+        await m.world.control.start()
+
+
+class ArchiveMischief(ForkMischief):
+    def faults(self) -> Sequence[tuple[Fault, float]]:
+        return (
+            *super().faults(),
+            (store_misbehaves, 16),
+            (second_uploader_comes_or_dies, 6),
+            (second_uploader_is_paused, 8),
+            (uploader_dies_at_work, 6),
+        )
+
+
+def simulate(seed: int, *, echo: bool = False) -> dict[str, int]:
+    """Live through one seed, and count what happened. Raises AssertionError, with the seed in its message."""
+    trace = Trace(echo=echo)
+    trace.capture_events()
+    try:
+        with small_limits(), replaced(_SMALL):
+            return run(_live(seed, trace))
+    except Exception as error:
+        again = f"python -m tests.simulation.archives --seed {seed}"
+        raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {again}") from error
+    finally:
+        stop_capturing()
+
+
+async def _live(seed: int, trace: Trace) -> dict[str, int]:
+    world = ArchiveWorld(seed, trace)
+    users = Users(world)
+    try:
+        async with asyncio.timeout(SECONDS + _QUIET_S):
+            await world.unless_broken(_story(world, users))
+    except TimeoutError:
+        troubles = {name: each.troubles for name, each in world.backups.uploaders.items()}
+        raise AssertionError(f"not at rest: {troubles}\n  {world.describe()}") from None
+    await world.control.stop()
+    world.control.close()
+    del users.counts["names"]
+    return {
+        "seed": seed,
+        **users.counts,
+        **{f"deleted_{folder}": count for folder, count in world.stores["main"].deleted.items()},
+        "replaced": trace.logged["info:repair.done"] + trace.logged["info:move.done"],
+        "gaps": trace.logged["warning:backup.gap"],
+    }
+
+
+async def _story(world: ArchiveWorld, users: Users) -> None:
+    auditor, mischief = Auditor(users), ArchiveMischief(world)
+    await world.start()
+    await (await world.start_writer()).opened.wait()
+    await asyncio.sleep(1.0)
+    await users.back_up("main")
+    if world.dice.random() < 0.6:
+        world.start_second()
+    await asyncio.sleep(1.0)
+    using = asyncio.gather(
+        users.repeat(2.0, users.backtrack, users.clone, users.snapshot, users.delete_snapshot),
+        users.repeat(4.0, auditor.restore_some_time),
+        users.repeat(1.0, auditor.inspect),
+    )
+    using.add_done_callback(world._on_ended)
+    await mischief.run(SECONDS)
+    users.closed = True
+    await mischief.mend_all()
+    await using
+    await asyncio.sleep(2.0)
+    for writer in (*world.writers, *users.clone_writers):
+        await world.stop_writer(writer)
+    await asyncio.sleep(PACE.tidy_s)
+    await _until(lambda: not any(each.troubles for each in world.backups.uploaders.values()))
+    await users.ask(world.backups.write_last_log)
+    await asyncio.sleep(1.5 * PACE.tidy_s)
+    await world.stop_second()
+    await auditor.judge_at_rest()
+
+
+if __name__ == "__main__":
+    sys.exit(main(simulate, "archives", __doc__))

@@ -1,0 +1,86 @@
+"""Retention, snapshots and the index, at their edges. tests/simulation/archives.py runs them amid faults."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from archive.contents import ArchiveIndex, BaseEntry, Facts, KeptSnapshot, Mark, Span, index_name
+from archive.joining import runs_to_join, with_joined
+from archive.retention import trimmed, unused
+from archive.snapshots import with_snapshot, without_snapshot
+from archive.store import Archive
+from tests.simulation.sim_objects import SimObjects
+from volume.errors import StoreUnavailable
+from volume.limits import MIB
+from volume.timeline import EMPTY_TIMELINE
+
+
+def _base(second: int) -> BaseEntry:
+    return BaseEntry(f"bases/0/1-{second:016x}-00", second, second * 10**6)
+
+
+def _span(number: int, since_s: int, *bases: int) -> Span:
+    return Span(
+        number, number, since_s * 10**6, Mark(0, 0, EMPTY_TIMELINE, ()), Facts(0), tuple(map(_base, bases))
+    )
+
+
+def _index(*spans: Span) -> ArchiveIndex:
+    return ArchiveIndex("id", "main", spans=spans)
+
+
+@pytest.mark.parametrize(
+    ("since_s", "kept"),
+    [(19, [10, 20, 15, 40]), (20, [20, 15, 40]), (30, [20, 15, 40]), (31, [15, 40]), (99, [40])],
+)
+def test_the_period_keeps_its_bases_across_a_backtrack(since_s: int, kept: list[int]) -> None:
+    index = trimmed(_index(_span(1, 0, 10, 20), _span(2, 30, 15, 40), _span(3, 50)), 100, 100 - since_s, 1)
+    assert [base.lsn for base in index.bases] == kept
+    assert index.generation == (len(kept) < 4)
+
+
+def test_old_bases_are_thinned() -> None:
+    index = trimmed(_index(_span(1, 0, 11, 12, 21, 22, 91, 92, 93)), 100, 100, 10)
+    assert [base.lsn for base in index.bases] == [11, 21, 91, 92, 93]
+
+
+def test_only_what_nobody_can_name_again_is_unused() -> None:
+    span = _span(2, 0, 10, 20)
+    index = with_joined(2, 10, 20, replace(_index(span), generation=1))
+    shared = "layers/0/image-0-1-9-aa.0"
+    stay = [shared, "layers/1/delta-0-1-9-bb.0", _base(10).name, "layers/0/notes.txt", index_name(1)]
+    stay += [index.spans[0].piece_name(10), span.piece_name(20), _span(3, 0).piece_name(1)]
+    go = [
+        "layers/0/delta-0-1-9-bb.0",
+        _base(5).name,
+        _span(1, 0).piece_name(99),
+        *map(span.piece_name, (9, 10, 19)),
+    ]
+    assert unused(index, {shared}, stay + go) == sorted(go)
+    held = replace(index, holds=(("restore", 50),))
+    assert not unused(trimmed(held, 49, 99, 99), {shared}, go)
+    assert unused(trimmed(held, 50, 99, 99), {shared}, go) == sorted(go)
+
+
+def test_runs_end_at_bases_and_at_their_largest_size() -> None:
+    span = _span(1, 0, 0, 30, 40, 60)
+    runs = runs_to_join(span, {span.piece_name(lsn): MIB for lsn in range(70)}, 59 * 10**6)
+    assert [(run[0], run[-1]) for run in runs] == [(0, 16), (16, 30), (30, 40)]
+
+
+def test_a_name_that_is_used_again_loses_no_snapshot_and_a_deleted_one_stays_away() -> None:
+    old, new = (KeptSnapshot("nightly", _base(second), Facts(0)) for second in (1, 2))
+    index = with_snapshot(with_snapshot(_index(), 5, old), 6, new)
+    assert index.snapshots == (replace(old, name="nightly~1"), new)
+    assert with_snapshot(without_snapshot(index, old), 5, old).snapshots == (new,)
+
+
+async def test_an_empty_listing_does_not_make_a_backup_look_free() -> None:
+    archive = Archive(store := SimObjects(random.Random(1), way_s=0))
+    await archive.claim("id", "main")
+    for _ in range(20):
+        await archive.change("id", lambda index: replace(index, generation=index.generation + 1))
+    store.faults.empty_page = 1.0
+    with pytest.raises(StoreUnavailable):
+        await archive.claim("another", "main")
