@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from archive.store import Archive
 from runtime.keyring import Keyring
-from storage_node.layers.remote import CHUNK_BYTES, Chunk, ChunkId, NotFetched
+from storage_node.layers.remote import CHUNK_BYTES, Chunk, ChunkId, ChunksMissing
 from volume.errors import StoreUnavailable, VolumeBusy, VolumeError
 from volume.limits import CALL_TIMEOUT_S, MIB
 
@@ -37,7 +37,7 @@ class BackupReads:
         while True:
             try:
                 return await read()
-            except NotFetched as lacking:
+            except ChunksMissing as lacking:
                 wanted = lacking.chunks
             held += [file.chunks[number] for file, number in wanted if number in file.chunks]
             coming = [self._begin(id) for id in wanted if id.number not in id.file.chunks]

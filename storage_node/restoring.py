@@ -6,7 +6,7 @@ log above them becomes delta layers here. The manifest comes last, so a crash le
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Final
 
 from archive.recipes import GroupRecipe
@@ -14,8 +14,8 @@ from archive.store import Archive
 from runtime.events import get_logger
 from storage_node.backup_reads import BackupReads
 from storage_node.hot_log import SegmentKey
-from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.remote import RemoteFile, RemoteLayer
+from storage_node.layers.layer_map import SortedLog
+from storage_node.layers.remote import RemoteLayer
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
 from volume.errors import ArchiveDamaged, SegmentFailed, VolumeError
@@ -85,11 +85,12 @@ class Restorer:
             task.cancel()
 
     async def _make(self, segment: SegmentStore, origin: BackupOrigin) -> VolumeError | None:
+        end = origin.recipe.end
+        base = [RemoteLayer(origin.url, layer) for layer in origin.recipe.layers if layer.lsn_from < end]
         try:
             async with self._turn:
-                await _open_base(segment, origin)
-                await _write_log(segment, origin, self._reads.archive(origin.url))
-            segment.begin_at(origin.lsn, origin.recipe.end, origin.timeline)
+                log = _log_above_base(segment, origin, self._reads.archive(origin.url))
+                await segment.restore(base, log, origin.lsn, end, origin.timeline)
             await segment.save()
         except (VolumeError, OSError) as error:
             await self._host.guard(segment, segment.erase())
@@ -101,19 +102,9 @@ class Restorer:
         return None
 
 
-async def _open_base(segment: SegmentStore, origin: BackupOrigin) -> None:
-    """The layers get the same names on all nodes, so peers can ask each other for them."""
-    infos = []
-    for layer in origin.recipe.layers:
-        if layer.lsn_from < origin.recipe.end:
-            name = segment.layers.new_name(layer.kind, layer.lsn_from, layer.lsn_to)
-            infos.append(LayerInfo(name, *(getattr(layer, each.name) for each in fields(LayerInfo)[1:])))
-            segment.layers.remote[name] = RemoteFile(RemoteLayer(origin.url, layer))
-    if bad := await segment.layers.open(infos, retained_from=origin.lsn):
-        raise segment.layers.remote[bad[0]].source.damaged("this release cannot open it")
-
-
-async def _write_log(segment: SegmentStore, origin: BackupOrigin, archive: Archive) -> None:
+async def _log_above_base(
+    segment: SegmentStore, origin: BackupOrigin, archive: Archive
+) -> AsyncIterator[SortedLog]:
     recipe = origin.recipe
     last = recipe.complete
     async for sections in _log_in_portions(recipe, archive):
@@ -132,7 +123,7 @@ async def _write_log(segment: SegmentStore, origin: BackupOrigin, archive: Archi
                 last = lsn
             await asyncio.sleep(0)
         if by_page:
-            await segment.layers.write_delta(by_page, begins, last, origin.timeline)
+            yield SortedLog(by_page, begins, last)
     if last < recipe.end:
         raise _gap(origin, segment, last)
 

@@ -9,7 +9,7 @@ before anyone is told of it. One lock keeps the versions of the manifest in orde
 import asyncio
 import json
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, astuple, replace
 from itertools import accumulate
@@ -23,7 +23,7 @@ from storage_node.bulk_file import BulkFile
 from storage_node.layers.compaction import Plan, plan
 from storage_node.layers.coverage import LayerInfo, Reach
 from storage_node.layers.layer_file import LayerWriter
-from storage_node.layers.layer_map import LayerMap, OpenLayers, Sealed
+from storage_node.layers.layer_map import LayerMap, OpenLayers, Sealed, SortedLog
 from storage_node.layers.remote import RemoteFile, RemoteLayer
 from storage_node.manifest import clear_folder, manifest_problem, read_manifest, write_manifest
 from storage_node.peer_log import PeerLog
@@ -407,9 +407,23 @@ class SegmentStore:
         if bad := await self.layers.open(needed, retained_from=lsn):
             source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.DAMAGED)
             raise CorruptPage(f"fork {source.id}: {source.failed}")
-        self.begin_at(lsn, end, timeline)
+        self._begin_at(lsn, end, timeline)
 
-    def begin_at(self, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
+    async def restore(
+        self,
+        base: Iterable[RemoteLayer],
+        log: AsyncIterable[SortedLog],
+        lsn: Lsn,
+        end: Lsn,
+        timeline: Timeline,
+    ) -> None:
+        """Begin as a backup (restoring.py) was at `lsn`, where its last record is `end`. Raises ArchiveDamaged, OSError."""
+        await self.layers.open_remote(base, retained_from=lsn)
+        async for portion in log:
+            await self.layers.write_delta(*portion, timeline)
+        self._begin_at(lsn, end, timeline)
+
+    def _begin_at(self, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
         """The layers hold another volume as of `lsn`. This segment's chain continues after their record `end`."""
         self.chain = Chain(end, timeline.epoch, timeline, lsn)
         self.flushed_lsn = self.layers.inherited_end = end

@@ -18,7 +18,7 @@ from storage_node.changed_pages import pages_changed
 from storage_node.connected_writer import ConnectedWriter
 from storage_node.forking import SegmentOrigin
 from storage_node.history import CommitBound, last_commit, newest_time_us
-from storage_node.layers.remote import NotFetched
+from storage_node.layers.remote import ChunksMissing
 from storage_node.node import StorageNode
 from storage_node.peer_formats import check_can_copy
 from storage_node.restoring import BackupOrigin
@@ -83,7 +83,7 @@ class StorageService:
         """None if a task answers later."""
         try:
             return self._read(request).SerializeToString()
-        except NotFetched as error:
+        except ChunksMissing as error:
             if len(self._waiting_reads) >= _WAITING_READS_MAX:
                 return _refusal(request, VolumeBusy(str(error)))
             task = asyncio.create_task(self._answer_later(stream, request))

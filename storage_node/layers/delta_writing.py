@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from storage_node.layers.layer_file import LayerWriter
-from storage_node.layers.remote import NotFetched
+from storage_node.layers.remote import ChunksMissing
 from volume.errors import ArchiveDamaged, CorruptPage
 from volume.ids import Lsn, PageNumber
 from volume.page import ZERO_PAGE
@@ -90,7 +90,7 @@ async def _with_whole_page(
         for start in range(first or 0, len(records), _RECORDS_A_PORTION):
             content = apply_records(page, content, b"".join(records[start : start + _RECORDS_A_PORTION]))
             await asyncio.sleep(0)
-    except NotFetched:
+    except ChunksMissing:
         return records  # commits do not wait for a backup
     except (CorruptPage, ArchiveDamaged):
         return records  # the next read of the page finds the same damage, and reports it

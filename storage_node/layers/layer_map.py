@@ -12,6 +12,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import fields
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -27,7 +28,7 @@ from storage_node.layers.layer_file import (
     LayerWriter,
 )
 from storage_node.layers.page_search import PageSearch
-from storage_node.layers.remote import RemoteFile, RemoteReader
+from storage_node.layers.remote import RemoteFile, RemoteLayer, RemoteReader
 from storage_node.segment.chain import KeyRun, key_runs
 from storage_node.segment.page_changes import PageChanges
 from volume.errors import VolumeError
@@ -49,6 +50,14 @@ class Sealed(NamedTuple):
     commit_lsn: Lsn = LSN_ZERO
     commit_us: int = 0
     emptied: int = 0
+
+
+class SortedLog(NamedTuple):
+    """What `write_delta` takes."""
+
+    by_page: Mapping[PageNumber, Sequence[bytes]]
+    lsn_from: Lsn
+    lsn_to: Lsn
 
 
 OpenLayers = dict[LayerInfo, LayerReader]
@@ -110,6 +119,17 @@ class LayerMap:
         self.layers = tuple(_newest_first(info for info in infos if info.name in self._readers))
         self.retained_from, self.kept_points = retained_from, frozenset(kept_points)
         return bad
+
+    async def open_remote(self, sources: Iterable[RemoteLayer], retained_from: Lsn) -> None:
+        """The layers get the same names on all nodes, so peers can ask each other for them. Raises ArchiveDamaged."""
+        infos = []
+        for source in sources:
+            layer = source.layer
+            name = self.new_name(layer.kind, layer.lsn_from, layer.lsn_to)
+            infos.append(LayerInfo(name, *(getattr(layer, each.name) for each in fields(LayerInfo)[1:])))
+            self.remote[name] = RemoteFile(source)
+        if bad := await self.open(infos, retained_from):
+            raise self.remote[bad[0]].source.damaged("this release cannot open it")
 
     def _reader(self, name: str) -> LayerReader:
         return RemoteReader(self.remote[name], name) if name in self.remote else self._local_reader(name)

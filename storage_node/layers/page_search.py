@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from typing import Final
 
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_DELTA, IndexEntry, LayerReader
-from storage_node.layers.remote import ChunkId, NotFetched
+from storage_node.layers.remote import ChunkId, ChunksMissing
 from storage_node.segment.page_changes import PageChanges, changes_where
 from volume.ids import LSN_ZERO, Lsn, PageNumber
 from volume.packed_pages import PackedPages
@@ -41,7 +41,7 @@ class PageSearch:
         self._settle({page for page, changes in newer.items() if changes.need_nothing_before})
 
     def look_in(self, layers: Iterable[LayerReader]) -> None:
-        """Search these layers, newest first. Raises CorruptPage, NotFetched."""
+        """Search these layers, newest first. Raises CorruptPage, ChunksMissing."""
         lacking: list[ChunkId] = []
         for layer in layers:
             if not self._wanted:
@@ -56,10 +56,10 @@ class PageSearch:
                         self._take_changes(layer, found)
                     else:
                         self._take_images(found)
-            except NotFetched as error:
+            except ChunksMissing as error:
                 lacking += error.chunks  # go on, so that the chunks of all layers are fetched together
         if lacking:
-            raise NotFetched(lacking)
+            raise ChunksMissing(lacking)
 
     def _take_images(self, found: Sequence[tuple[IndexEntry, bytes]]) -> None:
         self._images |= {page: PageParts(lsn, blob, crc) for (page, crc, _, lsn, _, _), blob in found}

@@ -1,6 +1,6 @@
 """A remote layer belongs to a restored segment, and its file is still in the backup.
 
-Reads never wait. A read that lacks bytes raises NotFetched. Its caller fetches them (backup_reads.py) and reads again.
+Reads never wait. A read that lacks bytes raises ChunksMissing. Its caller fetches them (backup_reads.py) and reads again.
 """
 
 from collections.abc import Sequence
@@ -41,10 +41,10 @@ class RemoteFile:
         """A chunk stays while the node's cache or a waiting read holds it."""
 
     def need(self, offset: int, size: int) -> list[Chunk]:
-        """The chunks of this range. Raises NotFetched."""
+        """The chunks of this range. Raises ChunksMissing."""
         numbers = range(offset // CHUNK_BYTES, -(-min(offset + size, self.size) // CHUNK_BYTES))
         if any(number not in self.chunks for number in numbers):
-            raise NotFetched([ChunkId(self, number) for number in numbers])
+            raise ChunksMissing([ChunkId(self, number) for number in numbers])
         return [self.chunks[number] for number in numbers]
 
     def read(self, offset: int, size: int) -> bytes:
@@ -65,7 +65,7 @@ class ChunkId(NamedTuple):
     number: int
 
 
-class NotFetched(VolumeError):
+class ChunksMissing(VolumeError):
     def __init__(self, chunks: Sequence[ChunkId]) -> None:
         super().__init__(f"read {chunks[0].file.source.layer.name}: it is still in the backup")
         self.chunks: Final = chunks

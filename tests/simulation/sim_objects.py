@@ -34,7 +34,9 @@ class StoreFaults:
 class SimObjects:
     url = "/simulated"
 
-    def __init__(self, dice: random.Random, stored: dict[str, bytes] | None = None, way_s: float = 0.002) -> None:
+    def __init__(
+        self, dice: random.Random, stored: dict[str, bytes] | None = None, way_s: float = 0.002
+    ) -> None:
         self.stored = {} if stored is None else stored
         self.faults = StoreFaults()
         self.deleted = Counter[str]()

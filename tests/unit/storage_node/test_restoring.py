@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import astuple, replace
 
 import pytest
-from tests.simulation.sim_objects import SimObjects
 
 from archive.contents import ArchivedLayer
 from archive.pieces import Section
@@ -15,6 +14,7 @@ from storage_node.forking import SegmentOrigin
 from storage_node.node import StorageNode
 from storage_node.restoring import BackupOrigin
 from tests.simulation.process import Process
+from tests.simulation.sim_objects import SimObjects
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME, frame_of, framed
 from tests.unit.storage_node.test_copying import Seven
