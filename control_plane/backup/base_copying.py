@@ -98,9 +98,8 @@ class BaseCopier:
         errors: list[VolumeError] = []
         for each in sorted(reversed(suppliers), key=rank):  # the first nodes send the log
             try:
-                return each, sum(
-                    layer.size_bytes for layer in (await self._nodes.layers_at(each, mark)).values()
-                )
+                listed = await self._nodes.layers_at(each, mark)
+                return each, sum(layer.size_bytes for layer in listed.values())
             except LsnCollected as error:
                 errors.append(error)
             except VolumeError:
@@ -146,10 +145,8 @@ class BaseCopier:
                 try:
                     await self._put(name, part)
                 except ObjectExists:
-                    if (
-                        await self._archive.objects.get(name) != part
-                    ):  # an earlier try has read a damaged file
-                        differing[name] = part
+                    if await self._archive.objects.get(name) != part:
+                        differing[name] = part  # this try or an earlier one has read a damaged file
             await self._clock.sleep(
                 max(0, began_s + len(chunk) / self._bytes_per_s - self._clock.monotonic())
             )

@@ -67,7 +67,7 @@ class BackupEdge:
 
 def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
     spans, end, progress = uploader.index.spans, uploader.log.end, uploader.bases.progress
-    usable = [span for span in spans if span.bases]
+    usable = [span for span in spans if span.bases and not uploader.log.is_gone]
     status = pb.BackupStatus(
         restorable=bool(usable) if uploader.index.number else None,
         size_bytes=uploader.size_bytes,

@@ -11,7 +11,7 @@ from archive.contents import ArchiveIndex, Facts, Mark, Span
 from archive.pieces import Piece, decode_piece
 from archive.recipes import pieces_from
 from archive.store import Archive
-from control_plane.backup.log_fetching import fetch_piece, known_end
+from control_plane.backup.log_fetching import fetch_piece, is_collected, known_end
 from control_plane.backup.marks import Marks
 from control_plane.backup.nodes import BackupNodes
 from control_plane.decisions.backups import Pace, facts_of, used_since_us, volumes_to_archive
@@ -19,7 +19,7 @@ from control_plane.decisions.model import Backup
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock
 from runtime.events import get_logger
-from volume.errors import CorruptRecord, InvalidRequest, LsnCollected, ObjectExists, VolumeBusy
+from volume.errors import CorruptRecord, InvalidRequest, LsnCollected, NotRestorable, ObjectExists, VolumeBusy
 from volume.ids import Lsn, VolumeId
 from volume.timeline import Timeline
 
@@ -70,11 +70,18 @@ class LogChain:
         self.index = ArchiveIndex(backup.identity, backup.cluster, 0)
         self.end: ChainEnd | None = None
         self.written_bytes = 0
+        self.is_gone = False
+        """Somebody has deleted the archive, or its disk is not mounted."""
         self._index_s = 0.0
         self._misses = 0
 
     async def change(self, rule: Callable[[ArchiveIndex], ArchiveIndex]) -> ArchiveIndex:
-        changed = await self._archive.change(self._backup.identity, rule)
+        try:
+            changed = await self._archive.change(self._backup.identity, rule)
+        except NotRestorable as error:
+            self.is_gone = True
+            raise NotRestorable(f"{error} any more; bring it back, or name an empty place") from None
+        self.is_gone = False
         self.index = max(self.index, changed, key=lambda each: each.number)
         self._index_s = self._parts.clock.monotonic()
         return changed
@@ -89,7 +96,7 @@ class LogChain:
 
         `exactly`: also the last second's commits, of which the segments may not know yet that they are durable.
         """
-        if self.end is None:
+        if self.end is None or self.is_gone:
             await self.change(lambda index: index)
         state = await self._parts.metadata.state()
         volumes = volumes_to_archive(state, self._backup.cluster)
@@ -156,8 +163,9 @@ class LogChain:
             end.add(piece)
         if (
             checked
-            and end.commit != span.start
+            and end.commit.time_us != span.since_us  # that may only stand for the time of a fork's origin
             and await self._parts.marks.contradicts(span.volume, end.commit)
+            and not await is_collected(self._parts.nodes, span.volume, end.commit)
         ):
             raise self._not_ours()
         return end

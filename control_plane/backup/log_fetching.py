@@ -16,6 +16,16 @@ async def known_end(nodes: BackupNodes, volume: VolumeId, start: Mark) -> tuple[
     return max((each.known_vdl for each in found), default=LSN_ZERO), timeline
 
 
+async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: Mark) -> bool:
+    """Has a node deleted log above the mark? Then a search for its commit may find an older one that a pin has kept."""
+    try:
+        for group, suppliers in enumerate(await nodes.suppliers(volume)):
+            await nodes.frames_after(suppliers[0], mark.end_of(group))
+    except LsnCollected:
+        return True
+    return False
+
+
 async def fetch_piece(
     nodes: BackupNodes, volume: VolumeId, start: Mark, vdl: Lsn, timeline: Timeline, piece_bytes: int
 ) -> bytes:

@@ -24,7 +24,8 @@ class Pace:
 
     def wants_base(self, log_bytes: int, pieces: int, last_round_bytes: int, since_s: float) -> bool:
         """After much log or many pieces; and earlier if a load has just ended."""
-        if 32 * last_round_bytes < log_bytes and 4 * log_bytes >= self.base_bytes > 128 * last_round_bytes:
+        is_calm = last_round_bytes < self.base_bytes / 128
+        if is_calm and log_bytes >= self.base_bytes / 4:
             return True
         return since_s >= self.base_pause_s and (log_bytes >= self.base_bytes or pieces >= self.base_pieces)
 

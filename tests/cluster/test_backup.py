@@ -37,7 +37,7 @@ def test_a_backup_outlasts_a_bad_store_and_a_kill_and_shows_no_key(cluster: Clus
         for name, value in s3.environment.items():
             monkeypatch.setenv(name, value)
         s3.empty_pages, s3.delay_s = True, 0.05
-        shown = [cluster.must("backup", url, "--wait")]
+        shown = [cluster.must("backup", url, "--wait", "--control", cluster.spec().control.address)]
         assert "restorable from" in shown[0]
 
         s3.refuses = 403

@@ -61,7 +61,8 @@ class S3Server:
             environ.pop("HTTP_IF_NONE_MATCH", None)
         with self._turn:  # moto's conditional write is not atomic
             answer = Response.from_app(self._moto, environ, buffered=True)
-        return Response(status=500) if self.loses_answers and request.method == "PUT" else answer
+        has_written = request.method == "PUT" and answer.status_code == 200
+        return Response(status=500) if self.loses_answers and has_written else answer
 
 
 @contextmanager

@@ -170,4 +170,7 @@ def backed_up(scene):
         await it.kill_uploaders()
         await it.volume.close()
 
-    return lambda: in_world(run)
+    def test() -> None:
+        in_world(run)
+
+    return test

@@ -54,6 +54,7 @@ async def test_log_that_a_new_writer_annuls_is_never_archived(it: BackedUp) -> N
     assert not (await it.status()).gaps
 
 
+@pytest.mark.long
 @backed_up
 async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain(it: BackedUp) -> None:
     await it.turn_on()
@@ -68,6 +69,7 @@ async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain
     await it.check()
 
 
+@pytest.mark.long
 @backed_up
 async def test_bases_go_on_when_their_node_is_replaced(it: BackedUp) -> None:
     await it.turn_on()
@@ -129,6 +131,7 @@ async def test_nodes_keep_log_until_it_is_archived(it: BackedUp) -> None:
     assert it.world.nodes["a"].host.segment(1, 0).layers.log_start > archived
 
 
+@pytest.mark.long
 @backed_up
 async def test_log_that_is_gone_leaves_a_gap_that_is_told(it: BackedUp) -> None:
     await it.turn_on()
@@ -194,6 +197,19 @@ async def test_a_missing_piece_and_the_log_of_a_copied_cluster_hold_the_backup_u
         await soon(lambda: any("log" in each.troubles for each in it.backups.uploaders.values()))
         assert words in (await it.status()).held_by and it.store.stored == stored
         await it.kill_uploaders()
+
+
+@backed_up
+async def test_a_backup_that_vanishes_is_not_called_restorable_and_goes_on_when_it_is_back(
+    it: BackedUp,
+) -> None:
+    await it.turn_on()
+    unmounted, it.store.stored = it.store.stored, {}
+    await it.write(8)
+    status = await it.status()
+    assert not status.restorable and "no backup" in status.held_by
+    it.store.stored = unmounted
+    await it.check()
 
 
 def test_a_piece_without_one_groups_log_is_refused() -> None:
