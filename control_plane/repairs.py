@@ -16,12 +16,12 @@ from control_plane.decisions.membership import (
     Begin,
     Drop,
     EndLoss,
-    Facts,
     Fence,
     Finish,
     Joined,
     Key,
     Patience,
+    RepairFacts,
     Revert,
     Step,
     Tell,
@@ -80,7 +80,7 @@ class Repairs:
         by_id = {node.id: node for node in nodes}
         await asyncio.gather(*(self._carry_out(step, by_id) for step in steps[:_STEPS_AT_ONCE]))
 
-    def _facts(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> Facts:
+    def _facts(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairFacts:
         now = self._clock.monotonic()
         if now - self._acted_s > _ASLEEP_S:
             self._watching_since_s = now
@@ -97,7 +97,7 @@ class Repairs:
         self._note_bad(volumes, reports, now)
         unfit = [node.id for node in nodes if node.id not in seen or seen[node.id].report.failed]
         refusing = self._observer.refusing()
-        return Facts(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
+        return RepairFacts(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
 
     def _silent_s(self, ago_s: float | None, now: float) -> float:
         """For how long the node has been silent while the control plane was awake. If its last answer is old, the result is
@@ -126,7 +126,7 @@ class Repairs:
                         bad[key] = self._bad_since_s.get(key, now - ago_s[member.node])
         self._bad_since_s = bad
 
-    async def _note_created(self, volumes: Sequence[PlacedVolume], facts: Facts) -> bool:
+    async def _note_created(self, volumes: Sequence[PlacedVolume], facts: RepairFacts) -> bool:
         """Mark segments as created that nodes report without having confirmed them. True if there were any."""
         found = [
             (volume, group, voter)

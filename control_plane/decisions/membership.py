@@ -1,6 +1,6 @@
 """Which segments are replaced, by which nodes, and when a replacement is done. Pure.
 
-Facts go in, the next steps come out. Every step may be repeated, and may be lost: the next plan contains it again. These
+RepairFacts go in, the next steps come out. Every step may be repeated, and may be lost: the next plan contains it again. These
 are the steps in which segment G replaces segment F:
 
     begin    the metadata name G beside F, in the next membership epoch
@@ -72,7 +72,7 @@ class Fence:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class RepairFacts:
     now_s: float
     nodes: Sequence[Node]
     silent_s: Mapping[NodeId, float]
@@ -137,7 +137,7 @@ Step = Begin | Tell | Finish | Revert | Drop | EndLoss
 _ANSWERING_S: Final = 3.0
 
 
-def plan_membership(volumes: Iterable[PlacedVolume], facts: Facts, patience: Patience) -> list[Step]:
+def plan_membership(volumes: Iterable[PlacedVolume], facts: RepairFacts, patience: Patience) -> list[Step]:
     """The next steps for all groups, with at most one new membership epoch for each."""
     volumes = list(volumes)
     planner = _Planner(volumes, facts, patience)
@@ -145,7 +145,7 @@ def plan_membership(volumes: Iterable[PlacedVolume], facts: Facts, patience: Pat
     return [step for volume in volumes for group in volume.groups for step in planner.steps(volume, group)]
 
 
-def plan_deletion(deleted: Iterable[PlacedVolume], facts: Facts) -> list[Step]:
+def plan_deletion(deleted: Iterable[PlacedVolume], facts: RepairFacts) -> list[Step]:
     """Nodes delete their segments of deleted volumes, even if they were away when the volume was deleted."""
     groups = {(volume.id, group.id): (volume, group) for volume in deleted for group in volume.groups}
     return [
@@ -188,7 +188,7 @@ def fence_of(
 
 
 class _Planner:
-    def __init__(self, volumes: Sequence[PlacedVolume], facts: Facts, patience: Patience) -> None:
+    def __init__(self, volumes: Sequence[PlacedVolume], facts: RepairFacts, patience: Patience) -> None:
         self._facts = facts
         self._patience = patience
         self._nodes = {node.id: node for node in facts.nodes}

@@ -15,10 +15,10 @@ from typing import Any, Final, cast
 from control_plane.decisions.health import answers
 from control_plane.decisions.membership import (
     Begin,
-    Facts,
     Finish,
     Joined,
     Patience,
+    RepairFacts,
     Revert,
     Step,
     plan_membership,
@@ -374,7 +374,7 @@ class Cluster:
         """What control_plane/observer.py says."""
         return self._refusals.current(self.now_s)
 
-    def planned(self, volumes: Any, facts: Facts, patience: Patience) -> list[Step]:
+    def planned(self, volumes: Any, facts: RepairFacts, patience: Patience) -> list[Step]:
         """In place of `plan_membership`: the plan is looked at, and its steps come in any order, if they come."""
         volumes = list(volumes)
         steps = plan_membership(volumes, facts, patience)
@@ -386,7 +386,7 @@ class Cluster:
         self.dice.shuffle(steps)
         return [step for step in steps if self.dice.random() >= self.skipped]
 
-    def _check(self, step: Step, facts: Facts) -> None:
+    def _check(self, step: Step, facts: RepairFacts) -> None:
         match step:
             case Begin(_, group, slot, target):
                 holds = next((member for member in group.members if member.node == target), None)

@@ -14,12 +14,12 @@ from control_plane.decisions.membership import (
     Begin,
     Drop,
     EndLoss,
-    Facts,
     Fence,
     Finish,
     Joined,
     Key,
     Patience,
+    RepairFacts,
     Revert,
     Step,
     Tell,
@@ -95,7 +95,7 @@ class Scene:
         nodes = [
             Node(NodeId(name), az, f"{name}:1", name in self.draining) for name, az in self.zones.items()
         ]
-        facts = Facts(
+        facts = RepairFacts(
             _NOW_S,
             nodes,
             {node.id: self.silent_s.get(node.id, 0.1) for node in nodes},
