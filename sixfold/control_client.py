@@ -102,7 +102,6 @@ class ControlClient:
         return self._call(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
 
     def restore(self, access: Access, name: str, time_us: int | None, snapshot: str) -> None:
-        self.status()  # raises if the control plane is too old for this
         keys = ObjectAccess(url=access.url, keys=access.keys)
         request = RestoreRequest(access=keys, name=name, time_us=time_us, snapshot=snapshot)
         self._run(lambda transport: RESTORES.ask(transport, self._address, request, RestoreReply, SLOW_S_MAX))

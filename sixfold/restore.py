@@ -107,6 +107,7 @@ def restore_from(
         raise CommandFailed("--base-port, --set and --postgres are for a cluster on this machine")
     watch = command("status", dir=dir, control=control, cluster=cluster)
     with ControlClient(control_address(dir, control)) as client:
+        look(client)  # raises if the control plane is too old for this
         client.restore(access, cluster, time_us, snapshot)
         try:
             return _until_it_answers(client, folder, cluster, watch)
@@ -149,8 +150,9 @@ def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) ->
         start_processes(folder, settings)
         spec = folder.load()
         with ControlClient(spec.control.address) as client:
-            if not spec.awaits_restore or client.clusters():
-                return spec.cluster_called(new)
+            found = look(client)
+        if not spec.awaits_restore or found.HasField("volume") or found.restore.state == "preparing":
+            return spec.cluster_called(new)
         stop(folder, spec)  # an earlier restore has left nothing
     else:
         spec = cluster_spec(settings.base_port or BASE_PORT)

@@ -14,6 +14,8 @@ from sixfold.status import status_of
 from tests.cluster.real_cluster import Cluster
 from tests.cluster.restore_loop import TimedLedger, lose_everything, remove, restore
 
+pytestmark = pytest.mark.timeout(600)
+
 
 def test_a_destroyed_cluster_comes_back_from_its_backup(cluster: Cluster, tmp_path: Path) -> None:
     ledger = TimedLedger(cluster)
