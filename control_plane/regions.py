@@ -15,7 +15,7 @@ from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from runtime.transport import Transport
 from runtime.uninterrupted import uninterrupted
-from volume.errors import InvalidRequest, LsnCollected, VolumeBusy, VolumeError
+from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, LsnCollected, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.regions import Progress, Region, Standing
 
@@ -115,6 +115,8 @@ class Regions:
                 progress = await survey(self._transport, writer.address, database, positions, awaits)
                 if await self.writer() != writer or database.standing != self.standing:
                     return _UNKNOWN
+            except (PeerUnavailable, DeadlineExceeded):
+                progress = Progress(problem="its writer does not answer")
             except VolumeError as error:
                 progress = Progress(problem=str(error))
             return self._note(self.standing.own, progress)
@@ -166,10 +168,12 @@ class Regions:
             return
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
             await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
-        try:
-            await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * min(time_s, self._clock.now())))
-        except LsnCollected:
-            self.stuck = "its history does not reach back to the promotion"
-        else:
-            self._tries += 1
-            events.warning("region.went_back", to_s=time_s, snapshot=f"{LOST}{term}")
+        # If the database was idle, the oldest moment that is still kept may be early enough.
+        oldest = () if self._tries else (await self._metadata.moments(MAIN_VOLUME))[:2]
+        for to_s in (min(time_s, self._clock.now()), *(each.time_s for each in oldest)):
+            with suppress(LsnCollected):
+                await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * to_s))
+                self._tries += 1
+                events.warning("region.went_back", to_s=to_s, snapshot=f"{LOST}{term}")
+                return
+        self.stuck = "its history does not reach back to the promotion"

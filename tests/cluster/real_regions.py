@@ -15,6 +15,9 @@ Refused: Final = psycopg.Error
 _FAR, _FAR_CONTROL, _CONTROL = 8, 18, 10
 """Counted from a cluster's first port. The cluster does not use the first two."""
 
+_SMALL: Final = ("--set", "shared_buffers=32MB")
+"""Several regions share this machine."""
+
 
 class Rows:
     """A session with a table of numbers."""
@@ -109,7 +112,7 @@ def global_database(
             region = RealRegion(folder / f"region{number}", one_way_s)
             stack.callback(region.way_in.close)
             stack.callback(region.down)
-            options = ("--base-port", str(region.port), "--readers", str(readers))
+            options = ("--base-port", str(region.port), "--readers", str(readers), *_SMALL)
             if regions:
                 region.must("follow", regions[0].url, "--from", backup, "--own-url", region.url, *options)
             else:
