@@ -1,7 +1,7 @@
 """Finds commits of a segment by their time or LSN.
 
 Each commit ends in one group, so a group knows only some of the commits. The caller asks all groups, and takes the newest
-answer. Times never decrease from commit to commit, and each layer remembers its last commit. So at most one layer is read.
+answer. Times never decrease from commit to commit, and each layer remembers its last commit. So few layers are read.
 """
 
 import asyncio
@@ -42,8 +42,12 @@ async def last_commit(segment: SegmentStore, bound: CommitBound, timeline: Timel
 
 
 def _last_in_layers(layers: LayerMap, bound: CommitBound, timeline: Timeline) -> Commit:
-    ends = {info: layers.last_commit(info, timeline) for info in layers.layers}
-    best = max(filter(bound.allows, ends.values()), default=NO_COMMIT)
+    ends, best = dict[LayerInfo, Commit](), NO_COMMIT
+    # Each backtrack leaves a layer whose end is annulled, and only reading it tells its last commit. Older ones are skipped.
+    for info in sorted(layers.layers, key=lambda each: each.commit, reverse=True):
+        if info.commit > best:
+            ends[info] = layers.last_commit(info, timeline)
+            best = max(best, ends[info]) if bound.allows(ends[info]) else best
     beyond = [info for info, commit in ends.items() if info.kind == "delta" and commit > best]
     if not beyond:
         return best

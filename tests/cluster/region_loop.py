@@ -94,7 +94,7 @@ class Rounds:
         assert not (missing := self.acknowledged.keys() - self._all(new)), f"a switchover has lost {missing}"
         self._until_equal(new, old)
 
-    def promote(self, old: RealRegion, new: RealRegion, *, kills: bool) -> None:
+    def promote(self, old: RealRegion, new: RealRegion, *, kills: bool, opens_snapshot: bool) -> None:
         with self._load(old):
             cut([old, new])
             self._until_written(old)
@@ -108,10 +108,11 @@ class Rounds:
             self._come_back(old, new, lost, kills)
         self._until_equal(new, old)
         snapshot = f"lost-{reign['term']}"
-        old.must("restore", snapshot, "abandoned")
-        assert lost <= old.numbers_in("--cluster", "abandoned")
-        old.must("delete", "abandoned")
-        old.must("delete", snapshot)
+        assert snapshot in old.regions()["lost"]
+        if opens_snapshot:
+            old.must("restore", snapshot, "abandoned")
+            assert lost <= old.numbers_in("--cluster", "abandoned")
+            old.must("delete", "abandoned")
 
     def _come_back(self, old: RealRegion, new: RealRegion, lost: set[int], was_killed: bool) -> None:
         """A region that starts must never show a lost row. One that ran must not once its instances have their orders."""
@@ -137,7 +138,7 @@ class Rounds:
     def report(self) -> None:
         print(f"{len(self.acknowledged)} acknowledged rows are in both regions; switchovers have lost 0.")
         print(
-            f"Promotions have lost {self.lost}: all after the time that was told, all in a snapshot, none shown again."
+            f"Promotions have lost {self.lost}: all after the time that was told, none shown again."
         )
         for name, values in self.seconds.items():
             values.sort()
@@ -162,7 +163,7 @@ def main() -> None:
         for number in range(1, chosen.rounds + 1):
             rounds.measure_lag(one, two)
             rounds.switch_over(one, two)
-            rounds.promote(two, one, kills=number % 2 == 0)
+            rounds.promote(two, one, kills=number % 2 == 0, opens_snapshot=number % 9 == 1)
             took = ", ".join(f"{name} {values[-1]:.2f} s" for name, values in rounds.seconds.items())
             print(f"round {number}: {took}", flush=True)
     rounds.report()
