@@ -42,8 +42,6 @@ from volume.regions import Progress, Region, Standing
 _STEP_S: Final = 15.0
 """How long each step of a switchover may take."""
 
-_SIGN_OF_LIFE_S: Final = 0.6
-
 
 class RegionEdge:
     def __init__(self, regions: Regions, metadata: Metadata, transport: Transport, clock: Clock) -> None:
@@ -112,13 +110,19 @@ class RegionEdge:
             await regions.change(rules.resumed)
 
     async def promote(self, request: pb.PromoteRequest) -> pb.Standing | None:
-        regions, primary = self._regions, rules.charter_of(self._regions.standing).primary
-        may_live = regions.standing.follows and not request.force
-        if may_live and (await regions.meet(primary, timeout_s=_SIGN_OF_LIFE_S)).serves:
+        regions, charter = self._regions, rules.charter_of(self._regions.standing)
+        primary = charter.primary
+        may_live = regions.standing.follows and not request.force and primary.name not in regions.silent
+        if may_live and (await regions.meet(primary)).serves:
             raise InvalidRequest(
                 f"the primary {primary.name} answers: `sixfold switchover` loses nothing. --force promotes all the same"
             )
-        own, surveyed = await regions.survey(), regions.standing
+        own = await self._until(
+            regions.survey,
+            lambda it: it.serves or charter.reign.is_undecided,
+            "this region cannot take over now",
+        )
+        surveyed = regions.standing
 
         def rule(now: Standing) -> Standing:
             if now.course != surveyed.course:

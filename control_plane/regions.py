@@ -15,7 +15,14 @@ from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from runtime.transport import Transport
 from runtime.uninterrupted import uninterrupted
-from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, LsnCollected, VolumeBusy, VolumeError
+from volume.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    LsnCollected,
+    PeerUnavailable,
+    VolumeBusy,
+    VolumeError,
+)
 from volume.ids import MAIN_VOLUME
 from volume.regions import Progress, Region, Standing
 
@@ -38,6 +45,8 @@ class Regions:
         self.standing = Standing()
         self.stuck = ""
         """Why the way back has failed."""
+        self.silent: set[str] = set()
+        """The regions that have not answered the last time."""
         self._seen: dict[str, Progress] = {}
         self._metadata = metadata
         self._clusters = clusters
@@ -89,14 +98,16 @@ class Regions:
             self._news.set()
         return new
 
-    async def meet(self, region: Region, awaits: str = "", timeout_s: float = _MEET_S) -> Progress:
+    async def meet(self, region: Region, awaits: str = "") -> Progress:
         assert self.standing.charter is not None
         try:
-            told, progress = await meet(self._transport, region, self.standing.charter, awaits, timeout_s)
+            told, progress = await meet(self._transport, region, self.standing.charter, awaits, _MEET_S)
             await self.change(lambda own: rules.heard(own, told))
         except VolumeError as error:
             progress = Progress(problem=str(error) if isinstance(error, InvalidRequest) else "no answer")
+            self.silent.add(region.name)
         else:
+            self.silent.discard(region.name)
             if told.mark != self.standing.charter.mark:
                 return _UNKNOWN
         return self._note(region.name, progress)

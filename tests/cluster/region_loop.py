@@ -1,7 +1,8 @@
 """Two regions, 150 ms apart, change roles again and again under load: python -m tests.cluster.region_loop [--rounds 20]
 
 Each round measures the lag, switches over, loses the new primary, promotes the other region, and lets the lost one come
-back. In turn the primary is cut off while it goes on writing, or killed.
+back. In turn the primary is cut off while it goes on writing, or killed. The promotion begins once `status` shows the loss.
+Times are those of whole commands.
 """
 
 import argparse
@@ -100,6 +101,7 @@ class Rounds:
             self._until_written(old)
             if kills:
                 old.kill_everything()
+            new.until(lambda: any(each["state"] == "no answer" for each in new.regions()["members"]))
             self._timed(new, "promote")
         lost, reign = self.acknowledged.keys() - self._all(new), new.regions()["reigns"][-1]
         assert lost and min(map(self.acknowledged.pop, lost)) > reign["cut_s"], "more is lost than was said"
@@ -137,9 +139,7 @@ class Rounds:
 
     def report(self) -> None:
         print(f"{len(self.acknowledged)} acknowledged rows are in both regions; switchovers have lost 0.")
-        print(
-            f"Promotions have lost {self.lost}: all after the time that was told, none shown again."
-        )
+        print(f"Promotions have lost {self.lost}: all after the time that was told, none shown again.")
         for name, values in self.seconds.items():
             values.sort()
             figures = (

@@ -11,6 +11,7 @@ import pytest
 from tests.cluster.real_regions import cut, global_database
 
 
+@pytest.mark.timeout(300)
 def test_switchover_promotion_and_the_way_back(tmp_path: Path) -> None:
     with global_database(tmp_path, 2) as (one, two):
         two.add(1)  # reaches the primary
@@ -119,7 +120,7 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
                 os.kill(control, signal.SIGKILL)
             switching.result()
             cut([one, two], is_cut=False)
-            one.up()
+            one.must("up", "--detach")
             one.until(lambda: two.follows(one) or one.follows(two))
             if one.follows(two):  # the interruption came after the decision
                 one.must("switchover")
