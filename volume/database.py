@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from volume.ids import VolumeId
-from volume.regions import Standing
+from volume.regions import NO_STANDING, Standing
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,7 +16,7 @@ class Database:
     """On other volumes the cluster's engine has used history numbers up to this one. Here it needs a higher one."""
     before: tuple[str, ...] = ()
     """Volumes that the cluster used before. Their writers may still answer clients, until one of this volume does."""
-    standing: Standing = Standing()
+    standing: Standing = NO_STANDING
 
 
 NO_DATABASE: Final = Database(VolumeId(0))

@@ -4,7 +4,7 @@ A *position* is a place in the engine's log, as text. Only an engine can read or
 """
 
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +111,10 @@ class Standing:
         """The last promotion of another region. A reader that has started before it may show lost commits."""
         reigns = reversed(self.charter.reigns) if self.charter else ()
         return next((each.id for each in reigns if each.cut_s and each.primary != self.own), "")
+
+
+NO_STANDING: Final = Standing()
+"""Of a cluster that has never had another region."""
 
 
 class Progress(NamedTuple):

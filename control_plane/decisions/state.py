@@ -9,7 +9,7 @@ from volume.database import Database
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
-from volume.regions import Standing
+from volume.regions import NO_STANDING, Standing
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class State:
     endpoints: tuple[Endpoint, ...] = ()
     records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
     backups: tuple[Backup, ...] = ()
-    standing: Standing = Standing()
+    standing: Standing = NO_STANDING
     """Of the first cluster, among the regions of a global database."""
 
     def record(self, name: str) -> VolumeRecord:
@@ -78,5 +78,5 @@ class State:
         before: list[str] = []
         while earlier.before and (earlier := self.records[earlier.before]).volume.name not in before:
             before.append(earlier.volume.name)
-        standing = self.standing if name == MAIN_VOLUME else Standing()
+        standing = self.standing if name == MAIN_VOLUME else NO_STANDING
         return Database(record.volume.id, record.owner, record.histories_used, tuple(before), standing)

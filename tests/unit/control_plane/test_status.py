@@ -128,7 +128,15 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
     (answering,) = shown(view())["instances"]
     assert answering.keys() - known.keys() == {
         *("state", "role", "epoch", "vdl", "connections", "wal_bytes", "lag_bytes", "lag_ms", "login"),
-        *("stale_indexes", "private_bytes", "cache_bytes", "sql_address", "stands_by", "fell_behind"),
+        *(
+            "stale_indexes",
+            "private_bytes",
+            "cache_bytes",
+            "sql_address",
+            "stands_by",
+            "follows",
+            "fell_behind",
+        ),
         "local_cache",
     }
     assert answering["login"] == {"user": "sixfold", "database": "main"}
