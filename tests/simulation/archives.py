@@ -85,6 +85,7 @@ class Users:
             raise
         except VolumeError as error:
             self.world.trace.note("refused", reason=repr(error))
+            await asyncio.sleep(0.05)
             return False
         return True
 
