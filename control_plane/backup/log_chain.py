@@ -119,6 +119,9 @@ class LogChain:
         except ObjectExists:
             self.end = None
         except (LsnCollected, CorruptRecord, VolumeBusy) as error:
+            if await self._is_overtaken(self.end) or await self._archive.piece(span, self.end.mark.lsn):
+                self.end, self._misses = None, 0  # the nodes have dropped this log because it is archived
+                return False
             # No writer will ever settle the end of a volume that the cluster has left.
             self._misses += left is not None or not isinstance(error, VolumeBusy)
             if self._misses < _MISSES_MAX:
@@ -143,18 +146,18 @@ class LogChain:
                 parts.nodes, span.volume, end.mark, vdl, timeline, parts.pace.piece_bytes
             )
             await self._archive.objects.put(name, data)
-            await self._check_not_overtaken(end)
+            if await self._is_overtaken(end):
+                raise ObjectExists(f"write {name}: its name was free only because retention had deleted it")
             end.add(decode_piece(name, data))
             self.written_bytes += len(data)
             self._misses = 0
 
-    async def _check_not_overtaken(self, end: ChainEnd) -> None:
-        """Below the last base, a piece's name may be free only because retention has deleted it. Raises ObjectExists."""
+    async def _is_overtaken(self, end: ChainEnd) -> bool:
+        """Has another uploader begun a later span, or stored a later base?"""
         if not await self._archive.is_newest(self.index):
             await self.change(lambda index: index)
         span = self.index.spans[-1]
-        if span.number != end.span or (span.bases and span.bases[-1].lsn > end.mark.lsn):
-            raise ObjectExists(f"{self._archive.url} has the log after lsn {end.mark.lsn} already")
+        return span.number != end.span or any(base.lsn > end.mark.lsn for base in span.bases[-1:])
 
     async def _find_end(self, span: Span, *, checked: bool) -> ChainEnd:
         start = (await self._archive.base(span.bases[-1])).mark if span.bases else span.start

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -31,10 +32,10 @@ from volume.limits import PAGE_SIZE_BYTES
 from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
-PACE: Final = Pace(0.2, piece_bytes=1_500, base_bytes=20_000, base_pieces=6, base_pause_s=0.5, tidy_s=1.0)
+PACE: Final = Pace(0.35, piece_bytes=1_500, base_bytes=20_000, base_pieces=4, base_pause_s=0.5, tidy_s=1.0)
 _PAGES_PER_GROUP: Final = 128
 _PAGES: Final = [PageNumber(group * _PAGES_PER_GROUP + page) for group in range(3) for page in (1, 2, 3, 4)]
-_COMMITS_PER_GROUP: Final = 60
+_COMMITS_PER_GROUP: Final = 45
 
 
 class _MetadataView:
@@ -104,7 +105,9 @@ class ArchiveWorld(UnwatchedWorld):
     def start_second(self) -> None:
         self.second = Process("second")
         host, metadata = self.network.host("second", self.second), _MetadataView(self)
-        backups = Backups(metadata, Agents(host), host, self._keyring(), SimClock(), self.dice, PACE)
+        backups = Backups(
+            metadata, Agents(host), host, self._keyring(), SimClock(), self.dice, replace(PACE, round_s=1.05)
+        )
         self.run_in(self.second, backups.run)
 
     async def stop_second(self) -> None:
@@ -143,7 +146,7 @@ class ArchiveWorld(UnwatchedWorld):
             while not volume.fenced.done():
                 await volume.grow(min(3, 1 + last.number // _COMMITS_PER_GROUP) * _PAGES_PER_GROUP)
                 last = self._commit(volume, id, last)
-                await asyncio.sleep(self.dice.expovariate(20.0))
+                await asyncio.sleep(self.dice.expovariate(12.0))
                 await volume.room()
         writer.instance.state = "fenced"
 

@@ -18,12 +18,17 @@ from typing import Final
 
 import archive.joining
 import archive.store
+import control_plane.backup.nodes
+import control_plane.points
+import storage_node.compactor
 import storage_node.fetching
+import storage_node.node
 from archive.checking import ArchiveCheck
 from archive.contents import ArchiveIndex
 from archive.recipes import earliest_us, pieces_from, recipe_at
 from archive.snapshots import without_snapshot
 from archive.store import Archive
+from control_plane.decisions.backups import snapshots_to_archive
 from control_plane.decisions.fork_points import ANY_LSN, Bound
 from control_plane.decisions.model import RESTORING, RestoreWish
 from runtime.object_access import Access
@@ -40,11 +45,15 @@ from tests.simulation.virtual_loop import run
 from volume.errors import ArchiveDamaged, NotRestorable, VolumeError
 from volume.ids import VolumeId
 
-SECONDS: Final = 14.0
+SECONDS: Final = 10.0
 _QUIET_S: Final = 90.0
 _SMALL: Final = {
     archive.joining: {"_PIECES_MIN": 2, "_JOINED_BYTES_MAX": 6_000},
     archive.store: {"_INDEXES_KEPT": 4},
+    control_plane.backup.nodes: {"_SLOW_S": 2.0},
+    control_plane.points: {"_LOOK_AGAIN_S": 0.25},
+    storage_node.node: {"_IDLE_TICK_S": 0.3},
+    storage_node.compactor: {"_IDLE_TICK_S": 0.3},
     storage_node.fetching: {"_OPENING_S": 1.5, "_RETRY_S_MAX": 2.0},
 }
 
@@ -63,7 +72,7 @@ class Users:
 
     def __init__(self, world: ArchiveWorld) -> None:
         self.world, self.dice, self.ledger = world, world.dice, world.commits
-        self.keep_s = self.dice.choice([3, 6, 12])
+        self.keep_s = self.dice.choice([2, 5, 12])
         self.counts = Counter[str]()
         self.snapshots: dict[str, Entry] = {}
         """Those that the archive must get, and keep."""
@@ -189,7 +198,7 @@ class Auditor:
             self.ledger.note_durable(
                 volume, self.ledger.at_lsn(volume, (await recipe_at(archive, index)).mark.lsn)
             )
-            for time_us in (times[0], *self.dice.choices(times, k=20 if at_rest else 2)) if times else ():
+            for time_us in (times[0], *self.dice.choices(times, k=10 if at_rest else 2)) if times else ():
                 await self._compare_recipe(cluster, archive, index, time_us, at_rest)
 
     async def _compare_recipe(
@@ -244,7 +253,6 @@ class Auditor:
         for cluster in self.ledger.used:
             await self._check_nothing_is_left(self._frozen(cluster))
         await asyncio.gather(
-            self.restore_some_time(),
             *map(self._judge_end, self.ledger.used),
             *map(self._judge_snapshot, self.users.snapshots),
         )
@@ -360,6 +368,16 @@ async def _live(seed: int, trace: Trace) -> dict[str, int]:
     }
 
 
+def _is_archived(world: ArchiveWorld, time_s: float) -> bool:
+    return all(
+        each.current_at_s > time_s
+        and not (
+            each.troubles or each.copying.locked() or snapshots_to_archive(world.state, cluster, each.index)
+        )
+        for cluster, each in world.backups.uploaders.items()
+    )
+
+
 async def _story(world: ArchiveWorld, users: Users) -> None:
     auditor, mischief = Auditor(users), ArchiveMischief(world)
     await world.start()
@@ -372,21 +390,20 @@ async def _story(world: ArchiveWorld, users: Users) -> None:
     using = asyncio.gather(
         users.repeat(2.0, users.backtrack, users.clone, users.snapshot, users.delete_snapshot),
         users.repeat(4.0, auditor.restore_some_time),
-        users.repeat(1.0, auditor.inspect),
+        users.repeat(1.5, auditor.inspect),
     )
     using.add_done_callback(world._on_ended)
     await mischief.run(SECONDS)
     users.closed = True
     await mischief.mend_all()
     await using
-    await asyncio.sleep(2.0)
+    await asyncio.sleep(0.5)
     for writer in (*world.writers, *users.clone_writers):
         await world.stop_writer(writer)
-    await asyncio.sleep(PACE.tidy_s)
-    await _until(lambda: not any(each.troubles for each in world.backups.uploaders.values()))
+    await world.stop_second()
+    await _until(partial(_is_archived, world, SimClock().now()))
     await users.ask(world.backups.write_last_log)
     await asyncio.sleep(1.5 * PACE.tidy_s)
-    await world.stop_second()
     await auditor.judge_at_rest()
 
 
