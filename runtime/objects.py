@@ -8,6 +8,7 @@ import asyncio
 import os
 import tempfile
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
@@ -56,7 +57,9 @@ class ObjectFolder:
         self._root = root
 
     async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
-        await self._do(f"write {name}", lambda: write_privately(self._root / name, data, replace=replace))
+        await self._do(
+            f"write {name}", lambda: write_privately(self._root / name, data, replace=replace, hand_over=True)
+        )
 
     async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
         def read() -> bytes:
@@ -97,12 +100,22 @@ class ObjectFolder:
             raise StoreUnavailable(f"{doing} in {self.url}: {error.strerror or 'no answer'}") from None
 
 
-def write_privately(path: Path, data: bytes, *, replace: bool = True) -> None:
-    """Write a whole file of mode 0600 durably, and its folders. Raises ObjectExists, OSError."""
+def write_privately(path: Path, data: bytes, *, replace: bool = True, hand_over: bool = False) -> None:
+    """Write a whole file of mode 0600 durably, and its folders. Raises ObjectExists, OSError.
+
+    `hand_over`: root gives the file to its folder's owner. A cluster must still read its index after root has restored from it.
+    """
     _make_folder(path.parent)
     fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=path.parent)
     try:
         with open(fd, "wb") as file:
+            if (
+                hand_over
+                and os.geteuid() == 0
+                and (owner := path.parent.stat().st_uid) != os.fstat(fd).st_uid
+            ):
+                with suppress(PermissionError):  # a file server may not trust root
+                    os.fchown(fd, owner, -1)
             file.write(data)
             file.flush()
             os.fsync(fd)

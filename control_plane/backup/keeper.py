@@ -32,7 +32,8 @@ class Keeper:
         clock = self._parts.clock
         while True:
             await clock.sleep(until_tick(self._parts.pace.round_s))
-            if any(span.bases for span in self._uploader.index.spans):
+            # Without the end of its log, the archive may be damaged, or belong to a copy of this cluster.
+            if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
                 await self._uploader.attempt("snapshot", self._copy_next_snapshot)
                 if clock.monotonic() >= self._tidy_at_s:
                     await self._uploader.attempt("retention", self._tidy)

@@ -33,9 +33,9 @@ from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
 PACE: Final = Pace(0.35, piece_bytes=1_500, base_bytes=20_000, base_pieces=4, base_pause_s=0.5, tidy_s=1.0)
-_PAGES_PER_GROUP: Final = 128
-_PAGES: Final = [PageNumber(group * _PAGES_PER_GROUP + page) for group in range(3) for page in (1, 2, 3, 4)]
-_COMMITS_PER_GROUP: Final = 45
+PAGES_PER_GROUP: Final = 128
+_PAGES: Final = [PageNumber(group * PAGES_PER_GROUP + page) for group in range(3) for page in (1, 2, 3, 4)]
+_COMMITS_PER_GROUP: Final = 70
 
 
 class _MetadataView:
@@ -69,7 +69,7 @@ class ArchiveWorld(UnwatchedWorld):
         self.found: dict[str, Entry] = {}
         """By writer: the commit with which its volume ended when it opened it."""
         self._state = State()
-        self.control._segment_size = _PAGES_PER_GROUP * PAGE_SIZE_BYTES
+        self.control._segment_size = PAGES_PER_GROUP * PAGE_SIZE_BYTES
         self.control.start_more = self._start_backups
         for node in self.nodes.values():
             node.keyring = self._keyring()
@@ -144,7 +144,7 @@ class ArchiveWorld(UnwatchedWorld):
         writer.instance.state = "serving"
         with suppress(VolumeError):
             while not volume.fenced.done():
-                await volume.grow(min(3, 1 + last.number // _COMMITS_PER_GROUP) * _PAGES_PER_GROUP)
+                await volume.grow(min(3, 2 + last.number // _COMMITS_PER_GROUP) * PAGES_PER_GROUP)
                 last = self._commit(volume, id, last)
                 await asyncio.sleep(self.dice.expovariate(12.0))
                 await volume.room()

@@ -11,7 +11,7 @@ import asyncio
 import math
 import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -32,20 +32,21 @@ from control_plane.decisions.backups import snapshots_to_archive
 from control_plane.decisions.fork_points import ANY_LSN, Bound
 from control_plane.decisions.model import RESTORING, RestoreWish
 from runtime.object_access import Access
+from tests.simulation.archive_faults import ArchiveMischief, store_is_full
 from tests.simulation.archive_ledger import Entry
-from tests.simulation.archive_world import PACE, ArchiveWorld
+from tests.simulation.archive_world import PACE, PAGES_PER_GROUP, ArchiveWorld
 from tests.simulation.command_line import main
-from tests.simulation.faults import Fault, Mischief
-from tests.simulation.forks import ForkMischief, PageWriter
+from tests.simulation.faults import writer_dies_half_heard
+from tests.simulation.forks import PageWriter
 from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.sim_clock import SimClock
-from tests.simulation.sim_objects import SimObjects, StoreFaults
+from tests.simulation.sim_objects import SimObjects
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
 from volume.errors import ArchiveDamaged, NotRestorable, VolumeError
 from volume.ids import VolumeId
 
-SECONDS: Final = 10.0
+SECONDS: Final = 8.0
 _QUIET_S: Final = 90.0
 _SMALL: Final = {
     archive.joining: {"_PIECES_MIN": 2, "_JOINED_BYTES_MAX": 6_000},
@@ -198,22 +199,26 @@ class Auditor:
             self.ledger.note_durable(
                 volume, self.ledger.at_lsn(volume, (await recipe_at(archive, index)).mark.lsn)
             )
-            for time_us in (times[0], *self.dice.choices(times, k=10 if at_rest else 2)) if times else ():
+            for time_us in (times[0], *self.dice.choices(times, k=6)) if times else ():
                 await self._compare_recipe(cluster, archive, index, time_us, at_rest)
 
     async def _compare_recipe(
         self, cluster: str, archive: Archive, index: ArchiveIndex, time_us: int, at_rest: bool
     ) -> None:
         try:
-            lsn = (await recipe_at(archive, index, time_us)).mark.lsn
+            mark = (await recipe_at(archive, index, time_us)).mark
         except NotRestorable:
             waits = not at_rest and not all(span.bases for span in index.spans)
             if not waits and not self.world.trace.logged["warning:backup.gap"]:
                 raise
         else:
-            self.ledger.judge(
-                cluster, time_us, self.ledger.at_lsn(self.ledger.volume_at(cluster, time_us), lsn)
-            )
+            found = self.ledger.at_lsn(self.ledger.volume_at(cluster, time_us), mark.lsn)
+            self.ledger.judge(cluster, time_us, found)
+            for page, number in found.pages.items():
+                end = mark.end_of(page // PAGES_PER_GROUP)
+                assert end > self.ledger.entries[number].parent.lsn, (
+                    f"a restore of {found} would lose page {page}"
+                )
             self.users.counts["times"] += 1
 
     async def restore_some_time(self) -> None:
@@ -286,53 +291,6 @@ class Auditor:
             assert not left, f"nobody needs {sorted(left)[:3]}"
 
 
-async def store_misbehaves(m: Mischief) -> None:
-    faults = StoreFaults(*(m.dice.choice([0.0, 0.0, share]) for share in (0.2, 0.05, 0.1, 0.5)))
-    for store in m.world.stores.values():
-        store.faults = faults
-    try:
-        await m.for_a_while()
-    finally:
-        for store in m.world.stores.values():
-            store.faults = StoreFaults()
-
-
-async def second_uploader_comes_or_dies(m: Mischief) -> None:
-    if m.world.second is None:
-        m.world.start_second()
-    else:
-        await m.world.stop_second()
-
-
-async def second_uploader_is_paused(m: Mischief) -> None:
-    """It stops within a round."""
-    await m.world.stores["main"].until_asked()
-    if (process := m.world.second) is not None and not process.paused:
-        process.pause()
-        try:
-            await asyncio.sleep(m.dice.uniform(0.5, 6.0))
-        finally:
-            process.resume()
-
-
-async def uploader_dies_at_work(m: Mischief) -> None:
-    await m.world.stores["main"].until_asked()
-    if m.world.control.serves:
-        await m.world.control.stop()
-        await m.world.control.start()
-
-
-class ArchiveMischief(ForkMischief):
-    def faults(self) -> Sequence[tuple[Fault, float]]:
-        return (
-            *super().faults(),
-            (store_misbehaves, 16),
-            (second_uploader_comes_or_dies, 6),
-            (second_uploader_is_paused, 8),
-            (uploader_dies_at_work, 6),
-        )
-
-
 def simulate(seed: int, *, echo: bool = False) -> dict[str, int]:
     """Live through one seed, and count what happened. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
@@ -382,11 +340,13 @@ async def _story(world: ArchiveWorld, users: Users) -> None:
     auditor, mischief = Auditor(users), ArchiveMischief(world)
     await world.start()
     await (await world.start_writer()).opened.wait()
-    await asyncio.sleep(1.0)
+    await asyncio.sleep(0.3)
     await users.back_up("main")
+    await asyncio.sleep(0.5)
+    await store_is_full(mischief)  # these two seldom meet a working uploader by chance
+    await writer_dies_half_heard(mischief)
     if world.dice.random() < 0.6:
         world.start_second()
-    await asyncio.sleep(1.0)
     using = asyncio.gather(
         users.repeat(2.0, users.backtrack, users.clone, users.snapshot, users.delete_snapshot),
         users.repeat(4.0, auditor.restore_some_time),

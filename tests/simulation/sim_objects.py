@@ -29,6 +29,8 @@ class StoreFaults:
     answer_lost: float = 0.0
     empty_page: float = 0.0
     """The names on such a page are missing from the listing."""
+    full: float = 0.0
+    """Only writes are refused."""
 
 
 class SimObjects:
@@ -57,6 +59,9 @@ class SimObjects:
                 self.stored[name] = data
             return allowed
 
+        if self._happens(self.faults.full):
+            await asyncio.sleep(self._way_s)
+            raise StoreUnavailable(f"write {name}: no space left")
         # A client that repeats a request after a lost answer finds its own object.
         if not await self._request(write) or (not replace and self._happens(self.faults.answer_lost)):
             raise ObjectExists(f"write {name}: it exists")

@@ -1,0 +1,64 @@
+"""What goes wrong in archives.py besides the faults of forks.py: the object store, and uploaders."""
+
+import asyncio
+from collections.abc import Sequence
+
+from tests.simulation.faults import Fault, Mischief
+from tests.simulation.forks import ForkMischief
+from tests.simulation.sim_objects import StoreFaults
+
+
+async def store_misbehaves(m: Mischief) -> None:
+    faults = StoreFaults(*(m.dice.choice([0.0, 0.0, share]) for share in (0.2, 0.05, 0.1, 0.5)))
+    for store in m.world.stores.values():
+        store.faults = faults
+    try:
+        await m.for_a_while()
+    finally:
+        for store in m.world.stores.values():
+            store.faults = StoreFaults()
+
+
+async def store_is_full(m: Mischief) -> None:
+    m.world.stores["main"].faults = StoreFaults(full=1.0)
+    try:
+        await asyncio.sleep(m.dice.uniform(0.4, 1.0))
+    finally:
+        m.world.stores["main"].faults = StoreFaults()
+
+
+async def second_uploader_comes_or_dies(m: Mischief) -> None:
+    if m.world.second is None:
+        m.world.start_second()
+    else:
+        await m.world.stop_second()
+
+
+async def second_uploader_is_paused(m: Mischief) -> None:
+    """It stops within a round."""
+    await m.world.stores["main"].until_asked()
+    if (process := m.world.second) is not None and not process.paused:
+        process.pause()
+        try:
+            await asyncio.sleep(m.dice.uniform(0.5, 6.0))
+        finally:
+            process.resume()
+
+
+async def uploader_dies_at_work(m: Mischief) -> None:
+    await m.world.stores["main"].until_asked()
+    if m.world.control.serves:
+        await m.world.control.stop()
+        await m.world.control.start()
+
+
+class ArchiveMischief(ForkMischief):
+    def faults(self) -> Sequence[tuple[Fault, float]]:
+        return (
+            *super().faults(),
+            (store_is_full, 3),
+            (store_misbehaves, 16),
+            (second_uploader_comes_or_dies, 6),
+            (second_uploader_is_paused, 8),
+            (uploader_dies_at_work, 6),
+        )
