@@ -5,6 +5,7 @@ import json
 import secrets
 import shutil
 import time
+from collections.abc import Callable
 from dataclasses import asdict
 from typing import Final
 
@@ -32,7 +33,7 @@ _RELEASE_S: Final = 10.0
 
 def verify(archive: Archive, *, restores: bool, as_json: bool) -> None:
     """Raises CommandFailed if the backup is damaged."""
-    tell = (lambda _: None) if as_json else console.out
+    tell: Callable[[str], None] = (lambda _: None) if as_json else console.out
     found = asyncio.run(_read_back(archive))
     kinds = f"{counted(found.bases, 'base')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'piece')} of log"
     tell("\n".join([*found.problems, f"Read {size_text(found.size_bytes)}: {kinds} are sound."]))
@@ -40,7 +41,8 @@ def verify(archive: Archive, *, restores: bool, as_json: bool) -> None:
     if not found.problems:
         recipe = asyncio.run(recipe_at(archive, asyncio.run(archive.index())))
         if restores:
-            size = sum(each.size_bytes for group in (*recipe.base.layers, recipe.pieces) for each in group)
+            size = sum(each.size_bytes for group in recipe.base.layers for each in group)
+            size += sum(each.size_bytes for each in recipe.pieces)
             time_us = _restore_once(archive, size)
             restored_s = time_us / 1e6
             tell(
