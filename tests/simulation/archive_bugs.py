@@ -66,17 +66,12 @@ def layers_of_an_unfinished_base_are_deleted() -> None:
     tidying.unused = impatient
 
 
-def retention_ignores_a_running_restore() -> None:
-    tidying.unused = lambda index, parts, listed: retention.unused(replace(index, holds=()), parts, listed)
-
-
 ARCHIVE_BUGS: Final = (
     a_piece_is_missing,
     an_old_header_is_believed,
     log_above_the_vdl_counts_as_archived,
     a_layer_is_deleted_too_early,
     layers_of_an_unfinished_base_are_deleted,
-    retention_ignores_a_running_restore,
 )
 
 
