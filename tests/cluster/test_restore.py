@@ -13,6 +13,7 @@ import pytest
 from sixfold.status import status_of
 from tests.cluster.real_cluster import Cluster
 from tests.cluster.restore_loop import TimedLedger, lose_everything, remove, restore
+from tests.harness.s3 import BUCKET, SECRET, s3_server
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -147,3 +148,27 @@ def test_a_lost_quorum_offers_the_restore_first(cluster: Cluster, tmp_path: Path
     cluster.kill("az2")
     assert "sixfold restore --from" in cluster.must("status")
     assert "sixfold restore --from" in cluster.run("accept-loss", "pg0", stdin="no\n").stdout
+
+
+@pytest.mark.long
+def test_bulk_data_comes_back_from_s3_and_the_keys_are_forgotten(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url, question = f"{BUCKET}/restore", "SELECT sum(hashtext(v)) FROM t"
+    cluster.must(
+        "sql", "CREATE TABLE t AS SELECT md5(n::text) AS v FROM generate_series(1, 400000) n; CHECKPOINT"
+    )
+    answer = cluster.must("sql", question)
+    with s3_server() as s3:
+        for name, value in s3.environment.items():
+            monkeypatch.setenv(name, value)
+        cluster.must("backup", url, "--wait")
+        remove(cluster)
+        s3.delay_s = 0.02
+        print(cluster.must("restore", "--from", url, "--base-port", str(cluster.port), "again"))
+        assert cluster.must("sql", question) == answer
+        keys = list(cluster.folder.path.glob("s?/object-keys.json"))
+        keys.append(cluster.folder.path / "control/restore/object-keys.json")
+        cluster.until(lambda: not any(SECRET in each.read_text() for each in keys))
+    assert cluster.status()["restore"]["state"] == "complete"
+    assert SECRET not in "".join(cluster.logs().values())
