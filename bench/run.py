@@ -126,13 +126,13 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
         for each in ours:
             each.up(settings.readers)
         sides: list[Side] = [theirs, *ours]
-        for side in sides:
+        chosen = [work for work in works(settings) if re.search(settings.only, work.name)]
+        for side in sides if any(not work.name.startswith("COPY") for work in chosen) else ():
             say(f"filling pgbench's tables: {side.name}")
             pgbench.fill(side)
         os.sync()
-        for work in works(settings):
-            if re.search(settings.only, work.name):
-                _add_lines(table, work, sides)
+        for work in chosen:
+            _add_lines(table, work, sides)
     if any("failed" in row for row in table.rows):
         raise BenchFailed("some work failed; its lines above say why")
 
