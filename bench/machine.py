@@ -2,6 +2,7 @@
 
 import os
 import platform
+import sys
 import sysconfig
 from datetime import datetime
 from pathlib import Path
@@ -26,10 +27,12 @@ def description() -> str:
 
 def _python() -> str:
     """An interpreter that was built without optimisations needs 15 to 20 % more processor time."""
-    built = (
-        "with" if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "") else "without"
-    )
-    return f"Python {platform.python_version()} built {built} `--enable-optimizations`"
+    of_debian = (
+        sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
+    )  # its options do not say so
+    optimised = of_debian or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    c = "with" if any(REPOSITORY.glob("[!.]*/*.so")) else "without"
+    return f"Python {platform.python_version()} ({'' if optimised else 'not '}optimised), {c} the C functions"
 
 
 def _revision() -> str:

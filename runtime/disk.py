@@ -102,8 +102,9 @@ class Disk(Protocol):
     def free_bytes(self) -> int: ...
 
 
-_QUICK_SYNC_S: Final = 0.001
-"""If syncs take less than this on average, the event loop's own thread does them, which costs least CPU."""
+_QUICK_SYNC_S: Final = 0.004
+"""If syncs take less than this on average, the event loop's own thread does them, which costs least CPU. Page reads
+wait meanwhile. On a busy machine, most of a sync's time is the wait for a processor."""
 
 _QUICK_SYNC_BYTES: Final = 256 * 1024
 _ZEROS_AHEAD_BYTES: Final = 256 * 1024
