@@ -91,8 +91,11 @@ class Compactor:
             for segment in list(self._host.segments.values()):
                 if segment.failed is None:
                     layers = segment.layers.layers
+                    self._begin_slice()
                     await self._host.guard(segment, self.compact(segment))
                     found_work |= segment.layers.layers is not layers
+                    if self._worked_s > _PAUSE_S:  # after a start, even planning reads layers
+                        await asyncio.sleep(_PAUSE_S)
             retired = sum(segment.layers.retired_bytes for segment in self._host.segments.values())
             if self._host.free_bytes + retired < _HISTORY_BYTES:
                 self._shorten_history()

@@ -177,8 +177,8 @@ class LayerMap:
             self._ends.clear()
         end = self._ends.get(info.name)
         if end is None:
-            counted = self.records_of(info.name, timeline)
-            end = self._ends[info.name] = counted[-1].lsn if counted else LSN_ZERO
+            last = self._last_record(info.name, lambda record: timeline.counts(record.lsn))
+            end = self._ends[info.name] = last.lsn if last else LSN_ZERO
         return end
 
     # Writing
@@ -356,11 +356,26 @@ class LayerMap:
 
     def records_of(self, name: str, timeline: Timeline = EMPTY_TIMELINE) -> list[RedoRecord]:
         """The records of one delta layer that count in the timeline, ascending."""
-        reader = self._readers[name]
-        if name in self.remote:
-            self.remote[name].need(0, reader.file.size)
+        reader = self._whole(name)
         found = (record for entry in reader.entries() for record in iter_records(reader.blob(entry)))
         return sorted((each for each in found if timeline.counts(each.lsn)), key=attrgetter("lsn"))
+
+    def _last_record(self, name: str, fits: Callable[[RedoRecord], bool]) -> RedoRecord | None:
+        """The newest record of a delta layer that fits. Only pages that have changed since then are read."""
+        reader, lsn_of = self._whole(name), attrgetter("lsn")
+        last: RedoRecord | None = None
+        for entry in sorted(reader.entries(), key=lsn_of, reverse=True):
+            if last and entry.lsn < last.lsn:
+                break
+            for record in filter(fits, iter_records(reader.blob(entry))):
+                last = max(last or record, record, key=lsn_of)
+        return last
+
+    def _whole(self, name: str) -> LayerReader:
+        """The reader of a layer. All of a remote layer must have arrived."""
+        if name in self.remote:
+            self.remote[name].need(0, self._readers[name].file.size)
+        return self._readers[name]
 
     async def read_runs(self, lsn: Lsn) -> None:
         """Read every record of the layers that `runs_after` needs, and keep the runs. During a large transaction, this may
@@ -390,8 +405,10 @@ class LayerMap:
                 return self.inherited_end  # so opening a volume needs no backup
             end = self.counted_end(info, timeline)
             if end > limit and info.kind == "delta" and info.lsn_from < limit:
-                counted = self.records_of(info.name, timeline)
-                end = max((record.lsn for record in counted if record.lsn <= limit), default=LSN_ZERO)
+                last = self._last_record(
+                    info.name, lambda each: each.lsn <= limit and timeline.counts(each.lsn)
+                )
+                end = last.lsn if last else LSN_ZERO
             if LSN_ZERO < end <= limit:
                 return end
         return LSN_ZERO
@@ -400,7 +417,8 @@ class LayerMap:
         """The last counted commit of the layer."""
         if info.kind == "image" or timeline.counts(info.commit_lsn):
             return info.commit
-        return max(commits_in(self.records_of(info.name, timeline)), default=NO_COMMIT)
+        last = self._last_record(info.name, lambda record: record.is_cpl and timeline.counts(record.lsn))
+        return commits_in([last])[0] if last else NO_COMMIT
 
     def log_layers_after(self, lsn: Lsn) -> Iterator[LayerInfo]:
         """Delta layers that have records above `lsn`, oldest first. `lsn` must not be below `log_start`."""

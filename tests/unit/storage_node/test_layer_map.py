@@ -236,6 +236,26 @@ def test_an_image_that_ends_at_an_annulled_lsn_is_no_loss() -> None:
     run(main())
 
 
+def test_the_end_of_a_cut_layer_is_found_without_reading_its_older_pages() -> None:
+    """After a start, a node does this for each backtrack of each volume."""
+
+    async def main() -> None:
+        layered = Layered()
+        for page in PAGES:
+            layered.write(page)
+        await layered.flush()
+        (info,) = layered.map.layers
+        reader = layered.map.reader(info.name)
+        read, blob = [], reader.blob
+        reader.blob = lambda entry: read.append(entry.page) or blob(entry)
+        timeline = layered.log.timeline.annul(99, info.lsn_to - 1, 1000)
+        assert layered.map.counted_end(info, timeline) == info.lsn_to - 1
+        assert layered.map.last_commit(info, timeline).lsn == info.lsn_to - 1
+        assert set(read) == {4, 5}
+
+    run(main())
+
+
 def test_reads_walk_few_layers_however_long_the_history() -> None:
     async def main() -> None:
         layered = Layered()
