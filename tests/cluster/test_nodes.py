@@ -69,7 +69,9 @@ def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster) -> 
         cluster.until(lambda: 'node="s4"' not in _metrics(cluster))
         assert 'sixfold_node_answering{node="s5"} 1.0' in _metrics(cluster)
 
-        layer = next(iter(cluster.folder.data_dir("s7").glob("segments/*/*.layer")))
+        (manifest, *_) = sorted(cluster.folder.data_dir("s7").glob("segments/*/manifest"))
+        finished = manifest.read_bytes()  # a layer that is still being written is not scrubbed
+        layer = min(each for each in manifest.parent.glob("*.layer") if each.name.encode() in finished)
         with layer.open("r+b") as file:
             file.seek(5_000)
             (byte,) = file.read(1)
