@@ -31,7 +31,12 @@ def test_silence_counts_only_while_one_writer_serves(served, silent_s, follows) 
     ("printed", "serves"), [("0/0", True), ("0/00000000", True), ("0/01000028", False), ("A/0", False)]
 )
 def test_wal_positions_are_read_with_and_without_leading_zeros(printed, serves) -> None:
-    assert serves_readers({"Minimum recovery ending location": printed}) == serves
+    assert (
+        serves_readers(
+            {"Database cluster state": "in production", "Minimum recovery ending location": printed}
+        )
+        == serves
+    )
 
 
 @pytest.mark.parametrize(
