@@ -2,9 +2,9 @@
 
 from typing import Final, Protocol
 
-from db_instance.engines.postgres.programs import INSTALLED
+from db_instance.engines.programs import POSTGRES
 
-PROGRAMS: Final = (INSTALLED / "bin").resolve()
+PROGRAMS: Final = (POSTGRES.installed / "bin").resolve()
 """PostgreSQL's programs, the same for both databases and for the client."""
 
 HOST: Final = "127.0.0.1"

@@ -20,7 +20,7 @@ FROM ${BASE} AS process
 WORKDIR /opt/sixfold
 COPY --from=libraries /needed /tmp/
 RUN python3 -m venv /opt/venv && /opt/venv/bin/python -m pip install --no-cache-dir --requirement /tmp/needed
-COPY db_instance/engines/postgres/programs.py /tmp/
+COPY db_instance/engines/programs.py /tmp/
 RUN /opt/venv/bin/python /tmp/programs.py
 # Without compiled modules, each new container would compile them. Python's own image comes without any.
 RUN python3 -m compileall -qq -x '/(tests?|site-packages)/' "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"

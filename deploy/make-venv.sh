@@ -67,7 +67,7 @@ ls ./*/_*.so >/dev/null 2>&1 || echo "the C functions were not built, so commits
 if [ -L "$venv.old/postgresql" ] || { [ "$same_path" ] && [ -d "$venv.old/postgresql" ]; }; then
     cp -aT "$venv.old/postgresql" "$venv/postgresql"
 fi
-"$venv/bin/python" -P db_instance/engines/postgres/programs.py --link
+"$venv/bin/python" -P db_instance/engines/programs.py --link
 if [ -d "$venv.old/postgresql/conda-meta" ] && [ ! -d "$venv/postgresql/conda-meta" ]; then
     echo "the data needs the PostgreSQL of conda-forge: try again when it can be reached" >&2
     exit 1

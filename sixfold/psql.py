@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from clients.instance import login_from
-from db_instance.engines.postgres.programs import INSTALLED
+from db_instance.engines.programs import POSTGRES
 from proto import status_pb2 as pb
 from runtime.addresses import host_and_port
 from sixfold.errors import CommandFailed
@@ -29,7 +29,7 @@ def client_program(name: str) -> Path:
 
 
 def _find(name: str) -> Path | None:
-    ours = INSTALLED / "bin" / name
+    ours = POSTGRES.installed / "bin" / name
     if ours.exists():
         link = Path(sys.executable).with_name(name)  # `make up` makes it, and it is shorter to type
         return link if link.resolve() == ours.resolve() else ours

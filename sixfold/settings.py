@@ -7,7 +7,7 @@ import sys
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
-from db_instance.engines.postgres import programs
+from db_instance.engines import programs
 from launcher.local_cluster import ClusterFolder, ClusterSpec
 from launcher.plan import Wanted
 from runtime.addresses import host_and_port
@@ -36,9 +36,9 @@ class Settings:
 
 def fetch_postgres() -> None:
     """Fetch PostgreSQL's programs unless they are there. The progress goes to stderr. Raises CommandFailed."""
-    if programs.are_in(programs.INSTALLED):
+    if programs.POSTGRES.is_in(programs.POSTGRES.installed):
         return
-    if subprocess.run([sys.executable, "-P", programs.__file__, programs.INSTALLED]).returncode != 0:
+    if subprocess.run([sys.executable, "-P", programs.__file__, programs.POSTGRES.installed]).returncode != 0:
         raise CommandFailed(
             "PostgreSQL is missing: try again, choose another place for it with XDG_DATA_HOME,"
             " or use your own with `sixfold up --postgres BINDIR`"

@@ -1,10 +1,23 @@
 """What the control plane and the instances tell each other about the database on a volume."""
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from volume.ids import VolumeId
 from volume.regions import NO_STANDING, Standing
+
+
+class EngineName(StrEnum):
+    """The engine whose database a volume holds. It never changes, and copies inherit it."""
+
+    POSTGRES = "postgres"
+    MYSQL = "mysql"
+
+    @property
+    def label(self) -> str:
+        """As its makers write it."""
+        return "MySQL" if self is EngineName.MYSQL else "PostgreSQL"
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ import subprocess
 from dataclasses import dataclass, replace
 from typing import Final
 
-from db_instance.engines.postgres.programs import INSTALLED
+from db_instance.engines.programs import POSTGRES
 
 _TIMEOUT_S: Final = 60
 
@@ -36,7 +36,7 @@ class Database:
             "PGDATABASE": self.name,
         }
         done = subprocess.run(
-            [INSTALLED / "bin" / program, *arguments],
+            [POSTGRES.installed / "bin" / program, *arguments],
             env=os.environ | connection,
             input=stdin,
             capture_output=True,

@@ -3,10 +3,10 @@
 import psycopg
 import pytest
 
-from db_instance.engines.postgres.programs import INSTALLED
+from db_instance.engines.programs import POSTGRES
 from tests.clients.database import Database
 
-EXTENSIONS = sorted(path.stem for path in INSTALLED.glob("share/**/extension/*.control"))
+EXTENSIONS = sorted(path.stem for path in POSTGRES.installed.glob("share/**/extension/*.control"))
 
 
 @pytest.mark.parametrize("name", EXTENSIONS)

@@ -22,8 +22,8 @@ from db_instance.engines.engine import EngineError
 from db_instance.engines.owner import engine_user
 from db_instance.engines.postgres import server
 from db_instance.engines.postgres.binaries import check_settings, find_binaries
-from db_instance.engines.postgres.programs import INSTALLED
 from db_instance.engines.process import EngineProcess
+from db_instance.engines.programs import POSTGRES
 from db_instance.engines.watchdog import Launch
 from tests.cluster.engine_host import LEASE_S, EngineHost
 from tests.harness.ports import free_ports
@@ -284,7 +284,7 @@ def test_it_works_without_root(folder: Path) -> None:
     venv = folder / "venv"
     try:
         subprocess.run([python, "-m", "venv", "--without-pip", venv], check=True)
-        (venv / "postgresql").symlink_to(INSTALLED)
+        (venv / "postgresql").symlink_to(POSTGRES.installed)
         python = str(venv / "bin/python")
         subprocess.run([python, "-c", "import tests.cluster"], env=environment, check=True, **anybody)
     except (OSError, subprocess.CalledProcessError):

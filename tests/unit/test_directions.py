@@ -193,7 +193,7 @@ def test_services_meet_only_in_proto(file: str) -> None:
         other = name.split(".")[0]
         if other == package or other not in {*_PACKAGES, "proto"}:
             continue
-        if package == "sixfold" and name.startswith("db_instance.engines.postgres.programs"):
+        if package == "sixfold" and name.startswith("db_instance.engines.programs"):
             continue  # this file stands alone, and says where psql is
         assert other in MAY_IMPORT[package], (
             f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "

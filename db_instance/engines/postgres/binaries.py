@@ -16,8 +16,8 @@ from typing import Final
 
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
-from db_instance.engines.postgres.programs import INSTALLED, are_in
 from db_instance.engines.postgres.settings import refused
+from db_instance.engines.programs import POSTGRES
 
 _OLDEST_MAJOR: Final = 15
 _TIMEOUT_S: Final = 30.0
@@ -45,11 +45,11 @@ class Binaries:
 
 def find_binaries(folder: Path | None) -> Binaries:
     """Check the folder with `postgres`, `initdb` and the other programs. None means the installed programs."""
-    if folder is None and not are_in(INSTALLED):
+    if folder is None and not POSTGRES.is_in(POSTGRES.installed):
         raise EngineError(
-            f"PostgreSQL is not in {INSTALLED}: `sixfold up` fetches it when it starts a cluster"
+            f"PostgreSQL is not in {POSTGRES.installed}: `sixfold up` fetches it when it starts a cluster"
         )
-    server = (folder or INSTALLED / "bin") / "postgres"
+    server = (folder or POSTGRES.installed / "bin") / "postgres"
     try:
         answer = subprocess.run([server, "--version"], capture_output=True, text=True, timeout=_TIMEOUT_S)
     except (OSError, subprocess.TimeoutExpired) as error:

@@ -1,7 +1,7 @@
-"""Where PostgreSQL's programs are, and how they are fetched from conda-forge, which needs neither root nor a package manager.
+"""Where the engines' programs are, and how they are fetched from conda-forge, which needs neither root nor a package manager.
 
-    python -P programs.py FOLDER    fetches them into this folder, unless they are there
-    python -P programs.py           fetches them into the folder `postgresql` of this Python's environment
+    python -P programs.py FOLDER    fetches them into this folder, unless they are there; --engine chooses which
+    python -P programs.py           fetches PostgreSQL into the folder `postgresql` of this Python's environment
     python -P programs.py --link    makes that folder a link to the programs that all clusters of the user share
 
 If conda-forge cannot be reached, the environment's folder becomes a link to Debian's PostgreSQL. The shared folder never
@@ -19,23 +19,17 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-_MAJOR: Final = 17
-_WANTED: Final = (f"postgresql >={_MAJOR}.10,<{_MAJOR + 1}", "pgvector >=0.8,<1")
 _OF_DEBIAN: Final = Path("/usr/lib/postgresql")
 _DATA_OF_ROOT: Final = Path("/usr/local/share")
-"""Root runs PostgreSQL as another user, who may not enter root's home."""
+"""Root runs an engine as another user, who may not enter root's home."""
 
 _FETCH_S_MAX: Final = 1800
 
 
 class NotFetched(Exception):
     """The download has failed."""
-
-
-def are_in(folder: Path) -> bool:
-    return os.path.exists(folder / "bin" / "postgres")
 
 
 def _data_home() -> Path:
@@ -46,20 +40,44 @@ def _data_home() -> Path:
     return Path("/", os.path.expanduser("~"), ".local/share")  # Path.home() raises for a user without a home
 
 
-_OF_ENVIRONMENT: Final = Path(sys.prefix, "postgresql")
-_SHARED: Final = _data_home() / "sixfold" / f"postgresql-{_MAJOR}"
+class Package(NamedTuple):
+    """An engine's server and clients."""
 
-INSTALLED: Final = _OF_ENVIRONMENT if are_in(_OF_ENVIRONMENT) else _SHARED
-"""The programs are in its folder bin, or will be after the first start."""
+    name: str
+    version: str
+    server: str
+    wanted: tuple[str, ...]
+
+    def is_in(self, folder: Path) -> bool:
+        return os.path.exists(folder / "bin" / self.server)
+
+    @property
+    def of_environment(self) -> Path:
+        return Path(sys.prefix, self.name.lower())
+
+    @property
+    def shared(self) -> Path:
+        return _data_home() / "sixfold" / f"{self.name.lower()}-{self.version}"
+
+    @property
+    def installed(self) -> Path:
+        """The programs are in its folder bin, or will be after the first start."""
+        return self.of_environment if self.is_in(self.of_environment) else self.shared
+
+
+POSTGRES: Final = Package("PostgreSQL", "17", "postgres", ("postgresql >=17.10,<18", "pgvector >=0.8,<1"))
+MYSQL: Final = Package("MySQL", "8.4", "mysqld", ("mysql-server >=8.4,<8.5", "mysql-client >=8.4,<8.5"))
+PACKAGES: Final = {"postgres": POSTGRES, "mysql": MYSQL}
+"""By the engine's name (volume/database.py)."""
 
 
 def _say(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
-def _fetch(folder: Path) -> None:
+def _fetch(package: Package, folder: Path) -> None:
     """The folder appears whole or not at all. Of several processes, one downloads and the others wait."""
-    if are_in(folder):
+    if package.is_in(folder):
         return
     folder = folder.resolve()
     folder.parent.mkdir(parents=True, exist_ok=True)
@@ -67,29 +85,29 @@ def _fetch(folder: Path) -> None:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            _say("waiting for another process that fetches PostgreSQL")
+            _say(f"waiting for another process that fetches {package.name}")
             fcntl.flock(lock, fcntl.LOCK_EX)
-        if are_in(folder):
+        if package.is_in(folder):
             return
         if folder.exists() and any(folder.iterdir()):
-            raise FileExistsError(f"{folder} has files but no bin/postgres: move it away")
+            raise FileExistsError(f"{folder} has files but no bin/{package.server}: move it away")
         unfinished = folder.with_name(f".{folder.name}.unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)
-        _say(f"fetching PostgreSQL {_MAJOR} into {folder} (only once)")
+        _say(f"fetching {package.name} {package.version} into {folder} (only once)")
         try:
-            asyncio.run(asyncio.wait_for(_download(unfinished, folder), _FETCH_S_MAX))
+            asyncio.run(asyncio.wait_for(_download(package, unfinished, folder), _FETCH_S_MAX))
         except Exception as error:  # the library's errors have no common class
             raise NotFetched(str(error).partition("\n")[0] or type(error).__name__) from None
         unfinished.rename(folder)
 
 
-async def _download(unfinished: Path, folder: Path) -> None:
+async def _download(package: Package, unfinished: Path, folder: Path) -> None:
     # Only this function needs the library, which is slow to load.
     from rattler import Platform, VirtualPackage, install, solve
 
     platforms = [Platform.current(), Platform("noarch")]
     packages = await solve(
-        ["conda-forge"], _WANTED, platforms=platforms, virtual_packages=VirtualPackage.detect()
+        ["conda-forge"], package.wanted, platforms=platforms, virtual_packages=VirtualPackage.detect()
     )
     _say(f"  {len(packages)} packages, {sum(each.size or 0 for each in packages) / 1e6:.0f} MB")
     # The programs contain the path of their final folder.
@@ -107,18 +125,19 @@ def _debians() -> Path:
 
 
 def _add_to_environment(folder: Path) -> None:
-    """Let this Python use the programs in the folder. An environment that has programs keeps them: its data needs them."""
-    if are_in(_OF_ENVIRONMENT):
+    """Let this Python use the PostgreSQL in the folder. An environment that has one keeps it: its data needs it."""
+    link = POSTGRES.of_environment
+    if POSTGRES.is_in(link):
         return
-    if _OF_ENVIRONMENT.is_symlink():
-        _OF_ENVIRONMENT.unlink()
+    if link.is_symlink():
+        link.unlink()
     try:
-        _fetch(folder)
+        _fetch(POSTGRES, folder)
     except NotFetched as error:
         _say(f"PostgreSQL did not come from conda-forge: {error}\nusing Debian's")
         folder = _debians()
-    if folder != _OF_ENVIRONMENT:
-        _OF_ENVIRONMENT.symlink_to(folder)
+    if folder != link:
+        link.symlink_to(folder)
 
 
 def main() -> int:
@@ -126,16 +145,20 @@ def main() -> int:
     where = parser.add_mutually_exclusive_group()
     where.add_argument("folder", nargs="?", type=Path)
     where.add_argument("--link", action="store_true")
+    parser.add_argument("--engine", choices=PACKAGES, default="postgres")
     arguments = parser.parse_args()
+    package = PACKAGES[arguments.engine]
+    if package is not POSTGRES and arguments.folder is None:
+        parser.error(f"name a folder for {package.name}")
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the next run cleans up
-    os.umask(0o022)  # PostgreSQL may run as a user of its own
+    os.umask(0o022)  # the engine may run as a user of its own
     try:
         if arguments.folder is None:
-            _add_to_environment(_SHARED if arguments.link else _OF_ENVIRONMENT)
+            _add_to_environment(POSTGRES.shared if arguments.link else POSTGRES.of_environment)
         else:
-            _fetch(arguments.folder)
+            _fetch(package, arguments.folder)
     except (NotFetched, OSError) as error:
-        _say(f"cannot fetch PostgreSQL: {error}")
+        _say(f"cannot fetch {package.name}: {error}")
         return 1
     return 0
 
