@@ -12,8 +12,8 @@ from typing import Final
 
 from volume.ids import PageNumber
 
-_PAGES_MAX: Final = 2048
-"""8 MiB: what an almost empty database needs. Reading more would take longer than it saves."""
+_PAGES_MAX: Final = 8192
+"""32 MiB: what an almost empty database of MySQL needs, with some room. Reading more would take longer than it saves."""
 
 
 class StartPages:

@@ -67,6 +67,11 @@ class RegularFile:
         return bool(self._new) or self.body.changed or self.size != self.body.size
 
     @property
+    def has_frozen(self) -> bool:
+        """`take` has more to return."""
+        return self._new.has_frozen
+
+    @property
     def blocks(self) -> int:
         """Pages that the file takes, now or once it is committed."""
         return self.body.extents.total + len(self._unplaced)

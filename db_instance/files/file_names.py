@@ -9,6 +9,9 @@ class Purpose(Enum):
     OTHER = auto()
     LOG = auto()
     """Transactions wait for writes to such a file. So these writes never wait for other files."""
+    AFTER_LOG = auto()
+    """A second log, such as MySQL's binary log. What was written to it becomes durable only with or after all that was
+    written to the LOG files before. So its sync covers both logs, and a transaction waits only once."""
     TABLE = auto()
     """When room is short, only such a file may not grow. Then a statement fails; with any other file the engine stops."""
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Final
 
 from db_instance.files.file import NO_BLOCK, RegularFile
-from db_instance.files.file_names import FileNames
+from db_instance.files.file_names import FileNames, Purpose
 from db_instance.files.free_space import SUPERBLOCK, FreeSpace
 from db_instance.files.inode import Attributes, Inode
 from db_instance.files.inodes import Inodes
@@ -33,7 +33,7 @@ class FileSystem:
     def __init__(
         self, pages: Pages, now_ns: Callable[[], int], durable: Callable[[], Lsn], file_names: FileNames
     ) -> None:
-        self.file_names: Final = file_names
+        self._purpose = file_names.purpose
         self.space: Final = FreeSpace(pages, durable)
         self._inodes = Inodes(pages, self.space, file_names.block_bytes // PAGE)
         self.names: Final = Names(self.space, self._inodes, now_ns, file_names.is_temporary)
@@ -41,6 +41,8 @@ class FileSystem:
         self._now_ns = now_ns
         self._written: dict[int, Inode] = {}
         """Files that may have something to commit."""
+        self._logs: Final[dict[int, Inode]] = {}
+        """Those of `_written` with the purpose LOG."""
 
     @property
     def dirty_bytes(self) -> int:
@@ -53,6 +55,14 @@ class FileSystem:
 
     def attributes(self, ino: int) -> Attributes:
         return self._inodes.inode(ino).attributes()
+
+    def note_name(self, parent: int, name: bytes, ino: int) -> None:
+        """A program uses this name, which tells the inode's purpose."""
+        self._inodes.inode(ino).purpose = self._purpose(self.purpose_of(parent), name)
+
+    def purpose_of(self, ino: int) -> Purpose:
+        inode = self._inodes.known(ino)
+        return Purpose.OTHER if inode is None else inode.purpose
 
     def read(self, ino: int, offset: int, size: int) -> bytes:
         return self._file(self._inodes.inode(ino)).read(offset, size)
@@ -120,7 +130,12 @@ class FileSystem:
             inode.content.freeze()
         if inode is not None and not data_only:
             self._inodes.change_touched(inode)
-        return Sync(self._inodes, self.space, inode)
+        if inode is None or inode.purpose is not Purpose.AFTER_LOG:
+            return Sync(self._inodes, self.space, inode)
+        for log in map(self._file, self._logs.values()):
+            log.half_block = NO_BLOCK  # a log has checksums, so half a write does no harm
+            log.freeze()
+        return Sync(self._inodes, self.space, inode, self._logs.values())
 
     def dirty_inodes(self) -> list[int]:
         """The files with something to commit, for the background flush."""
@@ -129,6 +144,8 @@ class FileSystem:
             for ino, inode in self._written.items()
             if self._inodes.holds(inode) and self._file(inode).has_changes
         }
+        for ino in self._logs.keys() - self._written.keys():
+            del self._logs[ino]
         return list(self._written)
 
     def metadata(self) -> Sync:
@@ -147,3 +164,5 @@ class FileSystem:
         inode.mtime_ns = inode.ctime_ns = self._now_ns()
         self._inodes.touch(inode)
         self._written[inode.ino] = inode
+        if inode.purpose is Purpose.LOG:
+            self._logs[inode.ino] = inode

@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 from db_instance.files.body import BODY_BYTES, Body
 from db_instance.files.directory import Directory
 from db_instance.files.file import RegularFile
+from db_instance.files.file_names import Purpose
 from db_instance.files.pages import PAGE
 from volume.errors import CorruptPage
 
@@ -72,6 +73,8 @@ class Inode:
     rdev: int = 0
     parent: int = 0
     is_temporary: bool = False
+    purpose: Purpose = Purpose.OTHER
+    """Only in memory: known once a program has used the inode's name."""
 
     @property
     def body(self) -> Body:

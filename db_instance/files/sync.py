@@ -8,6 +8,8 @@ Between two of these commits, programs may go on writing, the file may be cut or
 file, may take pages.
 """
 
+from collections.abc import Iterable
+
 from db_instance.files.file import RegularFile
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.inode import Inode
@@ -16,9 +18,14 @@ from volume.ids import LSN_ZERO, Lsn, PageNumber
 
 
 class Sync:
-    __slots__ = ("_commit", "_file", "_inode", "_inodes", "_space")
+    __slots__ = ("_commit", "_file", "_inode", "_inodes", "_logs", "_space", "_taken")
 
-    def __init__(self, inodes: Inodes, space: FreeSpace, inode: Inode | None) -> None:
+    def __init__(
+        self, inodes: Inodes, space: FreeSpace, inode: Inode | None, logs: Iterable[Inode] = ()
+    ) -> None:
+        """`logs`: a live view of the files whose frozen content must be committed first (Purpose.AFTER_LOG)."""
+        self._logs = logs
+        self._taken: list[RegularFile] = []
         self._inodes = inodes
         self._space = space
         self._inode = inode
@@ -49,11 +56,22 @@ class Sync:
                 self._space.free_after(lsn, commit.freed)
         if self._file is not None:
             self._file.lsn = lsn
+        while self._taken:
+            self._taken.pop().lsn = lsn
 
     def _take_data(self) -> dict[PageNumber, bytes]:
-        inode, file = self._inode, self._file
-        if inode is None or file is None or not self._inodes.holds(inode):
-            return {}
+        data: dict[PageNumber, bytes] = {}
+        for log in self._logs:
+            if isinstance(log.content, RegularFile) and log.content.has_frozen and self._inodes.holds(log):
+                data.update(self._take_portion(log, log.content))
+                self._taken.append(log.content)
+                if log.content.has_frozen:
+                    return data
+        if self._inode is not None and self._file is not None and self._inodes.holds(self._inode):
+            data.update(self._take_portion(self._inode, self._file))
+        return data
+
+    def _take_portion(self, inode: Inode, file: RegularFile) -> dict[PageNumber, bytes]:
         data = file.take()
         if file.body.changed:
             data.update(file.body.store(self._space))

@@ -205,6 +205,7 @@ def decode_fsync(body: memoryview) -> bool:
 FALLOCATE: Final = Struct("<8xQQI4x")
 """fh 8, offset 8, length 8, mode 4, reserved 4"""
 ALLOCATE_KEEP_SIZE: Final = 1
+ALLOCATE_ZERO_RANGE: Final = 0x10
 
 LSEEK: Final = Struct("<8xQI4x")
 """fh 8, offset 8, whence 4, reserved 4"""

@@ -28,7 +28,6 @@ class Requests:
         self._lacks_room = lacks_room
         self._references: dict[int, int] = {}
         """By node: how many references the kernel holds."""
-        self._purposes: dict[int, Purpose] = {}
         self._listings: dict[int, list[Entry]] = {}
         """By handle of an open directory: its entries when the program began to read."""
         self._handles = itertools.count(1)
@@ -43,7 +42,7 @@ class Requests:
         return protocol.initialised(body)
 
     def is_log(self, node: int) -> bool:
-        return self._purposes.get(node) is Purpose.LOG
+        return self._files.purpose_of(node) in (Purpose.LOG, Purpose.AFTER_LOG)
 
     def thread_goes_on(self, header: Header) -> None:
         """A thread that sends another request has ended its last write(). Only reads may come in between: for page faults."""
@@ -104,7 +103,7 @@ class Requests:
         """The answer that names a node to the kernel, which then holds a reference to the node."""
         answer = protocol.entry(self._files.attributes(node))
         self._references[node] = self._references.get(node, 0) + 1
-        self._purposes[node] = self._files.file_names.purpose(self._purposes.get(parent, Purpose.OTHER), name)
+        self._files.note_name(parent, name, node)
         return answer
 
     def forgotten(self, header: Header, body: memoryview) -> list[int]:
@@ -117,7 +116,6 @@ class Requests:
         if left > 0:
             self._references[node] = left
             return False
-        self._purposes.pop(node, None)
         if node in self._writers.values():
             self._writers = {thread: written for thread, written in self._writers.items() if written != node}
         return node != ROOT
@@ -154,11 +152,21 @@ class Requests:
 
     def fallocate(self, header: Header, body: memoryview) -> bytes:
         offset, length, mode = protocol.FALLOCATE.unpack_from(body)
+        if mode & protocol.ALLOCATE_ZERO_RANGE and self._is_hole(header.node, offset, length):
+            mode &= (
+                ~protocol.ALLOCATE_ZERO_RANGE
+            )  # MySQL makes its redo files so; else it would write all the zeros
         if mode & ~protocol.ALLOCATE_KEEP_SIZE:
             raise OSError(errno.EOPNOTSUPP, f"fallocate with mode {mode:#x}")
         self._refuse_growth(header.node, offset + length)
         self._files.allocate(header.node, offset, length, mode != 0)
         return b""
+
+    def _is_hole(self, node: int, offset: int, length: int) -> bool:
+        try:
+            return self._files.seek(node, offset, hole=False) >= offset + length
+        except OSError as error:
+            return error.errno == errno.ENXIO
 
     def lseek(self, header: Header, body: memoryview) -> bytes:
         offset, whence = protocol.LSEEK.unpack_from(body)
@@ -168,7 +176,7 @@ class Requests:
 
     def _refuse_growth(self, node: int, end: int) -> None:
         if (
-            self._purposes.get(node) is Purpose.TABLE
+            self._files.purpose_of(node) is Purpose.TABLE
             and end > self._files.attributes(node).size
             and self._lacks_room()
         ):

@@ -92,3 +92,13 @@ def test_a_node_is_forgotten_with_its_last_reference() -> None:
     one = memoryview(struct.pack("<Q", 1))
     assert kernel.requests.forgotten(header, one) == []
     assert kernel.requests.forgotten(header, one) == [node]
+
+
+def test_only_a_hole_can_be_zeroed_without_writing() -> None:
+    kernel = Kernel()
+    node, zero_range = kernel.create(b"a"), struct.pack("<QQQII", 0, 0, 1 << 20, 0x10, 0)
+    kernel.ask(Operation.FALLOCATE, node, zero_range)
+    assert kernel.committed(node) == bytes(1 << 20)
+    kernel.write(node, 8192, HALF)
+    with pytest.raises(OSError, match="mode 0x10"):
+        kernel.ask(Operation.FALLOCATE, node, zero_range)
