@@ -7,7 +7,7 @@ from typing import Final
 
 from db_instance.config import InstanceConfig, parse_arguments
 from db_instance.engines.engine import EngineError
-from db_instance.engines.kinds import POSTGRES
+from db_instance.engines.kinds import kind_of
 from db_instance.instance import DbInstance
 from db_instance.metrics import registry_of
 from db_instance.mount.mounting import CannotMount, enter_own_namespace
@@ -34,7 +34,9 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
         while engine_lock.is_held(config.dir) and not stopping.is_set():
             await asyncio.sleep(_LOOK_S)
         cache_files = CacheFolder(config.dir / "cache")
-        instance = DbInstance(config, transport, RealClock(), random.Random(), POSTGRES, Mount, cache_files)
+        instance = DbInstance(
+            config, transport, RealClock(), random.Random(), kind_of(config.engine), Mount, cache_files
+        )
         server = await transport.serve(config.listen, InstanceService(instance).handlers())
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))
         try:

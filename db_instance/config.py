@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from runtime.addresses import address_argument
+from volume.database import EngineName
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
 
 
@@ -27,9 +28,11 @@ class InstanceConfig:
     settings: Mapping[str, str]
     cache_bytes: int
     password: str
-    """The first password of PostgreSQL's user `sixfold`. Empty if only clients on this machine may connect."""
+    """The first password of the engine's user `sixfold`. Empty if only clients on this machine may connect."""
     locale: str = ""
     local_cache_bytes: int = LOCAL_CACHE_BYTES
+    engine: EngineName = EngineName.POSTGRES
+    mysql: Path | None = None
 
 
 def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
@@ -52,7 +55,7 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m db_instance", description="A Sixfold db instance: PostgreSQL on the volume."
+        prog="python -m db_instance", description="A Sixfold db instance: PostgreSQL or MySQL on the volume."
     )
     parser.add_argument("--id", required=True, help="name of this instance in the cluster")
     parser.add_argument("--az", required=True, help="availability zone; its storage nodes are read first")
@@ -63,7 +66,7 @@ def _parser() -> argparse.ArgumentParser:
         ("--control", "the control plane"),
         ("--listen", "gRPC, for the cluster"),
         ("--metrics", "HTTP /metrics"),
-        ("--sql", "PostgreSQL, for clients"),
+        ("--sql", "SQL, for clients"),
     ):
         parser.add_argument(name, required=True, type=address_argument, metavar="HOST:PORT", help=purpose)
     parser.add_argument(
@@ -74,6 +77,16 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--volume", default="main", help="the volume of its cluster (default %(default)s)")
     parser.add_argument(
+        "--engine",
+        type=EngineName,
+        choices=EngineName,
+        default=EngineName.POSTGRES,
+        help="(default %(default)s)",
+    )
+    parser.add_argument(
+        "--mysql", type=Path, metavar="BINDIR", help="folder of MySQL's programs, version 8.4 or newer"
+    )
+    parser.add_argument(
         "--postgres", type=Path, metavar="BINDIR", help="folder of PostgreSQL's programs, version 15 or newer"
     )
     parser.add_argument(
@@ -83,14 +96,14 @@ def _parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="NAME=VALUE",
-        help="a setting of PostgreSQL; may be repeated",
+        help="a setting of the engine; may be repeated",
     )
     parser.add_argument("--locale", default="", help="how a new database sorts text: an ICU locale, or C")
     parser.add_argument(
         "--cache-mib",
         type=int,
         default=64,
-        help="memory for pages, in addition to PostgreSQL's buffers (default %(default)s)",
+        help="memory for pages, in addition to the engine's buffers (default %(default)s)",
     )
     parser.add_argument(
         "--local-cache-mib",

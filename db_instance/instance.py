@@ -24,6 +24,7 @@ from db_instance.tasks import until_first_ends
 from db_instance.writer import Writer
 from runtime.clock import Clock
 from runtime.transport import Transport
+from volume.database import EngineName
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
 from volume_client.local.files import CacheFiles
@@ -52,7 +53,7 @@ class DbInstance:
         """Why the engine did not start, which has ended this instance's last process. Empty once the engine serves."""
         self._changed = asyncio.Event()
         self._ordered = asyncio.Event()
-        programs = kind.find_programs(config.postgres)
+        programs = kind.find_programs(config.mysql if config.engine is EngineName.MYSQL else config.postgres)
         kind.check_settings(programs, config.settings)
         lease = LeaseFile(config.dir / "lease")
         self._around = Surroundings(
@@ -114,7 +115,8 @@ class DbInstance:
 
     async def try_start(self, files: Mapping[str, bytes]) -> None:
         """Raise EngineError if this instance could not start a writer. `files`: from the present writer's engine."""
-        await self._around.kind.try_start(self._around.programs, self.config.settings, files, self.config.dir)
+        if try_start := self._around.kind.try_start:
+            await try_start(self._around.programs, self.config.settings, files, self.config.dir)
 
     async def _live(self) -> None:
         """Live one life after another, as ordered."""

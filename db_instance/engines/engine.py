@@ -11,6 +11,7 @@ from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
 from volume.database import Login, StaleIndex
+from volume.limits import GIB, MIB
 from volume.regions import Progress
 
 Programs = TypeVar("Programs")
@@ -100,6 +101,11 @@ class Place:
     """The open /dev/fuse of the volume's mount; -1 if the volume is a folder on disk."""
 
 
+def buffer_mib(memory_bytes: int) -> int:
+    """An engine's buffers take an eighth of the memory. Its makers advise more, but a machine may run several instances."""
+    return min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB
+
+
 class Shipping(Protocol):
     """The engine's log between regions. volume/regions.py explains the words. All methods may raise EngineError."""
 
@@ -179,7 +185,8 @@ class Engine(Protocol):
         """Write a checkpoint, so that the next start has little log to repeat."""
 
     async def start_files(self) -> dict[str, bytes]:
-        """What another instance needs to try these settings (`Kind.try_start`)."""
+        """What another instance needs to try these settings (`Kind.try_start`). Empty if the volume holds no settings: then
+        a planned failover does not wait for this server's clean end, either."""
 
     async def stop(self, *, within_s: float) -> None:
         """End the server cleanly. If that takes longer, kill it."""
@@ -199,6 +206,6 @@ class Kind(NamedTuple, Generic[Programs]):
     find_programs: Callable[[Path | None], Programs]
     """In the folder that the user has named, else those that come with Sixfold."""
     check_settings: Callable[[Programs, Mapping[str, str]], None]
-    try_start: Callable[[Programs, Mapping[str, str], Mapping[str, bytes], Path], Awaitable[None]]
-    """Prove in a local folder that a writer would start with these `start_files`."""
+    try_start: Callable[[Programs, Mapping[str, str], Mapping[str, bytes], Path], Awaitable[None]] | None
+    """Prove in a local folder that a writer would start with these `start_files`. None if there are no such files."""
     new: Callable[[Place, Programs, Mapping[str, str], Clock], Engine]

@@ -1,11 +1,26 @@
 """The engines that an instance can run."""
 
-from typing import Final
+from typing import Any
 
 from db_instance.engines.engine import Kind
 from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.engines.postgres.server import Postgres
 from db_instance.engines.postgres.trial import try_start
+from volume.database import EngineName
 
-POSTGRES: Final = Kind("PostgreSQL", FILE_NAMES, find_binaries, check_settings, try_start, Postgres)
+
+def kind_of(engine: EngineName) -> Kind[Any]:
+    if engine is EngineName.POSTGRES:
+        return Kind(engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres)
+    # Imported only here: clusters of PostgreSQL need not load MySQL's driver.
+    from db_instance.engines.mysql import binaries, file_names, server
+
+    return Kind(
+        engine.label,
+        file_names.FILE_NAMES,
+        binaries.find_binaries,
+        binaries.check_settings,
+        None,
+        server.Mysql,
+    )

@@ -7,8 +7,24 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
+from db_instance.engines.engine import EngineError
+from runtime.clock import Clock
+
 _LISTEN: Final = "0A"
 _PEER: Final = struct.Struct("3i")
+_ADDRESS_S: Final = 10.0
+"""How long another program may hold an address: an old writer on the same machine does so until its lease ends."""
+_POLL_S: Final = 0.02
+
+
+async def until_free(addresses: tuple[str, ...], port: int, clock: Clock) -> None:
+    """Raises EngineError if another program keeps one of the addresses."""
+    deadline_s = clock.monotonic() + _ADDRESS_S
+    for address in addresses:
+        while not is_free(address, port):
+            if clock.monotonic() > deadline_s:
+                raise EngineError(f"another program listens on {address}:{port}: stop it first")
+            await clock.sleep(_POLL_S)
 
 
 def is_free(address: str, port: int) -> bool:

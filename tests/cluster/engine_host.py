@@ -10,11 +10,11 @@ from typing import Self
 
 import psycopg
 
+from db_instance.engines.data_folder import output_of
 from db_instance.engines.engine import Place
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import engine_user
 from db_instance.engines.postgres.binaries import Binaries, find_binaries
-from db_instance.engines.postgres.data import output_of
 from db_instance.engines.postgres.server import Postgres
 from runtime.clock import RealClock
 from tests.harness.ports import free_ports
@@ -51,8 +51,9 @@ class EngineHost:
             self.lease.until_s = RealClock().monotonic() + LEASE_S
             await asyncio.sleep(LEASE_S / 8)
 
-    def new_engine(self, binaries: Binaries | None = None, **settings: str) -> Postgres:
-        place = Place(
+    @property
+    def place(self) -> Place:
+        return Place(
             self.volume,
             self._read,
             self._copy_in,
@@ -63,7 +64,9 @@ class EngineHost:
             self.port,
             engine_user(),
         )
-        self.engine = Postgres(place, binaries or self.binaries, settings, RealClock())
+
+    def new_engine(self, binaries: Binaries | None = None, **settings: str) -> Postgres:
+        self.engine = Postgres(self.place, binaries or self.binaries, settings, RealClock())
         return self.engine
 
     async def _read(self, path: str) -> bytes | None:

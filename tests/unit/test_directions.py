@@ -39,6 +39,8 @@ PURE: Final = (
     "db_instance/mount/requests.py",
     "db_instance/engines/postgres/settings.py",
     "db_instance/engines/postgres/copies.py",
+    "db_instance/engines/mysql/settings.py",
+    "db_instance/engines/mysql/gtids.py",
     "volume_client/writing/durable_frontier.py",
     "volume_client/writing/durable_waits.py",
     "volume_client/writing/frames.py",
@@ -51,7 +53,7 @@ PURE: Final = (
 )
 IO_MODULES: Final = {
     *("asyncio", "threading", "concurrent", "multiprocessing", "subprocess", "signal", "select", "selectors"),
-    *("socket", "ssl", "http", "urllib", "grpc", "uvloop", "psycopg"),
+    *("socket", "ssl", "http", "urllib", "grpc", "uvloop", "psycopg", "aiomysql"),
     *("os", "io", "pathlib", "shutil", "tempfile", "sqlite3", "apsw", "structlog", "logging"),
     *("time", "random", "secrets"),
     *("clients", "google", "greenlet", "runtime"),
@@ -239,13 +241,14 @@ def test_the_image_has_every_package() -> None:
     assert {f"!{package}" for package in (*_PACKAGES, "proto")} <= {*let_through}
 
 
-def test_only_the_table_of_kinds_knows_postgres() -> None:
+@pytest.mark.parametrize(("engine", "driver"), [("postgres", "psycopg"), ("mysql", "mysql.")])
+def test_only_the_table_of_kinds_knows_an_engine(engine: str, driver: str) -> None:
     for file in _FILES:
         if file.startswith("db_instance/") and not file.startswith(
-            ("db_instance/engines/postgres/", "db_instance/engines/kinds")
+            (f"db_instance/engines/{engine}/", "db_instance/engines/kinds")
         ):
             assert not [
-                name for _, name in _imports(file) if "engines.postgres" in name or "psycopg" in name
+                name for _, name in _imports(file) if f"engines.{engine}" in name or driver in name
             ], file
 
 

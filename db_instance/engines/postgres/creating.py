@@ -1,24 +1,20 @@
 """Makes a new database on an empty volume."""
 
-import asyncio
 import shlex
-import shutil
 
 from psycopg.sql import quote
 
-from db_instance.engines.engine import EngineError, Place
+from db_instance.engines.data_folder import move_to_volume
+from db_instance.engines.engine import Place
+from db_instance.engines.paths import LOCAL
 from db_instance.engines.postgres.binaries import Binaries
-from db_instance.engines.postgres.data import output_of
-from db_instance.engines.postgres.sandbox import Sandbox
-from db_instance.engines.postgres.settings import LOCAL, VOLUME
+from db_instance.engines.postgres.sandbox import PostgresSandbox
 from volume.database import Login
 
 
-async def create_database(place: Place, sandbox: Sandbox) -> None:
+async def create_database(place: Place, sandbox: PostgresSandbox) -> None:
     """After an interruption, call this again."""
-    await output_of("chown", ":".join(map(str, place.owner)), place.volume)
-    # `initdb` runs on local disk, because it writes most of its files several times. On the volume, the folder has the
-    # name `new` until it is complete. So an interrupted attempt does not look like a database.
+    # `initdb` runs on local disk, because it writes most of its files several times.
     made, login = f"{LOCAL}/new", Login()
     # The volume need not store the WAL of all this. So a new WAL file begins, and PostgreSQL deletes the old one.
     statements = f"CREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"
@@ -31,17 +27,12 @@ async def create_database(place: Place, sandbox: Sandbox) -> None:
     initdb += _sorting(sandbox.binaries, place.locale)
     try:
         await sandbox.run(
-            # `new*`, not `new`: the kernel would remember that `new` does not exist, and not see the folder copied there.
-            f"rm -rf {made} {VOLUME}/new* && {shlex.join(initdb)} && "
+            f"rm -rf {made} && {shlex.join(initdb)} && "
             f"postgres --single -F -D {made} -c wal_recycle=off postgres <{LOCAL}/new.sql >/dev/null"
         )
     finally:
         script.unlink()
-    await place.copy_in(sandbox.folder.path / "new", "new")
-    await asyncio.to_thread(shutil.rmtree, sandbox.folder.path / "new")
-    await place.make_durable()
-    if await output_of("mv", place.volume / "new", place.volume / "data") is None:
-        raise EngineError("the new database cannot get its name on the volume")
+    await move_to_volume(place, sandbox.folder.path / "new")
 
 
 def _sorting(binaries: Binaries, locale: str) -> list[str]:

@@ -1,16 +1,9 @@
-"""PostgreSQL's data directory, as its instance reads and changes it.
+"""PostgreSQL's data directory, as its instance reads and changes it."""
 
-The directory is on a mount that the instance itself serves. If the instance opened a file there, it would wait for its own
-answer. So it reads files without the kernel, and lets other programs write them.
-"""
-
-import asyncio
-import os
 import shlex
-from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Final
 
+from db_instance.engines.data_folder import DataFolder, output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.catalog_files import file_number, names_in
@@ -31,21 +24,11 @@ _STATUS_LINE: Final = 7
 """The line of postmaster.pid, counted from 0, with the server's status. `pg_ctl` reads it, too."""
 
 
-class DataDirectory:
-    """`path`: where the instance sees it. `read`: the content of a file on the volume (engine.Place)."""
-
-    def __init__(self, path: Path, read: Callable[[str], Awaitable[bytes | None]]) -> None:
-        self.path = path
-        self._read = read
-
+class DataDirectory(DataFolder):
     async def major(self) -> int | None:
         """The major version of PostgreSQL that made the database; None if there is no database yet."""
         text = await self.read("PG_VERSION")
         return int(text) if text else None
-
-    async def read(self, name: str) -> bytes:
-        """The content of a file; empty if there is none."""
-        return await self._read(f"{self.path.name}/{name}") or b""
 
     async def altered(self) -> str:
         """What ALTER SYSTEM has set."""
@@ -55,15 +38,6 @@ class DataDirectory:
         """The names of databases or superusers at the last checkpoint (catalog_files.py)."""
         number = file_number(await self.read("global/pg_filenode.map"), catalog)
         return names_in(await self.read(f"global/{number}"), catalog)
-
-    async def note(self, name: str) -> str:
-        """One of our own files beside the directory; empty if there is none."""
-        return (await self._read(name) or b"").decode().strip()
-
-    async def write_note(self, name: str, text: str) -> None:
-        await self.run(
-            f"echo {shlex.quote(text)} > ../note && sync ../note && mv ../note ../{name} && sync .."
-        )
 
     async def control_data(self, binaries: Binaries) -> dict[str, str]:
         """The output of `pg_controldata`. Raises EngineError if this version of PostgreSQL cannot use the directory."""
@@ -102,12 +76,6 @@ class DataDirectory:
         """The standby looks for this file when it gets SIGUSR1."""
         await self.run("touch promote")
 
-    async def run(self, script: str) -> None:
-        """Run a shell script in the directory. One script is faster than several programs, and clients wait for it."""
-        # The script may contain a password. So it is neither on the command line nor in the error.
-        if await output_of("sh", text=f"cd {shlex.quote(str(self.path))} && {script}") is None:
-            raise EngineError(f"the files in {self.path} cannot be changed")
-
 
 def _prepared(*, standby: bool) -> str:
     return f"rm -f {' '.join(_LEFTOVERS)}" + (f" && touch {_STANDBY}" if standby else "")
@@ -116,16 +84,3 @@ def _prepared(*, standby: bool) -> str:
 def _following(connection: str) -> str:
     setting = configuration({"primary_conninfo": connection})
     return f"printf %s {shlex.quote(setting)} >> {_SETTINGS}"
-
-
-async def output_of(*command: str | Path, text: str = "") -> str | None:
-    """What a program prints, or None if it fails. `text`: its input."""
-    program = await asyncio.create_subprocess_exec(
-        *command,
-        env={"PATH": os.defpath, "LC_ALL": "C"},
-        stdin=asyncio.subprocess.PIPE if text else asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.DEVNULL,
-    )
-    output, _ = await program.communicate(text.encode() or None)
-    return output.decode() if program.returncode == 0 else None

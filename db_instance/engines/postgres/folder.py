@@ -1,26 +1,19 @@
-"""An instance's local folder for PostgreSQL: socket, temporary files, settings and certificate.
+"""PostgreSQL's files in the instance's local folder: settings and certificate. Every start writes the settings anew."""
 
-PostgreSQL's user owns it and sees it as /sixfold/local. Every start writes the settings anew.
-"""
-
-import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Final
 
-from db_instance.engines.engine import EngineError
-from db_instance.engines.owner import Owner
+from db_instance.engines.engine import buffer_mib
+from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres.settings import (
-    DATA,
     DEFAULTS,
     FILES,
     HOLD_FILE,
-    LOCAL,
     configuration,
     options,
-    shared_buffers,
 )
 from runtime.memory import usable_bytes
 
@@ -35,30 +28,7 @@ _REMOTE_ACCESS: Final = "hostssl all,replication all all          scram-sha-256\
 """Clients on other machines need TLS and a password."""
 
 
-class PostgresFolder:
-    def __init__(self, path: Path, owner: Owner) -> None:
-        self.path = path
-        self._owner = owner
-        self.temporary = path / "tmp"
-        for folder in (path, self._sockets, self.temporary):
-            folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        # The folder may have served a volume with another owner.
-        for each in (path, *path.iterdir(), *self._sockets.iterdir()):
-            os.chown(each, *owner, follow_symlinks=False)
-
-    @property
-    def _sockets(self) -> Path:
-        return self.path / "run"
-
-    @contextmanager
-    def sockets(self) -> Iterator[str]:
-        """A short path for the socket's folder. The full path may be longer than a UNIX address, which has 107 bytes."""
-        folder = os.open(self._sockets, os.O_PATH | os.O_DIRECTORY)
-        try:
-            yield f"/proc/self/fd/{folder}"
-        finally:
-            os.close(folder)
-
+class PostgresFolder(LocalFolder):
     def write_settings(
         self, addresses: tuple[str, ...], port: int, chosen: Mapping[str, str], fixed: Mapping[str, str]
     ) -> list[str]:
@@ -67,7 +37,7 @@ class PostgresFolder:
         `chosen`: settings that the user has given with --set. `fixed`: settings that override them.
         """
         remote = not all(ip_address(address).is_loopback for address in addresses)
-        defaults = configuration({**DEFAULTS, "shared_buffers": shared_buffers(usable_bytes())})
+        defaults = configuration({**DEFAULTS, "shared_buffers": f"{buffer_mib(usable_bytes())}MB"})
         defaults += configuration({"include_if_exists": HOLD_FILE})
         # The file on the volume contains what `initdb` has found out, such as the time zone.
         self.write("postgresql.conf", f"include = '{DATA}/postgresql.conf'\n{defaults}".encode())
@@ -88,8 +58,7 @@ class PostgresFolder:
                 "hba_file": f"{LOCAL}/pg_hba.conf",
                 "ident_file": f"{LOCAL}/pg_ident.conf",
                 **{
-                    name: self._copy(name, value) if name in FILES else value
-                    for name, value in chosen.items()
+                    name: self.copy(name, value) if name in FILES else value for name, value in chosen.items()
                 },
                 **fixed,
                 "config_file": f"{LOCAL}/postgresql.conf",
@@ -98,13 +67,6 @@ class PostgresFolder:
                 "port": str(port),
             }
         )
-
-    def _copy(self, name: str, file: str) -> str:
-        try:
-            self.write(name, Path(file).read_bytes())
-        except OSError as error:
-            raise EngineError(f"--set {name}={file}: {error.strerror}") from None
-        return f"{LOCAL}/{name}"
 
     @contextmanager
     def clients_refused(self) -> Iterator[None]:
@@ -116,11 +78,3 @@ class PostgresFolder:
         yield
         for name, content in rules.items():
             self.write(name, content)
-
-    def write(self, name: str, content: bytes) -> Path:
-        path = self.path / name
-        path.unlink(missing_ok=True)
-        path.touch(mode=0o600)
-        os.chown(path, *self._owner)
-        path.write_bytes(content)
-        return path

@@ -24,15 +24,16 @@ from db_instance.engines.engine import (
     Place,
     Upstream,
 )
-from db_instance.engines.listening import is_free, listens, peer_process
+from db_instance.engines.listening import listens, peer_process, until_free
+from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres import copies
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.creating import create_database
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.monitor import Monitor
-from db_instance.engines.postgres.sandbox import Sandbox
+from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import OPEN_A_DOOR, DoorsClosed, Sessions
-from db_instance.engines.postgres.settings import DATA, FOLLOWER, LOCAL, READER, WRITER, implied
+from db_instance.engines.postgres.settings import FOLLOWER, READER, WRITER, implied
 from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS, WalShipping, slot_of
 from db_instance.engines.postgres.single_user import run_alone
 from db_instance.engines.postgres.sorting import mark_stale_indexes
@@ -56,13 +57,10 @@ from volume.limits import READER_SILENCE_S
 
 events = get_logger("instance")
 
-_ADDRESS_S: Final = 10.0
-"""How long another program may hold an address: an old writer on the same machine does so until its lease ends."""
 _POLL_S: Final = 0.02
 _REFUSED_S: Final = 10.0
 """How long PostgreSQL may refuse its instance's first connection."""
 _ASK_AGAIN_S: Final = 0.5
-_LOG_CHECK_S: Final = 60.0
 _OWNER: Final = "owner"
 """A file on the volume: the number of the cluster that the database belongs to, if it began as a copy."""
 _ICU: Final = "icu"
@@ -80,7 +78,9 @@ class Postgres:
         self._settings = settings
         self._clock = clock
         self._data = DataDirectory(place.volume / "data", place.read)
-        self._sandbox = Sandbox(binaries, place.volume, place.local, place.owner, place.lease, place.device)
+        self._sandbox = PostgresSandbox(
+            binaries, place.volume, place.local, place.owner, place.lease, place.device
+        )
         self._sessions = Sessions(self._sandbox.folder, self._data, place.port, binaries.major)
         self._monitor = Monitor(self._sessions, clock)
         self.shipping: Final = WalShipping(self._data, self._sandbox, Monitor(self._sessions, clock))
@@ -198,8 +198,8 @@ class Postgres:
         return await self._data.note(_ICU) not in ("", self._binaries.icu)
 
     async def _start_server(self, fixed: Mapping[str, str]) -> EngineProcess:
-        await self._wait_for_addresses()
         place, folder = self._place, self._sandbox.folder
+        await until_free(place.addresses, place.port, self._clock)
         options = folder.write_settings(place.addresses, place.port, self._settings, fixed)
         if await self._has_new_icu():
             self._precautions.enter_context(folder.clients_refused())
@@ -210,7 +210,7 @@ class Postgres:
         self._process = await self._sandbox.launch(f"exec {server}", folders)
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
-        self._chores.append(asyncio.create_task(self._limit_log()))
+        self._chores.append(asyncio.create_task(self._sandbox.limit_log(self._clock)))
         return self._process
 
     def _hold_back_subscriptions(self) -> dict[str, Path]:
@@ -221,16 +221,6 @@ class Postgres:
         copy.chmod(0)
         self._precautions.callback(copy.chmod, 0o500)
         return {str(library): copy}
-
-    async def _wait_for_addresses(self) -> None:
-        deadline_s = self._clock.monotonic() + _ADDRESS_S
-        for address in self._place.addresses:
-            while not is_free(address, self._place.port):
-                if self._clock.monotonic() > deadline_s:
-                    raise EngineError(
-                        f"another program listens on {address}:{self._place.port}: stop it first"
-                    )
-                await self._clock.sleep(_POLL_S)
 
     async def _promote(self, process: EngineProcess) -> None:
         """Let the standby repeat all WAL on the volume, and then accept changes."""
@@ -260,9 +250,7 @@ class Postgres:
     async def ready(self) -> None:
         await self._until("ready")
         if self.ended.done():
-            ended = self.ended.result()
-            kind = EngineKilled if ended.status == 128 + signal.SIGKILL else EngineError
-            raise kind(f"PostgreSQL did not start: {ended.reason}")
+            raise self._sandbox.did_not_start(self.ended.result())
         server = await self._complete_start()
         for address in self._place.addresses:
             # One look may miss a socket while other programs open and close theirs.
@@ -370,23 +358,13 @@ class Postgres:
             return activity._replace(silence_reason=self._sandbox.last_error())
         return activity
 
-    async def _limit_log(self) -> None:
-        while True:
-            await self._clock.sleep(_LOG_CHECK_S)
-            await asyncio.to_thread(self._sandbox.log.limit)
-
     def _on_ended(self, process: asyncio.Future[int]) -> None:
         for chore in self._chores:
             chore.cancel()
         self._monitor.close()
         self.shipping.close()
-        if process.cancelled():
-            return  # the whole event loop ends
-        status = process.result()
-        if status == -signal.SIGKILL:
-            self.ended.set_result(Ended(128 - status, "its lease ended, or its instance killed it"))
-        else:
-            self.ended.set_result(Ended(status, f"{self._sandbox.last_words()} (exit status {status})"))
+        if not process.cancelled():  # else the whole event loop ends
+            self.ended.set_result(self._sandbox.why_ended(process.result()))
 
 
 def _connection(writer: Upstream, name: str, **secret: str | None) -> str:

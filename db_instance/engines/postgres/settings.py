@@ -1,4 +1,4 @@
-"""PostgreSQL's settings on a Sixfold volume, and the paths that it sees on every machine. Pure.
+"""PostgreSQL's settings on a Sixfold volume. Pure.
 
 Settings, from weak to strong:
 
@@ -13,13 +13,6 @@ So --set can correct a wrong ALTER SYSTEM, even if PostgreSQL does not start wit
 import re
 from collections.abc import Mapping
 from typing import Final
-
-from volume.limits import GIB, MIB
-
-VOLUME: Final = "/sixfold/volume"
-DATA: Final = f"{VOLUME}/data"
-LOCAL: Final = "/sixfold/local"
-"""This instance's folder on local disk (folder.py)."""
 
 FIXED: Final[Mapping[str, str]] = {
     "fsync": "on",
@@ -159,11 +152,6 @@ def own_session(major: int) -> dict[str, str]:
         "synchronous_commit": "local",
         **({"event_triggers": "off", "transaction_timeout": "0"} if major >= 17 else {}),
     }
-
-
-def shared_buffers(memory_bytes: int) -> str:
-    """An eighth of the memory. PostgreSQL advises a quarter, but a machine may run several instances."""
-    return f"{min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB}MB"
 
 
 def configuration(settings: Mapping[str, str]) -> str:

@@ -10,10 +10,11 @@ from typing import Any, Final
 
 import psycopg
 
+from db_instance.engines.data_folder import output_of
 from db_instance.engines.engine import EngineError
-from db_instance.engines.postgres.data import DataDirectory, output_of
+from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
-from db_instance.engines.postgres.sandbox import Sandbox
+from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.settings import HOLD_FILE, configuration
 from db_instance.engines.postgres.start import newest_timeline, serves_readers
 from volume.limits import GIB, MIB
@@ -61,7 +62,7 @@ def slot_of(region: str) -> str:
 
 
 class WalShipping:
-    def __init__(self, data: DataDirectory, sandbox: Sandbox, monitor: Monitor) -> None:
+    def __init__(self, data: DataDirectory, sandbox: PostgresSandbox, monitor: Monitor) -> None:
         self.server_runs = False
         self._data = data
         self._sandbox = sandbox

@@ -4,14 +4,17 @@ import shlex
 from collections.abc import Mapping
 
 from db_instance.engines.engine import EngineError, EngineKilled
+from db_instance.engines.paths import DATA
 from db_instance.engines.postgres.catalog_files import DATABASES
 from db_instance.engines.postgres.data import DataDirectory
-from db_instance.engines.postgres.sandbox import Sandbox
+from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import least_disturbing
-from db_instance.engines.postgres.settings import DATA, WRITER, own_session
+from db_instance.engines.postgres.settings import WRITER, own_session
 
 
-async def run_alone(sandbox: Sandbox, data: DataDirectory, chosen: Mapping[str, str], line: str) -> None:
+async def run_alone(
+    sandbox: PostgresSandbox, data: DataDirectory, chosen: Mapping[str, str], line: str
+) -> None:
     """Recover, run one line of SQL in any database, and end cleanly. Raises EngineError."""
     await data.prepare(standby=False)
     fixed = {**WRITER, **own_session(sandbox.binaries.major), "exit_on_error": "on"}

@@ -10,9 +10,10 @@ from typing import Final
 from db_instance.engines.engine import EngineError
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import engine_user
+from db_instance.engines.paths import DATA
 from db_instance.engines.postgres.binaries import Binaries
-from db_instance.engines.postgres.sandbox import Sandbox
-from db_instance.engines.postgres.settings import DATA, WRITER, implied
+from db_instance.engines.postgres.sandbox import PostgresSandbox
+from db_instance.engines.postgres.settings import WRITER, implied
 from runtime.clock import RealClock
 
 START_FILES: Final = ("PG_VERSION", "postgresql.conf", "postgresql.auto.conf", "global/pg_control")
@@ -39,7 +40,7 @@ async def try_start(
         )
 
 
-def _sandbox(folder: Path, binaries: Binaries, files: Mapping[str, bytes]) -> Sandbox:
+def _sandbox(folder: Path, binaries: Binaries, files: Mapping[str, bytes]) -> PostgresSandbox:
     volume, owner = folder / "volume", engine_user()
     for name in ("global", "pg_notify", "pg_dynshmem"):
         (volume / "data" / name).mkdir(parents=True)
@@ -50,4 +51,4 @@ def _sandbox(folder: Path, binaries: Binaries, files: Mapping[str, bytes]) -> Sa
         os.chown(path, *owner)
     lease = LeaseFile(folder / "lease")
     lease.until_s = RealClock().monotonic() + _TRIAL_S_MAX
-    return Sandbox(binaries, volume, folder, owner, lease)
+    return PostgresSandbox(binaries, volume, folder, owner, lease)

@@ -1,0 +1,69 @@
+"""An engine's data directory, as its instance reads and changes it.
+
+The directory is on a mount that the instance itself serves. If the instance opened a file there, it would wait for its own
+answer. So it reads files without the kernel, and lets other programs write them.
+"""
+
+import asyncio
+import os
+import shlex
+import shutil
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from db_instance.engines.engine import EngineError, Place
+
+
+class DataFolder:
+    """`path`: where the instance sees it. `read`: the content of a file on the volume (engine.Place)."""
+
+    def __init__(self, path: Path, read: Callable[[str], Awaitable[bytes | None]]) -> None:
+        self.path = path
+        self._read = read
+
+    async def read(self, name: str) -> bytes:
+        """The content of a file; empty if there is none."""
+        return await self._read(f"{self.path.name}/{name}") or b""
+
+    async def note(self, name: str) -> str:
+        """One of our own files beside the directory; empty if there is none."""
+        return (await self._read(name) or b"").decode().strip()
+
+    async def write_note(self, name: str, text: str) -> None:
+        await self.run(
+            f"echo {shlex.quote(text)} > ../note && sync ../note && mv ../note ../{name} && sync .."
+        )
+
+    async def run(self, script: str) -> None:
+        """Run a shell script in the directory. One script is faster than several programs, and clients wait for it."""
+        # The script may contain a password. So it is neither on the command line nor in the error.
+        if await output_of("sh", text=f"cd {shlex.quote(str(self.path))} && {script}") is None:
+            raise EngineError(f"the files in {self.path} cannot be changed")
+
+
+async def move_to_volume(place: Place, made: Path) -> None:
+    """Turn a new database on local disk into the volume's data directory.
+
+    On the volume, the folder has the name `new` until it is complete. So an interrupted attempt does not look like a database.
+    """
+    await output_of("chown", ":".join(map(str, place.owner)), place.volume)
+    # `new*`, not `new`: the kernel would remember that `new` does not exist, and not see the folder copied there.
+    await output_of("sh", text=f"rm -rf {shlex.quote(str(place.volume))}/new*")
+    await place.copy_in(made, "new")
+    await asyncio.to_thread(shutil.rmtree, made)
+    await place.make_durable()
+    if await output_of("mv", "--no-target-directory", place.volume / "new", place.volume / "data") is None:
+        raise EngineError("the new database cannot get its name: does the volume belong to another engine?")
+
+
+async def output_of(*command: str | Path, text: str = "") -> str | None:
+    """What a program prints, or None if it fails. `text`: its input."""
+    program = await asyncio.create_subprocess_exec(
+        *command,
+        env={"PATH": os.defpath, "LC_ALL": "C"},
+        stdin=asyncio.subprocess.PIPE if text else asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.DEVNULL,
+    )
+    output, _ = await program.communicate(text.encode() or None)
+    return output.decode() if program.returncode == 0 else None

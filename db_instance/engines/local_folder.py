@@ -1,0 +1,54 @@
+"""An instance's folder on local disk for its engine: the socket, temporary files, and copies of the user's files.
+
+The engine's user owns it and sees it as /sixfold/local.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from db_instance.engines.engine import EngineError
+from db_instance.engines.owner import Owner
+from db_instance.engines.paths import LOCAL
+
+
+class LocalFolder:
+    def __init__(self, path: Path, owner: Owner) -> None:
+        self.path = path
+        self._owner = owner
+        self.temporary = path / "tmp"
+        for folder in (path, self._sockets, self.temporary):
+            folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        # The folder may have served a volume with another owner.
+        for each in (path, *path.iterdir(), *self._sockets.iterdir()):
+            os.chown(each, *owner, follow_symlinks=False)
+
+    @property
+    def _sockets(self) -> Path:
+        return self.path / "run"
+
+    @contextmanager
+    def sockets(self) -> Iterator[str]:
+        """A short path for the socket's folder. The full path may be longer than a UNIX address, which has 107 bytes."""
+        folder = os.open(self._sockets, os.O_PATH | os.O_DIRECTORY)
+        try:
+            yield f"/proc/self/fd/{folder}"
+        finally:
+            os.close(folder)
+
+    def copy(self, setting: str, file: str) -> str:
+        """Copy the file that a setting names: the engine's user may not enter its folder. Returns the setting's new value."""
+        try:
+            self.write(setting, Path(file).read_bytes())
+        except OSError as error:
+            raise EngineError(f"--set {setting}={file}: {error.strerror}") from None
+        return f"{LOCAL}/{setting}"
+
+    def write(self, name: str, content: bytes) -> Path:
+        path = self.path / name
+        path.unlink(missing_ok=True)
+        path.touch(mode=0o600)
+        os.chown(path, *self._owner)
+        path.write_bytes(content)
+        return path

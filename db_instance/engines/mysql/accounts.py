@@ -1,0 +1,54 @@
+"""The accounts of a new database. Pure.
+
+    root               the instance itself, through a socket that no client can reach
+    sixfold_replica    readers and other regions; its random password is in a file on the volume
+    sixfold            the users' administrator
+
+The administrator cannot change the first two, because they have SYSTEM_USER. It can neither change settings nor write
+without the binary log, and it cannot give itself these rights by writing to the schema `mysql`.
+"""
+
+from typing import Final
+
+from pymysql.converters import escape_str
+
+from volume.database import Login
+
+ROOT: Final = "root"
+REPLICA: Final = "sixfold_replica"
+PASSWORD_NOTE: Final = "replica-password"
+"""The name of the file in the data directory."""
+
+_WRITING: Final = (
+    "INSERT, UPDATE, DELETE, CREATE, DROP, ALTER, INDEX, REFERENCES, CREATE VIEW, CREATE ROUTINE, ALTER ROUTINE, EVENT,"
+    " TRIGGER, CREATE TEMPORARY TABLES"
+)
+
+# RELOAD is missing, too: RESET BINARY LOGS AND GTIDS needs it, after which readers would skip new transactions.
+_ADMINISTERING: Final = (
+    f"{_WRITING}, SELECT, EXECUTE, LOCK TABLES, SHOW VIEW, SHOW DATABASES, SHOW_ROUTINE, PROCESS, CREATE TABLESPACE,"
+    " CREATE USER, CREATE ROLE, DROP ROLE, ROLE_ADMIN, APPLICATION_PASSWORD_ADMIN, SET_ANY_DEFINER,"
+    " ALLOW_NONEXISTENT_DEFINER, CONNECTION_ADMIN, XA_RECOVER_ADMIN, REPLICATION SLAVE, REPLICATION CLIENT,"
+    " FLUSH_TABLES, FLUSH_STATUS, FLUSH_PRIVILEGES, FLUSH_OPTIMIZER_COSTS, FLUSH_USER_RESOURCES"
+)
+
+
+def first_statements(password: str, replica_password: str) -> list[str]:
+    """`password`: the administrator's, for clients on other machines. Without it, only loopback is admitted."""
+    login = Login()
+    accounts = {f"{login.user}@'127.0.0.0/8'": ""}
+    if password:
+        accounts[f"{login.user}@'%'"] = f"IDENTIFIED BY {escape_str(password)} REQUIRE SSL"
+    statements = [
+        f"CREATE DATABASE {login.database}",
+        f"CREATE USER {REPLICA} IDENTIFIED BY {escape_str(replica_password)} REQUIRE SSL PASSWORD EXPIRE NEVER",
+        f"GRANT REPLICATION SLAVE, SYSTEM_USER, CONNECTION_ADMIN, GROUP_REPLICATION_STREAM ON *.* TO {REPLICA}",
+        f"ALTER USER {ROOT}@localhost PASSWORD EXPIRE NEVER",
+    ]
+    for account, proof in accounts.items():
+        statements += [
+            f"CREATE USER {account} {proof}",
+            f"GRANT {_ADMINISTERING} ON *.* TO {account} WITH GRANT OPTION",
+            f"REVOKE {_WRITING} ON mysql.* FROM {account}",
+        ]
+    return statements

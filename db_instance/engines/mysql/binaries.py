@@ -1,0 +1,98 @@
+"""The programs of MySQL that an instance runs: those that Sixfold has fetched, or those that the user names.
+
+    python -m db_instance.engines.mysql.binaries BINDIR NAME=VALUE ...
+
+checks programs and settings before a cluster remembers them. An empty BINDIR means the fetched programs.
+"""
+
+import re
+import subprocess
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from db_instance.config import setting_of
+from db_instance.engines.engine import EngineError
+from db_instance.engines.mysql.settings import normal, options, refused
+from db_instance.engines.programs import MYSQL
+
+_OLDEST: Final = (8, 4)
+_TIMEOUT_S: Final = 30.0
+_COMPLAINT: Final = re.compile(
+    r"\[ERROR\] \[MY-\d+\] \[\w+\] (.*)|\[Warning\] \[MY-\d+\] \[\w+\] (option .*)"
+)
+"""MySQL only warns of a value that it has replaced with another one."""
+
+
+@dataclass(frozen=True, slots=True)
+class MysqlBinaries:
+    folder: Path
+    """It has `mysqld`."""
+
+    @property
+    def settings(self) -> dict[str, str]:
+        """Where the server's own files are. A build may have been moved from the place that it was made for."""
+        base = self.folder.parent
+        candidates = {
+            "plugin_dir": ("lib/plugin", "lib*/mysql/plugin"),
+            "lc_messages_dir": ("share/mysql*",),
+            "character_sets_dir": ("share/mysql*/charsets",),
+        }
+        found = {
+            name: str(path) for name, places in candidates.items() for at in places for path in base.glob(at)
+        }
+        return {"basedir": str(base), **found}
+
+
+def find_binaries(folder: Path | None) -> MysqlBinaries:
+    """Check the folder with `mysqld`. None means the fetched programs."""
+    if folder is None and not MYSQL.is_in(MYSQL.installed):
+        raise EngineError(f"MySQL is not in {MYSQL.installed}: `sixfold up --engine mysql` fetches it")
+    server = (folder or MYSQL.installed / "bin") / "mysqld"
+    try:
+        answer = subprocess.run(
+            [server, "--no-defaults", "--version"], capture_output=True, text=True, timeout=_TIMEOUT_S
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise EngineError(f"--mysql {server.parent}: {server} does not run: {error}") from None
+    version = re.search(r"mysqld\s+Ver (\d+)\.(\d+)", answer.stdout)
+    if version is None or "MariaDB" in answer.stdout:
+        raise EngineError(
+            f"--mysql {server.parent}: {server} is not MySQL: {(answer.stdout + answer.stderr).strip()}"
+        )
+    if (int(version[1]), int(version[2])) < _OLDEST:
+        raise EngineError(
+            f"--mysql {server.parent}: this is MySQL {version[1]}.{version[2]}; version 8.4 or newer is needed"
+        )
+    return MysqlBinaries(server.resolve().parent)
+
+
+def check_settings(binaries: MysqlBinaries, settings: Mapping[str, str]) -> None:
+    """Raise EngineError if MySQL does not know a setting, or refuses its value."""
+    if not settings:
+        return
+    chosen = {normal(name): value for name, value in settings.items()}
+    for name, value in chosen.items():
+        if (reason := refused(name, value)) is not None:
+            raise EngineError(f"--set {name}: {reason}")
+    words = [*options({**binaries.settings, **chosen}), "--log_error_verbosity=2", "--validate-config"]
+    answer = subprocess.run(
+        [binaries.folder / "mysqld", *words], capture_output=True, text=True, timeout=_TIMEOUT_S
+    )
+    if found := _COMPLAINT.search(answer.stderr):
+        raise EngineError(f"--set: {found[1] or found[2]}")
+    if answer.returncode != 0:
+        raise EngineError(f"--set: {answer.stderr.strip()}")
+
+
+def main(folder: str, *settings: str) -> None:
+    try:
+        check_settings(find_binaries(Path(folder) if folder else None), dict(map(setting_of, settings)))
+    except EngineError as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

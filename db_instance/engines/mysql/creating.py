@@ -1,0 +1,64 @@
+"""Makes a new database on an empty volume."""
+
+import secrets
+import shlex
+from collections.abc import Mapping
+from importlib.resources import files
+from typing import Final
+
+from db_instance.engines.data_folder import move_to_volume, output_of
+from db_instance.engines.engine import EngineError, Place
+from db_instance.engines.mysql.accounts import PASSWORD_NOTE, first_statements
+from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.mysql.sandbox import MysqlSandbox
+from db_instance.engines.mysql.settings import DEFAULTS, options
+from db_instance.engines.paths import LOCAL
+
+_MADE: Final = f"{LOCAL}/new"
+
+_SETTINGS: Final = {
+    "datadir": _MADE,
+    "tmpdir": f"{LOCAL}/tmp",
+    "init_file": f"{LOCAL}/new.sql",
+    "partial_revokes": "ON",
+    # An interrupted attempt begins again, so nothing needs a sync.
+    "innodb_flush_method": "nosync",
+    "innodb_doublewrite": "OFF",
+    "innodb_use_native_aio": "OFF",
+    "innodb_extend_and_initialize": "OFF",
+}
+
+_FOR_EVER: Final = ("character_set_server", "collation_server", "lower_case_table_names")
+"""The user's settings that shape a new database."""
+
+
+async def create_database(place: Place, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
+    """After an interruption, call this again."""
+    replica_password = secrets.token_hex(16)  # MySQL takes up to 32 characters for replication
+    statements = "".join(f"{each};\n" for each in first_statements(place.password, replica_password))
+    script = sandbox.folder.write("new.sql", (statements + await _time_zones(sandbox.binaries)).encode())
+    shaping = {name: value for name, value in {**DEFAULTS, **chosen}.items() if name in _FOR_EVER}
+    server = [
+        "mysqld",
+        *options({**sandbox.binaries.settings, **shaping, **_SETTINGS}),
+        "--initialize-insecure",
+    ]
+    try:
+        # After a clean end the redo log is not needed: the first start makes an empty one.
+        await sandbox.run(f"rm -rf {_MADE} && {shlex.join(server)} && rm -f '{_MADE}/#innodb_redo/'*")
+    finally:
+        script.unlink()
+    sandbox.folder.write(f"new/{PASSWORD_NOTE}", replica_password.encode())
+    await move_to_volume(place, sandbox.folder.path / "new")
+
+
+async def _time_zones(binaries: MysqlBinaries) -> str:
+    """SQL that fills MySQL's tables of time zones.
+
+    MySQL needs files that list every change of summer time. Those of pytz do; a system's files may be missing, or have rules instead.
+    """
+    program = binaries.folder / "mysql_tzinfo_to_sql"
+    sql = await output_of(program, str(files("pytz") / "zoneinfo")) if program.exists() else None
+    if not sql:
+        raise EngineError(f"{program} does not run; a new database needs it for its time zones")
+    return f"USE mysql;\n{sql}"

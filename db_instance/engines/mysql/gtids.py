@@ -1,0 +1,48 @@
+"""Sets of GTIDs, in MySQL's text: `UUID:1-5:7,UUID:tag:1`. Pure."""
+
+import re
+from typing import Final
+
+from db_instance.engines.engine import EngineError
+
+NONE: Final = "none"
+"""The text of the empty set, since an empty position means an unknown one."""
+
+_OF_SERVER: Final = re.compile(
+    r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(:(\d{1,19}(-\d{1,19})?|[a-z_]\w{0,31}))+"
+)
+
+
+def text_of(executed: str) -> str:
+    """From what the server prints, which has line breaks."""
+    return "".join(executed.split()) or NONE
+
+
+def without(gtids: str, uuid: str) -> str:
+    """Leave out the transactions of one server."""
+    return text_of(",".join(each for each in gtids.split(",") if not each.startswith(uuid)))
+
+
+def is_within(gtids: str, others: str) -> bool:
+    """Raises EngineError if a text is no set of GTIDs. MySQL joins neighbouring ranges, so one range must hold each."""
+    wider = _ranges(others)
+    return all(
+        any(source == other and low <= first and last <= high for other, low, high in wider)
+        for source, first, last in _ranges(gtids)
+    )
+
+
+def _ranges(gtids: str) -> list[tuple[str, int, int]]:
+    found = []
+    for part in gtids.split(",") if gtids != NONE else ():
+        if not _OF_SERVER.fullmatch(part):
+            raise EngineError(f"{part!r} is no set of MySQL's GTIDs")
+        uuid, *words = part.split(":")
+        source = uuid
+        for word in words:
+            if word[0].isdigit():
+                first, _, last = word.partition("-")
+                found.append((source, int(first), int(last or first)))
+            else:
+                source = f"{uuid}:{word}"
+    return found

@@ -1,0 +1,123 @@
+"""One run of `mysqld`: its command line, the gate that holds clients back, and its end."""
+
+import asyncio
+import errno
+import os
+import secrets
+import shlex
+import signal
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from db_instance.engines.engine import Ended, EngineError, Place, buffer_mib
+from db_instance.engines.listening import until_free
+from db_instance.engines.mysql.sandbox import MysqlSandbox
+from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
+from db_instance.engines.mysql.settings import DEFAULTS, FILES, FIXED, GATE, PLACES, options
+from db_instance.engines.paths import LOCAL
+from db_instance.engines.process import EngineProcess
+from runtime.clock import Clock
+from runtime.memory import usable_bytes
+
+_POLL_S: Final = 0.01
+_REFUSED_S: Final = 10.0
+"""How long MySQL may refuse its instance's first connection."""
+
+
+class Mysqld:
+    def __init__(self, place: Place, sandbox: MysqlSandbox, clock: Clock) -> None:
+        self.ended: Final[asyncio.Future[Ended]] = asyncio.get_running_loop().create_future()
+        self.session: Final = root_session(sandbox.folder)
+        self.is_open = False
+        """The server has passed the gate."""
+        self._place = place
+        self._sandbox = sandbox
+        self._clock = clock
+        self._gate = sandbox.folder.path / GATE
+        self._process: EngineProcess | None = None
+
+    async def start(
+        self, chosen: Mapping[str, str], fixed: Mapping[str, str], *, listens: bool = True
+    ) -> None:
+        """The server recovers, and then waits for `open`. `chosen`: the user's settings. `fixed`: those of the role."""
+        place, folder = self._place, self._sandbox.folder
+        if listens:
+            await until_free(place.addresses, place.port, self._clock)
+        self._gate.unlink(missing_ok=True)
+        os.mkfifo(self._gate, 0o600)
+        os.chown(self._gate, *place.owner)
+        settings = {
+            **DEFAULTS,
+            "innodb_buffer_pool_size": f"{buffer_mib(usable_bytes())}M",
+            **{name: folder.copy(name, value) if name in FILES else value for name, value in chosen.items()},
+            **self._sandbox.binaries.settings,
+            **FIXED,
+            **PLACES,
+            "bind_address": ",".join(place.addresses),
+            "report_host": place.addresses[0],
+            "port": str(place.port),
+            "skip_networking": "OFF" if listens else "ON",
+            # A server skips transactions that carry its own id. After a backtrack it may need its own ones again.
+            "server_id": str(1 + secrets.randbelow(2**32 - 1)),
+            **fixed,
+        }
+        # The lock file names a process of another namespace, whose number may be in use in this one.
+        script = (
+            f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
+        )
+        self._process = await self._sandbox.launch(script, {})
+        limiting = asyncio.create_task(self._sandbox.limit_log(self._clock))
+        self._process.ended.add_done_callback(lambda _: limiting.cancel())
+        self._process.ended.add_done_callback(self._on_ended)
+
+    async def open(self, statements: Iterable[str]) -> None:
+        """Let the server run these statements with all rights, and then admit clients. Returns when it has recovered or ended."""
+        while not self.ended.done():
+            try:
+                gate = os.open(self._gate, os.O_WRONLY | os.O_NONBLOCK)
+            except OSError as error:
+                if error.errno != errno.ENXIO:  # the server has not opened its end yet
+                    raise
+                await self._clock.sleep(_POLL_S)
+                continue
+            with open(gate, "w") as pipe:  # noqa: ASYNC230 (a few lines fit into a pipe)
+                pipe.write("".join(f"{each};\n" for each in statements))
+            self.is_open = True
+            return
+
+    async def until_answers(self) -> None:
+        """Raises EngineError if the server ends before, or refuses its instance."""
+        deadline_s = self._clock.monotonic() + _REFUSED_S
+        while not self.ended.done():
+            try:
+                await self.session.ask("DO 1")
+                return
+            except SqlError as error:
+                if error.number == TOO_MANY_CONNECTIONS:
+                    return
+                now_s = self._clock.monotonic()
+                # Without a lease the server is killed, but its threads may need the mount's answer before they end.
+                if self._place.lease.until_s < now_s:
+                    raise self._sandbox.did_not_start(self._sandbox.why_ended(-signal.SIGKILL)) from error
+                if now_s > deadline_s:
+                    raise EngineError(f"MySQL refuses its own instance: {error}") from error
+            await self._clock.sleep(_POLL_S)
+        raise self._sandbox.did_not_start(self.ended.result())
+
+    async def stop(self, within_s: float) -> None:
+        if self._process is not None and self.is_open:
+            self.session.close()
+            self._process.signal(signal.SIGTERM)
+            await asyncio.wait([self.ended], timeout=within_s)
+        self.kill()
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+        elif not self.ended.done():
+            self.ended.set_result(Ended(0, "it was not started"))
+
+    def _on_ended(self, process: asyncio.Future[int]) -> None:
+        self.session.close()
+        if not process.cancelled():  # else the whole event loop ends
+            self.ended.set_result(self._sandbox.why_ended(process.result()))

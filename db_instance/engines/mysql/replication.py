@@ -1,0 +1,96 @@
+"""How a reader, or the writer of a following region, repeats another server's binary log."""
+
+from typing import Final, NamedTuple
+
+from pymysql.converters import escape_str
+
+from db_instance.engines.mysql.accounts import REPLICA
+from db_instance.engines.mysql.sessions import SqlSession
+from runtime.addresses import host_and_port
+from runtime.clock import Clock
+
+FORGET_SOURCE: Final = "RESET REPLICA ALL"
+
+_STATE: Final = """
+SELECT receiver.service_state AS receiver, applier.service_state AS applier,
+       coalesce(workers.error, nullif(coordinator.last_error_message, ''), receiver.last_error_message) AS error,
+       concat(count_received_heartbeats, ' ', last_queued_transaction) AS news,
+       count_received_heartbeats > 0 OR last_queued_transaction <> '' AS has_heard,
+       coalesce(unix_timestamp(now(6)) - unix_timestamp(workers.applying), 0) AS lag_s,
+       coalesce(unix_timestamp(workers.applied), 0) AS applied_s
+  FROM performance_schema.replication_connection_status AS receiver
+  JOIN performance_schema.replication_applier_status AS applier USING (channel_name)
+  LEFT JOIN performance_schema.replication_applier_status_by_coordinator AS coordinator USING (channel_name)
+  JOIN (SELECT max(nullif(last_error_message, '')) AS error,
+               min(if(applying_transaction = '', NULL, applying_transaction_immediate_commit_timestamp)) AS applying,
+               max(last_applied_transaction_original_commit_timestamp) AS applied
+          FROM performance_schema.replication_applier_status_by_worker WHERE channel_name = '') AS workers
+ WHERE channel_name = ''
+"""
+
+
+class ReplicaState(NamedTuple):
+    is_connected: bool
+    has_stopped: bool
+    """Replication will not go on by itself."""
+    error: str
+    silent_s: float
+    lag_s: float
+    applied_s: float
+    """When the source has committed the newest transaction that is repeated here; 0 if there was none."""
+
+
+def following(address: str, password: str, threads: str = "") -> list[str]:
+    """Statements that make a server follow another one. The password is stored in no table."""
+    host, port = host_and_port(address)
+    return [
+        f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(host)}, SOURCE_PORT = {port}, SOURCE_SSL = 1,"
+        " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5"
+        + ("" if threads else ", SOURCE_AUTO_POSITION = 1"),
+        f"START REPLICA {threads} USER = '{REPLICA}' PASSWORD = {escape_str(password)}",
+    ]
+
+
+class Replication:
+    def __init__(self, session: SqlSession, clock: Clock, address: str, password: str) -> None:
+        self.address = address
+        self.password: Final = password
+        self._session = session
+        self._clock = clock
+        self._news = ""
+        self._heard_s: float | None = None
+
+    @property
+    def first_statements(self) -> list[str]:
+        return [FORGET_SOURCE, *following(self.address, self.password)]
+
+    async def follow(self, address: str) -> None:
+        """The GTIDs are on the volume, so they go on at the next writer. Raises SqlError."""
+        if address != self.address:
+            # As one text, so that `state` never sees the stopped thread.
+            statements = ["STOP REPLICA IO_THREAD", *following(address, self.password, "IO_THREAD")]
+            await self._session.ask("; ".join(statements))
+            self.address = address
+
+    async def until_repeated(self) -> None:
+        """Return once all that has been received so far is committed here. Raises SqlError."""
+        await self._session.ask(
+            "SELECT wait_for_executed_gtid_set(received_transaction_set)"
+            " FROM performance_schema.replication_connection_status WHERE channel_name = ''"
+        )
+
+    async def state(self) -> ReplicaState:
+        rows, now_s = await self._session.ask(_STATE), self._clock.monotonic()
+        if not rows:
+            return ReplicaState(False, True, "it was not set up", 0.0, 0.0, 0.0)
+        row = rows[0]
+        if self._heard_s is None or row["news"] != self._news:
+            self._news, self._heard_s = row["news"], now_s
+        return ReplicaState(
+            row["receiver"] == "ON" and bool(row["has_heard"]),
+            "OFF" in (row["receiver"], row["applier"]),
+            row["error"],
+            now_s - self._heard_s,
+            max(0.0, float(row["lag_s"])),
+            float(row["applied_s"]),
+        )

@@ -1,0 +1,30 @@
+"""The sandbox of MySQL's programs."""
+
+import re
+from typing import Final
+
+from db_instance.engines.engine import Place
+from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.sandbox import Sandbox
+
+
+class MysqlSandbox(Sandbox):
+    name = "MySQL"
+    # The last lines of a failed start only tell its effects.
+    errors = re.compile(
+        r"\[ERROR\] \[MY-\d+\] \[\w+\] (?!Aborting|Failed to initialize|Data Dictionary init|Plugin init|Do you already)(.*)"
+    )
+
+    def __init__(self, binaries: MysqlBinaries, place: Place) -> None:
+        self.binaries: Final = binaries
+        self.folder: Final = LocalFolder(place.local / "mysql", place.owner)
+        super().__init__(
+            binaries.folder,
+            self.folder.path,
+            place.volume,
+            place.local,
+            place.owner,
+            place.lease,
+            place.device,
+        )

@@ -1,0 +1,201 @@
+"""MySQL, unmodified, as the engine of an instance: it keeps its files on a mounted volume."""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from db_instance.engines.engine import Activity, Alone, EngineError, EngineKilled, NotYet, Place, Upstream
+from db_instance.engines.mysql.accounts import REPLICA, ROOT
+from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.mysql.creating import create_database
+from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.process import Mysqld
+from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
+from db_instance.engines.mysql.sandbox import MysqlSandbox
+from db_instance.engines.mysql.sessions import SqlError, root_session
+from db_instance.engines.mysql.settings import FOLLOWER, OF_COPY, READER, normal
+from db_instance.engines.mysql.shipping import FOLLOWING, BinlogShipping, executed_by
+from runtime.clock import Clock
+from volume.database import Login
+from volume.limits import MIB, READER_SILENCE_S
+
+_IDENTITY: Final = "identity"
+"""A file on the volume: the numbers of the cluster and of its history under which the server's UUID was chosen."""
+
+_POLL_S: Final = 0.02
+_CHECKPOINT_S: Final = 3.0
+_SMALL_REDO_BYTES: Final = 4 * MIB
+
+_REDO: Final = """(SELECT variable_value FROM performance_schema.global_status
+  WHERE variable_name = 'Innodb_redo_log_logical_size')"""
+
+_CLIENTS: Final = f"""FROM performance_schema.processlist
+  WHERE user NOT IN ('{REPLICA}', 'system user', 'event_scheduler') AND (user, host) <> ('{ROOT}', 'localhost')"""
+
+_ACTIVITY: Final = f"""
+SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
+       (SELECT user FROM mysql.user WHERE create_user_priv = 'Y' AND host <> 'localhost' AND account_locked = 'N'
+         ORDER BY user <> '{Login().user}', authentication_string <> '', user LIMIT 1) AS user,
+       (SELECT schema_name FROM information_schema.schemata ORDER BY schema_name <> '{Login().database}',
+         schema_name IN ('information_schema', 'mysql', 'performance_schema', 'sys'), schema_name LIMIT 1) AS db
+"""
+
+
+class Mysql:
+    """One run of the server. `engine.Engine` describes the methods."""
+
+    def __init__(
+        self, place: Place, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
+    ) -> None:
+        self._place = place
+        self._settings = {normal(name): value for name, value in settings.items()}
+        self._clock = clock
+        self._data = MysqlData(place.volume / "data", place.read)
+        self._sandbox = MysqlSandbox(binaries, place)
+        self._server = Mysqld(place, self._sandbox, clock)
+        self.ended = self._server.ended
+        self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
+        self._replication: Replication | None = None
+        self._is_reader = False
+
+    async def initialise(self) -> None:
+        if not await self._data.replica_password():
+            await create_database(self._place, self._sandbox, self._settings)
+
+    async def take_over(self, owner: int, histories_used: int, alone: Alone) -> None:
+        """No GTID may name two transactions. So a clone, and a cluster after a backtrack, takes a new UUID."""
+        if owner:
+            self._settings = {**OF_COPY, **self._settings}
+        identity = f"{owner} {histories_used}"
+        if identity != (await self._data.note(_IDENTITY) or "0 0"):
+            await alone()
+            await self._data.take_new_uuid()
+            await self._data.write_note(_IDENTITY, identity)
+
+    async def start(self, alone: Alone) -> None:
+        await self.shipping.forget_final_position()
+        await self._server.start(self._settings, self.shipping.leading)
+        await alone()
+        await self._server.open([FORGET_SOURCE])
+
+    async def start_reader(self, writer: Upstream, name: str) -> None:
+        self._is_reader = True
+        await self._start_replica(writer, READER)
+
+    async def start_follower(self, primary: Upstream, region: str) -> None:
+        await self.shipping.forget_final_position()
+        replication = await self._start_replica(primary, {**FOLLOWER, **FOLLOWING})
+        watching = asyncio.create_task(self.shipping.watch_primary(replication))
+        self.ended.add_done_callback(lambda _: watching.cancel())
+
+    async def _start_replica(self, source: Upstream, role: Mapping[str, str]) -> Replication:
+        password = await self._data.replica_password()
+        if not password:
+            raise NotYet("the volume has no database of MySQL")
+        await self._data.take_new_uuid()  # a source refuses a replica with its own UUID
+        self._replication = Replication(self._server.session, self._clock, source.address, password)
+        await self._server.start(self._settings, role)
+        await self._server.open(self._replication.first_statements)
+        return self._replication
+
+    async def _executed_at_rest(self) -> str:
+        """Only a server can recover the volume's GTIDs. This one has no port."""
+        server = Mysqld(self._place, self._sandbox, self._clock)
+        try:
+            await server.start(self._settings, FOLLOWER, listens=False)
+            await server.open([])
+            await server.until_answers()
+            executed = await executed_by(server)
+            await server.stop(_CHECKPOINT_S * 10)
+        except SqlError as error:
+            raise EngineKilled(f"MySQL ended right after its start: {error}") from error
+        finally:
+            server.kill()
+        if (await server.ended).status != 0:
+            raise EngineKilled("MySQL did not end cleanly")  # the next start mounts the files anew
+        return executed
+
+    async def follow(self, writer: Upstream, name: str) -> None:
+        assert self._replication is not None
+        with suppress(SqlError):  # the writer's next news come within a second
+            await self._replication.follow(writer.address)
+
+    async def ready(self) -> None:
+        await self._server.until_answers()
+        while self._is_reader and self._replication is not None:
+            try:
+                state = await self._replication.state()
+            except SqlError as error:
+                raise NotYet(f"MySQL does not answer its instance: {error}") from error
+            if state.has_stopped or state.silent_s > READER_SILENCE_S:
+                raise NotYet(f"it gets no binary log from the writer: {state.error}")
+            if state.is_connected:
+                return
+            await self._clock.sleep(_POLL_S)
+
+    async def activity(self) -> Activity:
+        (row,) = await self._server.session.ask(_ACTIVITY)
+        found = Activity(
+            row["connections"], int(row["redo"]), login=Login(row["user"] or Login().user, row["db"])
+        )
+        if self._replication is None:
+            return found
+        state = await self._replication.state()
+        # A following region has no other view to begin on. It keeps answering reads, and `progress` tells the error.
+        stopped = state.has_stopped and self._is_reader
+        return found._replace(
+            lag_s=state.lag_s,
+            silent_s=state.silent_s,
+            silence_reason=state.error,
+            trouble=f"its replication has stopped: {state.error or 'without an error'}" if stopped else "",
+        )
+
+    async def checkpoint(self) -> None:
+        """InnoDB has no such statement. It writes all changed pages while none are allowed."""
+        session, deadline_s = root_session(self._sandbox.folder), self._clock.monotonic() + _CHECKPOINT_S
+        allow = "SET GLOBAL innodb_max_dirty_pages_pct = %s, GLOBAL innodb_max_dirty_pages_pct_lwm = %s"
+        with suppress(SqlError):  # the server has ended
+            if int(await session.value(_REDO)) > _SMALL_REDO_BYTES:
+                (before,) = await session.ask(
+                    "SELECT @@innodb_max_dirty_pages_pct, @@innodb_max_dirty_pages_pct_lwm"
+                )
+                try:
+                    await session.ask(allow, 0, 0)
+                    while (
+                        int(await session.value(_REDO)) > _SMALL_REDO_BYTES
+                        and self._clock.monotonic() < deadline_s
+                    ):
+                        await self._clock.sleep(_POLL_S)
+                finally:
+                    await session.ask(allow, *before.values())
+        session.close()
+
+    async def start_files(self) -> dict[str, bytes]:
+        return {}
+
+    async def stop(self, *, within_s: float) -> None:
+        deadline_s = self._clock.monotonic() + within_s
+        if self._server.is_open:
+            with suppress(EngineError, TimeoutError):
+                async with asyncio.timeout(within_s / 2):
+                    await self._end_sessions()
+                    await self.shipping.hand_out_all()
+        await self._server.stop(deadline_s - self._clock.monotonic())
+
+    async def _end_sessions(self) -> None:
+        """An open transaction, or a lock of a client, would hold up the end."""
+        for row in await self._server.session.ask(f"SELECT id AS id {_CLIENTS}"):
+            with suppress(SqlError):  # the session has ended by itself
+                await self._server.session.ask("KILL %s", row["id"])
+
+    async def dismiss(self, *, within_s: float) -> None:
+        """MySQL has no message for a session that it ends. A follower first repeats what it has received."""
+        if self._replication is not None and self._server.is_open:
+            with suppress(SqlError, TimeoutError):
+                async with asyncio.timeout(within_s):
+                    await self._replication.until_repeated()
+        self.kill()
+
+    def kill(self) -> None:
+        self._server.kill()

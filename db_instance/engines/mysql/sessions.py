@@ -1,0 +1,72 @@
+"""A connection of the instance to a MySQL server. It is opened when needed, and serves one caller at a time."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+import aiomysql
+
+from db_instance.engines.engine import EngineError
+from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.mysql.accounts import ROOT
+from db_instance.engines.mysql.settings import SOCKET
+
+Row = dict[str, Any]
+
+TOO_MANY_CONNECTIONS: Final = 1040
+
+OWN_SESSION: Final = (
+    "SET time_zone = '+00:00', sql_mode = '', max_execution_time = 0, wait_timeout = 31536000"
+)
+"""It overrides what --set has chosen."""
+
+
+class SqlError(EngineError):
+    """`number`: MySQL's; 0 if the server did not answer."""
+
+    def __init__(self, number: int, message: str) -> None:
+        super().__init__(message)
+        self.number = number
+
+
+class SqlSession:
+    def __init__(self, connect: Callable[[], Awaitable[Any]]) -> None:
+        self._connect = connect
+        self._connection: Any = None
+        self._turn = asyncio.Lock()
+
+    async def ask(self, statement: str, *values: object) -> list[Row]:
+        """The rows of the first result; the text may have several statements. Raises SqlError."""
+        async with self._turn:
+            try:
+                self._connection = self._connection or await self._connect()
+                async with self._connection.cursor(aiomysql.DictCursor) as cursor:
+                    await cursor.execute(statement, values or None)
+                    return list(await cursor.fetchall())
+            except (aiomysql.Error, OSError) as error:
+                self.close()
+                number = error.args[0] if isinstance(error, aiomysql.Error) and error.args else 0
+                raise SqlError(number if isinstance(number, int) else 0, str(error)) from error
+            except asyncio.CancelledError:
+                self.close()  # the answer would reach the next caller
+                raise
+
+    async def value(self, expression: str, *values: object) -> Any:
+        return (await self.ask(f"SELECT {expression} AS value", *values))[0]["value"]
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+
+def root_session(folder: LocalFolder) -> SqlSession:
+    """With the instance's own server."""
+
+    async def connect() -> Any:
+        with folder.sockets() as sockets:
+            return await aiomysql.connect(
+                unix_socket=f"{sockets}/{SOCKET}", user=ROOT, autocommit=True, init_command=OWN_SESSION
+            )
+
+    return SqlSession(connect)

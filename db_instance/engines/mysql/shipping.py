@@ -1,0 +1,168 @@
+"""MySQL's binary log between regions. `engine.Shipping` describes the methods.
+
+Positions and partings are sets of GTIDs. A region that becomes the primary takes a new UUID, so its parting is all that it
+has from other UUIDs. Binary logs are kept by their age alone. Commits wait through semi-synchronous replication, in which
+only other regions take part.
+"""
+
+import asyncio
+import ssl
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import aiomysql
+
+from db_instance.engines.mysql import gtids
+from db_instance.engines.mysql.accounts import REPLICA
+from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.process import Mysqld
+from db_instance.engines.mysql.replication import Replication
+from db_instance.engines.mysql.sessions import OWN_SESSION, SqlError, SqlSession
+from runtime.addresses import host_and_port
+from runtime.clock import Clock, until_tick
+from volume.regions import Progress
+
+_MARK: Final = "region"
+_FINAL: Final = "final"
+"""A file on the volume: the GTIDs at the end of the last server, if it has handed them all to its followers."""
+_COMPLETE: Final = "complete"
+"""A file on the volume: a recent `Progress.complete_s`, for a follower that starts while the primary is away."""
+
+_NOTE_S: Final = 60.0
+_ASK_S: Final = 0.5
+_ANSWER_S: Final = 3.0
+_SAMPLES_MAX: Final = 1000
+_POLL_S: Final = 0.02
+
+FOLLOWING: Final = {"plugin_load": "semisync_replica.so", "rpl_semi_sync_replica_enabled": "ON"}
+
+_SENDING: Final = f"""(SELECT count(*) FROM performance_schema.processlist
+  WHERE user = '{REPLICA}' AND command LIKE 'Binlog Dump%' AND state NOT LIKE 'Source has sent all%')"""
+
+
+class BinlogShipping:
+    """`executed_at_rest`: the volume's GTIDs while no server runs."""
+
+    def __init__(
+        self, data: MysqlData, server: Mysqld, executed_at_rest: Callable[[], Awaitable[str]], clock: Clock
+    ) -> None:
+        self._data = data
+        self._server = server
+        self._executed_at_rest = executed_at_rest
+        self._clock = clock
+        self._replication: Replication | None = None
+        self._parts = False
+        self._holds = False
+        self._others: Mapping[str, str] = {}
+        self._samples: deque[tuple[float, str]] = deque(maxlen=_SAMPLES_MAX)
+        """Of a follower: times of the primary's clock, with the primary's GTIDs then."""
+        self._complete_s = 0.0
+
+    @property
+    def leading(self) -> dict[str, str]:
+        """The settings of a server that accepts writes. Any such server may get a follower."""
+        return {
+            "plugin_load": "semisync_source.so",
+            "rpl_semi_sync_source_enabled": "ON" if self._holds else "OFF",
+            "rpl_semi_sync_source_timeout": str(2**32 - 1),
+        }
+
+    async def mark(self) -> str:
+        return await self._data.note(_MARK)
+
+    async def set_mark(self, mark: str, *, parts: bool) -> None:
+        self._parts = parts
+        if await self.mark() != mark:
+            if parts:
+                await self._data.take_new_uuid()
+            await self._data.write_note(_MARK, mark)
+
+    async def can_follow(self, partings: Sequence[str]) -> bool:
+        executed = await self._executed_at_rest() if partings else gtids.NONE
+        return all(gtids.is_within(executed, parting) for parting in partings)
+
+    async def final_position(self) -> str:
+        return await self._data.note(_FINAL)
+
+    async def forget_final_position(self) -> None:
+        """Call this before a server starts."""
+        if await self.final_position():
+            await self._data.write_note(_FINAL, "")
+
+    async def hand_out_all(self) -> None:
+        """Of a primary that ends: refuse further writes, and send the rest of the log. Raises SqlError."""
+        if self._others and self._replication is None:
+            await self._server.session.ask("SET GLOBAL super_read_only = ON")  # it waits for running commits
+            await self._data.write_note(_FINAL, await executed_by(self._server))
+            while await self._server.session.value(_SENDING):
+                await self._clock.sleep(_POLL_S)
+
+    async def hold_commits(self, regions: Sequence[str]) -> None:
+        if self._server.is_open:
+            await self._server.session.ask("SET GLOBAL rpl_semi_sync_source_enabled = %s", int(bool(regions)))
+        self._holds = bool(regions)
+
+    async def keep_log(self, positions: Mapping[str, str]) -> None:
+        self._others = dict(positions)
+
+    async def is_delivered(self, position: str) -> bool:
+        return any(gtids.is_within(position, each) for each in self._others.values() if each)
+
+    async def progress(self, awaits: str) -> Progress:
+        state = await self._replication.state() if self._replication else None
+        executed = await executed_by(self._server)
+        found = Progress(True, executed, reached=bool(awaits) and gtids.is_within(awaits, executed))
+        if state is None:
+            uuid = await self._server.session.value("@@server_uuid") if self._parts else ""
+            return found._replace(parting=uuid and gtids.without(executed, uuid))
+        self._note_complete(executed)
+        self._complete_s = max(self._complete_s, state.applied_s)
+        follows = state.is_connected and not state.has_stopped
+        return found._replace(
+            problem="" if follows else f"receives nothing: {state.error or 'it connects'}",
+            complete_s=self._complete_s,
+            lag_s=state.lag_s if follows else max(0.0, self._clock.now() - self._complete_s),
+        )
+
+    async def watch_primary(self, replication: Replication) -> None:
+        """Of a follower, until cancelled. The log has times only in transactions, so an idle primary is asked for its time."""
+        self._replication, primary = replication, _session_with(replication)
+        self._complete_s = noted_s = float(await self._data.note(_COMPLETE) or 0)
+        try:
+            while True:
+                with suppress(SqlError, TimeoutError):
+                    async with asyncio.timeout(_ANSWER_S):
+                        (row,) = await primary.ask(
+                            "SELECT unix_timestamp(now(6)) AS now_s, @@gtid_executed AS gtids"
+                        )
+                        self._samples.append((float(row["now_s"]), gtids.text_of(row["gtids"])))
+                if self._complete_s > noted_s + _NOTE_S:
+                    await self._data.write_note(_COMPLETE, str(noted_s := self._complete_s))
+                await self._clock.sleep(until_tick(_ASK_S))
+        finally:
+            primary.close()
+
+    def _note_complete(self, executed: str) -> None:
+        while self._samples and gtids.is_within(self._samples[0][1], executed):
+            self._complete_s = max(self._complete_s, self._samples.popleft()[0])
+
+
+async def executed_by(server: Mysqld) -> str:
+    return gtids.text_of(await server.session.value("@@gtid_executed"))
+
+
+def _session_with(source: Replication) -> SqlSession:
+    host, port = host_and_port(source.address)
+    tls = ssl.SSLContext(
+        ssl.PROTOCOL_TLS_CLIENT
+    )  # as replication: encrypted, but the certificate is self-signed
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+
+    async def connect() -> Any:
+        return await aiomysql.connect(
+            host, REPLICA, source.password, port=port, ssl=tls, autocommit=True, init_command=OWN_SESSION
+        )
+
+    return SqlSession(connect)

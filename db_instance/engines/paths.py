@@ -1,0 +1,8 @@
+"""The paths that an engine sees on every machine."""
+
+from typing import Final
+
+VOLUME: Final = "/sixfold/volume"
+DATA: Final = f"{VOLUME}/data"
+LOCAL: Final = "/sixfold/local"
+"""This instance's folder on local disk (local_folder.py)."""

@@ -1,0 +1,100 @@
+"""Runs an engine's programs as the engine's user, in namespaces of their own, and finds their errors in the log."""
+
+import asyncio
+import os
+import re
+import signal
+from collections.abc import Mapping
+from pathlib import Path
+from typing import ClassVar, Final
+
+from db_instance.engines.engine import Ended, EngineError, EngineKilled
+from db_instance.engines.lease_file import LeaseFile
+from db_instance.engines.log_file import EngineLog
+from db_instance.engines.owner import Owner
+from db_instance.engines.paths import LOCAL, VOLUME
+from db_instance.engines.process import EngineProcess
+from db_instance.engines.watchdog import Launch
+from runtime.clock import Clock
+
+_LOG_CHECK_S: Final = 60.0
+
+
+class Sandbox:
+    """`programs`: their folder `bin`. `folder`: the engine's LocalFolder. The other arguments are those of engine.Place."""
+
+    name: ClassVar[str]
+    errors: ClassVar[re.Pattern[str]]
+    """Finds a line of the log that tells a cause."""
+
+    def __init__(
+        self,
+        programs: Path,
+        folder: Path,
+        volume: Path,
+        local: Path,
+        owner: Owner,
+        lease: LeaseFile,
+        device: int,
+    ) -> None:
+        self.log: Final = EngineLog(local / "log" / f"{self.name.lower()}.log")
+        self._programs = programs
+        self._folders = {VOLUME: volume, LOCAL: folder, str(programs.parent): programs.parent}
+        self._root = local / "root"
+        self._root.mkdir(exist_ok=True)
+        self._owner = owner
+        self._lease = lease
+        self._device = device
+
+    async def run(self, script: str) -> None:
+        """Run a shell script to its end. Raises EngineError."""
+        process = await self.launch(script, {})
+        try:
+            status = await asyncio.shield(process.ended)
+        finally:
+            process.kill()
+        if status in (-signal.SIGKILL, 128 + signal.SIGKILL):
+            raise EngineKilled(f"{self.name} was killed before its start")
+        if status != 0:
+            raise EngineError(f"{self.name} cannot start: {self.last_words()}")
+
+    async def launch(self, script: str, more_folders: Mapping[str, Path]) -> EngineProcess:
+        launch = Launch(
+            command=("/bin/sh", "-c", script),
+            environment={"PATH": f"{self._programs}:{os.defpath}", "HOME": LOCAL, "LC_ALL": "C"},
+            uid=self._owner.uid,
+            gid=self._owner.gid,
+            user="sixfold",
+            folders={path: str(folder) for path, folder in {**self._folders, **more_folders}.items()},
+            root=str(self._root),
+            lease=str(self._lease.path),
+            device=self._device,
+            parent=os.getpid(),
+        )
+        self.log.mark()
+        return await EngineProcess.start(launch, self.log.path)
+
+    async def limit_log(self, clock: Clock) -> None:
+        """Until cancelled."""
+        while True:
+            await clock.sleep(_LOG_CHECK_S)
+            await asyncio.to_thread(self.log.limit)
+
+    def last_error(self) -> str:
+        """The last error in the log of the newest program; empty if there is none."""
+        errors = self.errors.findall("\n".join(self.log.last_lines()))
+        return " ".join(errors[-1].split()) if errors else ""
+
+    def last_words(self) -> str:
+        """The line of the log that tells best why the newest program has ended."""
+        return self.last_error() or " ".join(self.log.last_lines()[-2:])
+
+    def why_ended(self, status: int) -> Ended:
+        """`status`: the result of `EngineProcess.ended`."""
+        if status == -signal.SIGKILL:
+            return Ended(128 - status, "its lease ended, or its instance killed it")
+        return Ended(status, f"{self.last_words()} (exit status {status})")
+
+    def did_not_start(self, ended: Ended) -> EngineError:
+        kind = EngineKilled if ended.status == 128 + signal.SIGKILL else EngineError
+        return kind(f"{self.name} did not start: {ended.reason}")

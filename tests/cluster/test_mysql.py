@@ -1,0 +1,158 @@
+"""MySQL on the volume: rights, readers, failover and copies. The tests share one cluster with a reader."""
+
+import os
+import signal
+from datetime import UTC, datetime
+
+import pymysql
+import pytest
+
+from tests.cluster.real_cluster import Cluster
+from volume.database import EngineName
+
+pytestmark = pytest.mark.timeout(300)
+
+_DENIED = (1044, 1142, 1227, 1410, 3879)
+
+
+@pytest.fixture(scope="module")
+def mysql(tmp_path_factory):
+    made = Cluster(tmp_path_factory.mktemp("mysql"), engine=EngineName.MYSQL)
+    try:
+        made.up("--readers", "1", "--set", "innodb-buffer-pool-size=64M")
+        yield made
+    finally:
+        made.down()
+
+
+def _ask(connect, statement):
+    with connect() as connection:
+        return connection.execute(statement).fetchall()
+
+
+def _instance(cluster, role):
+    return next((each for each in cluster.status()["instances"] if each.get("role") == role), {})
+
+
+def _as_root(cluster, instance, *statements):
+    with pymysql.connect(
+        unix_socket=str(cluster.folder.data_dir(instance) / "mysql/run/mysql.sock"), user="root"
+    ) as root:
+        for each in statements:
+            root.query(each)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SET GLOBAL sync_binlog = 0",
+        "SET PERSIST_ONLY sync_binlog = 0",
+        "SET sql_log_bin = 0",
+        "RESET BINARY LOGS AND GTIDS",
+        "STOP REPLICA",
+        "GRANT SUPER ON *.* TO CURRENT_USER",
+        "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO CURRENT_USER",
+        "GRANT SESSION_VARIABLES_ADMIN ON *.* TO CURRENT_USER",
+        "GRANT SYSTEM_USER ON *.* TO CURRENT_USER",
+        "GRANT root@localhost TO CURRENT_USER",
+        "GRANT INSERT ON mysql.* TO CURRENT_USER",
+        "UPDATE mysql.user SET Super_priv = 'Y'",
+        "INSERT INTO mysql.global_grants VALUES ('sixfold', '127.0.0.0/8', 'SYSTEM_USER', 'Y')",
+        "CREATE DEFINER = root@localhost PROCEDURE p() SET GLOBAL sync_binlog = 0",
+        "ALTER USER root@localhost IDENTIFIED BY 'x'",
+        "DROP USER sixfold_replica",
+    ],
+)
+def test_the_administrator_cannot_weaken_commits_or_widen_its_rights(mysql, statement) -> None:
+    with pytest.raises(pymysql.Error) as refusal:
+        _ask(mysql.connect, statement)
+    assert refusal.value.args[0] in _DENIED
+
+
+def test_a_new_user_inherits_the_limits_and_internal_accounts_admit_no_client(mysql) -> None:
+    _ask(mysql.connect, "CREATE USER app")
+    _ask(mysql.connect, "GRANT SELECT, UPDATE ON *.* TO app")
+    with (
+        pymysql.connect(host="127.0.0.1", port=mysql.port, user="app") as app,
+        pytest.raises(pymysql.Error, match="1142"),
+    ):
+        app.query("UPDATE mysql.user SET Super_priv = 'Y'")
+    for user in ("root", "sixfold_replica"):
+        with pytest.raises(pymysql.Error, match="1045"):
+            pymysql.connect(host="127.0.0.1", port=mysql.port, user=user)
+
+
+def test_what_would_lose_rows_is_refused(mysql) -> None:
+    with pytest.raises(pymysql.Error, match="MyISAM is disabled"):
+        _ask(mysql.connect, "CREATE TABLE m (id int) ENGINE = MyISAM")
+    with pytest.raises(pymysql.Error, match="1290"):
+        _ask(mysql.instances_of()[_instance(mysql, "reader")["id"]], "CREATE TABLE r (id int)")
+
+
+def test_a_reader_whose_replication_stops_begins_again(mysql) -> None:
+    _as_root(
+        mysql, _instance(mysql, "writer")["id"], "SET sql_log_bin = 0", "CREATE TABLE main.unseen (id int)"
+    )
+    _ask(mysql.connect, "INSERT INTO unseen VALUES (1)")
+    mysql.until(lambda: "main.unseen" in _instance(mysql, "reader").get("fell_behind", ""))
+    assert mysql.unequal_readers() == []
+
+
+def test_a_killed_writer_loses_nothing_and_copies_take_new_gtids(mysql) -> None:
+    _ask(mysql.connect, "CREATE TABLE t (id int PRIMARY KEY)")
+    _ask(mysql.connect, "INSERT INTO t VALUES (1)")
+    early, uuid = datetime.now(UTC).isoformat(), _ask(mysql.connect, "SELECT @@server_uuid")
+    old = _instance(mysql, "writer")["id"]
+    pid = mysql.pids()[old]
+    _ask(mysql.connect, "INSERT INTO t VALUES (2)")
+    os.kill(pid, signal.SIGKILL)
+    mysql.until(mysql.answers)
+    assert _ask(mysql.connect, "SELECT * FROM t") == [(1,), (2,)]
+    assert _ask(mysql.connect, "SELECT @@server_uuid") == uuid
+
+    mysql.must("backtrack", early)
+    _ask(mysql.connect, "INSERT INTO t VALUES (3)")
+    assert _ask(mysql.connect, "SELECT * FROM t") == [(1,), (3,)]
+    assert _ask(mysql.connect, "SELECT @@server_uuid") != uuid
+    assert mysql.unequal_readers() == []
+    assert mysql.damage() == []
+
+
+@pytest.mark.long
+def test_a_clone_has_its_own_uuid_and_runs_no_events(mysql) -> None:
+    mysql.must("clone", "dev")
+    (source,), (clone,) = (
+        _ask(each, "SELECT @@server_uuid, @@event_scheduler")
+        for each in (mysql.connect, mysql.writer_of("dev"))
+    )
+    assert (source[1], clone[1]) == ("ON", "OFF") and source[0] != clone[0]
+    mysql.must("delete", "dev")
+
+
+@pytest.mark.long
+def test_a_reader_goes_on_with_the_next_writer(mysql) -> None:
+    _ask(mysql.connect, "CREATE TABLE f (id int PRIMARY KEY)")
+    to = _instance(mysql, "reader")["id"]
+    mysql.must("add-reader")
+    with mysql.instances_of()["db3"]() as session:
+        mysql.must("failover", "--to", to)
+        _ask(mysql.connect, "INSERT INTO f VALUES (1)")
+        mysql.until(
+            lambda: (
+                session.execute("SHOW TABLES LIKE 'f'").fetchall()
+                and session.execute("SELECT * FROM f").fetchall()
+            )
+        )
+    mysql.must("remove-reader", "db3")
+
+
+@pytest.mark.long
+def test_a_cluster_starts_without_its_first_names(mysql) -> None:
+    """This one comes last: it leaves the cluster without them."""
+    mysql.must(
+        "sql", "CREATE DATABASE shop; DROP DATABASE main; RENAME USER CURRENT_USER TO boss@'127.0.0.0/8'"
+    )
+    mysql.down()
+    mysql.up()
+    found = mysql.must("sql", "SELECT current_user(), database()")
+    assert "boss@" in found and "shop" in found

@@ -1,0 +1,63 @@
+"""MySQL on a plain folder: settings, and clients from beyond loopback."""
+
+import asyncio
+import ssl
+from dataclasses import replace
+
+import pymysql
+import pytest
+
+from db_instance.engines.certificate import self_signed
+from db_instance.engines.engine import EngineError
+from db_instance.engines.mysql.binaries import check_settings, find_binaries
+from db_instance.engines.mysql.server import Mysql
+from runtime.clock import RealClock
+from tests.cluster.engine_host import EngineHost, nothing
+from tests.harness.own_network import OTHER_ADDRESS, own_network
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "words"),
+    [
+        ("work_mem", "3", "unknown variable 'work_mem=3'"),
+        ("max_connections", "many", "max_connections"),
+        ("innodb_buffer_pool_size", "lots", "innodb.buffer.pool.size"),
+        ("sql_mode", "nonsense", "nonsense"),
+        ("sync-binlog", "0", "relies on sync_binlog=1"),
+    ],
+)
+def test_a_wrong_setting_is_refused_before_any_start(name, value, words) -> None:
+    with pytest.raises(EngineError, match=words):
+        check_settings(find_binaries(None), {name: value})
+
+
+async def test_beyond_loopback_a_password_and_tls_are_needed(tmp_path) -> None:
+    key, certificate, password = tmp_path / "own.key", tmp_path / "own.crt", "it's a \\ secret;"
+    for file, content in zip((key, certificate), self_signed(), strict=True):
+        file.write_bytes(content)
+    tls = ssl.create_default_context(cafile=certificate)
+    tls.check_hostname = False
+    with own_network():
+        async with EngineHost(tmp_path, addresses=("127.0.0.1", OTHER_ADDRESS)) as host:
+            settings = {"ssl_cert": str(certificate), "ssl_key": str(key)}
+            place = replace(host.place, password=password)
+            host.engine = engine = Mysql(place, find_binaries(None), settings, RealClock())
+            await engine.initialise()
+            await engine.start(nothing)
+            await engine.ready()
+
+            async def log_in(**options) -> None:
+                pymysql.connect(host=OTHER_ADDRESS, port=host.port, user="sixfold", **options).close()
+                await asyncio.sleep(0)  # the lease is renewed
+
+            await log_in(password=password, ssl=tls)
+            for wrong in (
+                {"password": password, "ssl_disabled": True},
+                {"password": "guess", "ssl": tls},
+                {"ssl": tls},
+            ):
+                with pytest.raises(pymysql.OperationalError, match="1045"):
+                    await log_in(**wrong)
+    assert "secret" not in (host.local / "log/mysql.log").read_text()

@@ -1,0 +1,107 @@
+"""MySQL's binary log is never committed ahead of its redo, and no commit has a part of a page of 16 KiB."""
+
+import stat
+
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from db_instance.engines.mysql.file_names import FILE_NAMES
+from db_instance.files import ROOT, FileSystem
+from tests.unit.files.volume_in_memory import VolumeInMemory, WholeVolume
+
+KIB = 1024
+
+
+class Data:
+    """A data directory with two redo files, a binary log and a table."""
+
+    def __init__(self) -> None:
+        self.volume = VolumeInMemory()
+        self.files = self.open(self.volume)
+        self.do(self.files.names.format, 0, 0)
+        folder = self.create(ROOT, b"#innodb_redo", stat.S_IFDIR)
+        self.redo = [self.create(folder, name) for name in (b"#ib_redo1", b"#ib_redo2")]
+        self.binlog, self.table = self.create(ROOT, b"binlog.000001"), self.create(ROOT, b"t.ibd")
+        self.volume.commit_all(self.files.metadata())
+
+    def open(self, pages) -> FileSystem:
+        return FileSystem(pages, lambda: 0, lambda: self.volume.lsn, FILE_NAMES)
+
+    def do(self, operation, *arguments):
+        return self.volume.call(self.files, lambda: operation(*arguments))
+
+    def create(self, parent: int, name: bytes, kind: int = stat.S_IFREG) -> int:
+        ino = self.do(self.files.names.create, parent, name, kind | 0o700, 0, 0)
+        self.files.note_name(parent, name, ino)
+        return ino
+
+    def append(self, ino: int, size: int) -> None:
+        self.do(self.files.write, ino, self.files.attributes(ino).size, b"x" * size)
+
+    def after_crash(self) -> FileSystem:
+        return self.open(WholeVolume(self.volume.stored))
+
+
+_STEPS = st.one_of(
+    st.tuples(st.just("transaction"), st.sampled_from([0, 1]), st.sampled_from([512, 20 * KIB, 2500 * KIB])),
+    st.tuples(st.sampled_from(["fsync", "flush"])),
+    st.tuples(st.just("commit"), st.integers(0, 3)),
+)
+
+
+@settings(max_examples=40)
+@given(st.lists(_STEPS, max_size=10))
+@example([("transaction", 0, 2500 * KIB), ("flush",)])
+@example([("transaction", 0, 512), ("flush",), ("transaction", 1, 512), ("fsync",), ("commit", 0)])
+def test_no_commit_has_a_transaction_in_the_binary_log_without_its_redo(steps) -> None:
+    data, syncs, redo_needed = Data(), [], []
+
+    def check() -> None:
+        files = data.after_crash()
+        if transactions := files.attributes(data.binlog).size // 100:
+            for ino, size in redo_needed[transactions - 1].items():
+                assert files.attributes(ino).size >= size
+
+    data.volume.after_commit = check
+    for name, *values in steps:
+        if name == "transaction":
+            data.append(data.redo[values[0]], values[1])
+            redo_needed.append({ino: data.files.attributes(ino).size for ino in data.redo})
+            data.append(data.binlog, 100)
+            data.files.write_ended(data.binlog)
+        elif name != "commit":
+            syncs.append(data.files.sync(data.binlog, own=name == "fsync"))
+        elif syncs and (pages := (sync := syncs[values[0] % len(syncs)]).take()):
+            sync.committed(data.volume.commit(pages))
+    for sync in syncs:
+        data.volume.commit_all(sync)
+
+
+def test_one_commit_serves_both_logs_and_a_sync_of_the_redo_waits_for_it() -> None:
+    data = Data()
+    data.append(data.redo[0], 512)
+    data.append(data.binlog, 100)
+    assert data.volume.commit_all(data.files.sync(data.binlog, own=True)) == 1
+    for ino, size in ((data.redo[0], 512), (data.binlog, 100)):
+        data.do(data.files.write, ino, 0, b"y" * size)  # no size changes, so this commit has no metadata
+    data.volume.commit_all(data.files.sync(data.binlog, own=True, data_only=True))
+    of_redo = data.files.sync(data.redo[0], own=True, data_only=True)
+    assert (of_redo.take(), of_redo.lsn) == (None, data.volume.lsn)
+    assert data.after_crash().read(data.redo[0], 0, KIB) == b"y" * 512
+
+
+def test_portions_of_a_large_sync_end_between_pages() -> None:
+    data = Data()
+    data.append(data.table, 300 * 16 * KIB)
+    data.volume.commit_all(data.files.sync(data.table, own=True))
+    data.do(data.files.write, data.table, 0, b"y" * 8 * KIB)  # a compressed page shifts all portions
+    data.do(data.files.write, data.table, 16 * KIB, b"y" * 299 * 16 * KIB)
+
+    def check() -> None:
+        content = data.after_crash().read(data.table, 0, 300 * 16 * KIB)
+        assert all(
+            content[at] == content[at + 16 * KIB - 1] for at in range(16 * KIB, len(content), 16 * KIB)
+        )
+
+    data.volume.after_commit = check
+    assert data.volume.commit_all(data.files.sync(data.table, own=True)) > 1
