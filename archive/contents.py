@@ -13,6 +13,7 @@ other goes on from there.
 from dataclasses import dataclass, replace
 from typing import Final
 
+from volume.database import EngineName
 from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.limits import MIB
 from volume.timeline import Timeline
@@ -43,7 +44,7 @@ class Facts:
 
     segment_size: int
     window_s: int = 0
-    engine: str = "postgres"
+    engine: EngineName = EngineName.POSTGRES
     settings: tuple[str, ...] = ()
     """The engine's, each NAME=VALUE."""
     locale: str = ""

@@ -17,6 +17,7 @@ from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
 from control_plane.decisions.kept_history import is_pending
 from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment, Instance
 from control_plane.decisions.restoring import give_name
+from control_plane.decisions.rules import check_free
 from control_plane.failover import Failover
 from control_plane.forks import Forks
 from control_plane.machines import Machines, start_instance
@@ -24,6 +25,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
+from volume.database import EngineName
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -117,10 +119,19 @@ class Clusters:
 
     async def create(self, source: str, name: str, bound: Bound | None) -> tuple[Landing, Instance]:
         """Make a cluster that begins as the source is, or was. Its volume gets the name together with its writer."""
-        if any(each.name == name for each in await self._metadata.volumes()):
-            raise InvalidRequest(f"copy {source}: {name!r} is already the name of a cluster or snapshot")
+        check_free(await self._metadata.state(), name, f"copy {source}")
+        landing = await self.forks.fork(source, name + UNFINISHED, bound)
+        return landing, await self._begin(name)
+
+    async def create_empty(self, name: str, engine: EngineName) -> Instance:
+        """Make a cluster whose first writer makes a new database."""
+        for taken in (name, name + UNFINISHED):
+            check_free(await self._metadata.state(), taken, "create")
+        await self.forks.make_empty(name + UNFINISHED, engine)
+        return await self._begin(name)
+
+    async def _begin(self, name: str) -> Instance:
         fork = name + UNFINISHED
-        landing = await self.forks.fork(source, fork, bound)
         try:
             instance = await start_instance(self._metadata, self._machines, name, fork=fork)
         except VolumeError:
@@ -128,7 +139,7 @@ class Clusters:
                 await self._metadata.delete_volume(fork)
             raise
         self.wake()
-        return landing, instance
+        return instance
 
     async def adopt_restored(self, name: str) -> None:
         """Make a cluster of the volume that a restore has prepared. The first cluster has its instances already."""

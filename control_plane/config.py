@@ -9,6 +9,7 @@ from control_plane.decisions.membership import Patience
 from control_plane.decisions.model import Instance, Node, NodeId
 from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
+from volume.database import EngineName
 from volume.limits import SEGMENT_SIZE_BYTES
 
 
@@ -27,6 +28,8 @@ class Config:
     reader_endpoint: str | None
     """Where the endpoints' process listens for clients that read, if there is one."""
     awaits_restore: bool = False
+    engine: EngineName = EngineName.POSTGRES
+    """Of the first cluster. A local cluster has it in cluster.json."""
 
 
 def parse(words: Sequence[str] | None = None) -> Config:
@@ -48,7 +51,14 @@ def parse(words: Sequence[str] | None = None) -> Config:
         action="append",
         default=[],
         metavar="ID,AZ,HOST:PORT,HOST:PORT",
-        help="a db instance: where it listens for the cluster, and where its PostgreSQL does",
+        help="a db instance: where it listens for the cluster, and where its engine does",
+    )
+    parser.add_argument(
+        "--engine",
+        type=EngineName,
+        choices=list(EngineName),
+        default=EngineName.POSTGRES,
+        help="of the first cluster, when its volume is made (default %(default)s)",
     )
     parser.add_argument("--segment-size", type=int, default=SEGMENT_SIZE_BYTES, metavar="BYTES")
     parser.add_argument(
@@ -75,7 +85,15 @@ def parse(words: Sequence[str] | None = None) -> Config:
 def instance_of(process: ProcessSpec) -> Instance:
     """A db instance of the local cluster, as the metadata store keeps it."""
     assert process.role == "instance"
-    return Instance(process.id, process.az, process.address, process.sql, process.tier, process.cluster)
+    return Instance(
+        process.id,
+        process.az,
+        process.address,
+        process.sql,
+        process.tier,
+        process.cluster,
+        engine=process.engine,
+    )
 
 
 def _node(text: str) -> Node:

@@ -1,4 +1,4 @@
-"""Makes a volume that begins as another one is, or was.
+"""Makes a volume that begins as another one is, or was; or one that begins empty.
 
 First the source's segments pin the moment. Then the fork is recorded in the metadata. From then on its segments are made
 like those of any volume (volumes.py), and each step may be repeated. The fork can be opened once four of six segments of
@@ -23,8 +23,10 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.points import Points
 from control_plane.volumes import Volumes
 from runtime.events import get_logger
-from volume.errors import LsnCollected, QuorumLost
-from volume.ids import Epoch
+from volume.database import EngineName
+from volume.errors import LsnCollected, QuorumLost, VolumeError
+from volume.ids import Epoch, GroupId
+from volume.limits import SEGMENT_SIZE_BYTES
 from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.forks")
@@ -65,6 +67,16 @@ class Forks:
         events.info("volume.forked", volume=name, source=source, lsn=origin.lsn, epoch=forked.epoch)
         await self._make(forked)
         return landing
+
+    async def make_empty(self, name: str, engine: EngineName) -> None:
+        """Make a volume without data, with the segment size of the oldest one. Raises QuorumLost."""
+        size = next((each.segment_size for each in await self._metadata.volumes()), SEGMENT_SIZE_BYTES)
+        volume = await self._metadata.create_volume(name, size, engine)
+        try:
+            await self._volumes.add_group(name, GroupId(0), volume.epoch)
+        except VolumeError:
+            await self._metadata.delete_volume(name)
+            raise
 
     async def _volume_at(self, source: str, bound: Bound | None) -> PlacedVolume:
         """The volume that the cluster `source` used at the time of the bound."""

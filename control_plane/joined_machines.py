@@ -88,6 +88,7 @@ class JoinedMachines:
                 sql=each.sql,
                 tier=each.tier,
                 cluster=each.cluster,
+                engine=each.engine,
             )
         return reply
 

@@ -51,7 +51,8 @@ async def start_instance(
 ) -> Instance:
     """Place an instance, record it, and then start it. `fork`: the volume that becomes this new cluster in the same step."""
     async with machines.placing:
-        wish = Instance("", az, "", tier=tier, cluster=cluster)
+        engine = (await metadata.state()).engine_of(fork or cluster)
+        wish = Instance("", az, "", tier=tier, cluster=cluster, engine=engine)
         try:
             placed, endpoints = machines.place(wish, await metadata.instances(), await metadata.endpoints())
         except LocalClusterError as error:

@@ -26,7 +26,7 @@ class OwnMachine(LocalProcesses):
         check_zone(spec, wish.az or None)
         faulty = {process.az for process in spec.processes if process.wanted is not Wanted.RUNNING}
         process = next_instance(
-            spec, wish.az or emptiest_zone(spec, "instance", faulty), wish.tier, wish.cluster
+            spec, wish.az or emptiest_zone(spec, "instance", faulty), wish.tier, wish.cluster, wish.engine
         )
         return replace(instance_of(process), machine="own"), endpoints_of(
             spec.with_process(process), wish.cluster
@@ -34,7 +34,9 @@ class OwnMachine(LocalProcesses):
 
     def start(self, instance: Instance) -> None:
         if not self.has("instance", instance.id):
-            self.add(next_instance(self.spec(), instance.az, instance.tier, instance.cluster))
+            self.add(
+                next_instance(self.spec(), instance.az, instance.tier, instance.cluster, instance.engine)
+            )
 
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
         raise InvalidRequest("this cluster listens on loopback, so no other machine can join it")

@@ -131,6 +131,7 @@ class ControlServer:
             request.sql,
             request.tier,
             request.cluster or MAIN_VOLUME,
+            engine=(await self._metadata.state()).engine_of(request.cluster or MAIN_VOLUME),
         )
         if added.tier > TIER_LAST:
             raise InvalidRequest(f"add {added.id} in tier {added.tier}: the last one is {TIER_LAST}")
@@ -255,6 +256,7 @@ class ControlServer:
             trouble=self._clusters.trouble_of(cluster),
         )
         status = describe(view)
+        status.engine = (await self._metadata.state()).engine_of(cluster)
         reports = (seen.report for seen in view.node_reports.values())
         if restore := restore_status(await self._metadata.state(), cluster, reports):
             status.restore.CopyFrom(restore)

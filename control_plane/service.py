@@ -4,6 +4,7 @@ import asyncio
 import random
 import sqlite3
 import sys
+from dataclasses import replace
 from typing import Any
 
 from prometheus_client import CollectorRegistry
@@ -41,8 +42,10 @@ from runtime.clock import RealClock
 from runtime.keyring import Keyring
 from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
+from volume.database import EngineName
 from volume.endpoint import READER_ENDPOINT, Endpoint
 from volume.errors import VolumeError
+from volume.ids import MAIN_VOLUME
 
 log = events.get_logger("control")
 
@@ -55,12 +58,12 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     for instance in await metadata.instances():
         if instance.machine:
             machines.start(instance)
-    cluster, segment_size = await _record_processes(config, folder, metadata)
+    cluster, segment_size, engine = await _record_processes(config, folder, metadata)
 
     transport = SocketTransport()
     agents = Agents(transport)
     observer = Observer(agents, metadata, clock, config.replace_after_s)
-    volumes = Volumes(metadata, agents, observer, clock)
+    volumes = Volumes(metadata, agents, observer, clock, engine)
     patience = Patience(unreachable_s=config.replace_after_s)
     repairs = Repairs(metadata, agents, observer, clock, patience, volumes.is_asking)
     registry = CollectorRegistry()
@@ -121,7 +124,7 @@ def _facts(folder: ClusterFolder | None) -> Facts:
         spec = folder.load() if folder else None
     except (OSError, LocalClusterError) as error:
         raise VolumeError(str(error)) from error
-    return Facts(0, settings=spec.settings, locale=spec.locale) if spec else Facts(0)
+    return Facts(0, engine=spec.engine, settings=spec.settings, locale=spec.locale) if spec else Facts(0)
 
 
 async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) -> int:
@@ -134,13 +137,15 @@ async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) 
 
 async def _record_processes(
     config: Config, folder: ClusterFolder | None, metadata: Metadata
-) -> tuple[str, int]:
-    """Record the nodes and instances that were configured. Returns the cluster's name and segment size."""
-    nodes, instances = list(config.nodes), list(config.instances)
+) -> tuple[str, int, EngineName]:
+    """Record the nodes and instances that were configured. Returns the first cluster's name, segment size and engine."""
+    state = await metadata.state()
+    engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
+    nodes, instances = list(config.nodes), [replace(each, engine=engine) for each in config.instances]
     name, segment_size = config.id, config.segment_size
     if folder is not None:
         spec = folder.load()
-        name, segment_size = spec.name, spec.segment_size
+        name, segment_size, engine = spec.name, spec.segment_size, spec.engine
         for each in spec.processes:
             if each.role == "storage":
                 nodes.append(Node(NodeId(each.id), each.az, each.address))
@@ -151,7 +156,7 @@ async def _record_processes(
     if config.reader_endpoint:
         await metadata.put_endpoint(Endpoint(READER_ENDPOINT, config.reader_endpoint))
     await metadata.put_nodes(nodes, instances)
-    return name, segment_size
+    return name, segment_size, engine
 
 
 def run(config: Config, nursery: Nursery | None) -> int:

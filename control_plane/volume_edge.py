@@ -13,6 +13,8 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
+from volume.database import engine_called
+from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, Lsn
 from volume.quorum import WRITE_QUORUM
 
@@ -29,7 +31,15 @@ class VolumeEdge:
         return pb.ForkVolumeReply(landed=_landed(landing))
 
     async def create_cluster(self, request: pb.CreateClusterRequest) -> pb.CreateClusterReply:
-        landing, instance = await uninterrupted(self._clusters.create(*_checked(request.fork)))
+        fork, engine = request.fork, engine_called(request.engine) if request.engine else None
+        if engine and not fork.volume and _bound(fork.at) is None:
+            check_name(fork.name, "create")
+            instance = await uninterrupted(self._clusters.create_empty(fork.name, engine))
+            return pb.CreateClusterReply(instance=instance.id)
+        source, name, bound = _checked(fork)
+        if engine not in (None, found := (await self._metadata.volume(source)).engine):
+            raise InvalidRequest(f"copy {source}: a copy has the engine of its source, here {found.label}")
+        landing, instance = await uninterrupted(self._clusters.create(source, name, bound))
         return pb.CreateClusterReply(landed=_landed(landing), instance=instance.id)
 
     async def find_point(self, request: pb.FindPointRequest) -> pb.FindPointReply:
@@ -95,6 +105,7 @@ def facts_of(
     shared_bytes = sum(report.shared_bytes for report in own)
     return pb.VolumeFacts(
         name=volume.name,
+        engine=volume.engine,
         source=next((each.name for each in volumes if each.id == source), ""),
         window_s=volume.window_s,
         readable_since_s=math.ceil(time_of(forkable_from(volume, own), moments) or 0),

@@ -18,6 +18,7 @@ from control_plane.observer import Observer
 from control_plane.windows import Windows
 from runtime.clock import Clock
 from runtime.events import get_logger
+from volume.database import EngineName
 from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.limits import LEASE_S
@@ -40,12 +41,20 @@ CREATE_AT_ONCE_MAX: Final = 64
 
 
 class Volumes:
-    def __init__(self, metadata: Metadata, agents: Agents, observer: Observer, clock: Clock) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        agents: Agents,
+        observer: Observer,
+        clock: Clock,
+        first_engine: EngineName = EngineName.POSTGRES,
+    ) -> None:
         self.windows: Final = Windows(metadata, agents, observer, clock)
         self._metadata = metadata
         self._agents = agents
         self._observer = observer
         self._clock = clock
+        self._first_engine = first_engine
         self._unmade_since_s: dict[VolumeId, float] = {}
         """When each fork was first seen that lacks segments, and so cannot be opened."""
         self._leases: dict[VolumeId, float] = {}
@@ -101,7 +110,7 @@ class Volumes:
         """Create the first cluster's volume once there are enough nodes for its first group."""
         if any(volume.name == MAIN_VOLUME and volume.groups for volume in await self._metadata.volumes()):
             return
-        volume = await self._metadata.create_volume(MAIN_VOLUME, segment_size)
+        volume = await self._metadata.create_volume(MAIN_VOLUME, segment_size, self._first_engine)
         soon = self._clock.monotonic() - self._started_s < FIRST_NODES_S
         if soon and len(self._observer.answering()) < COPIES:
             return

@@ -5,6 +5,8 @@ A PostgreSQL client cancels through a new connection, with a secret key of its s
 - A plain request goes to every instance that has a session. An instance ignores a key that it does not know.
 - A request inside TLS looks like any new connection, and cannot be copied. So the relay guesses: while a client's machine
   waits for an answer inside TLS, its new connections go to the instance that owes the answer. A wrong guess cancels nothing.
+
+A MySQL client logs in through a new connection, and sends KILL QUERY. So the relay guesses for every MySQL session.
 """
 
 import struct
@@ -39,13 +41,20 @@ class Opening:
 
     def __init__(self) -> None:
         self.is_over = False
-        self.is_encrypted = False
+        self.hides_cancelling = False
+        """The client's requests to cancel look like any new connection."""
         self.cancel_request = b""
         self._held = b""
+        self._has_begun = False
+
+    def on_server_data(self) -> None:
+        """Only MySQL's server speaks first. Nothing that its client sends is examined."""
+        if not self._has_begun:
+            self.is_over = self.hides_cancelling = True
 
     def receive(self, data: bytes) -> bytes:
         """Return the bytes for the instance. A cancel request is held back, and so is what may become one."""
-        data = self._held + data
+        data, self._has_begun = self._held + data, True
         at = 0
         while data.startswith(_ASKS_FOR_ENCRYPTION, at):
             at += _HEAD.size
@@ -54,7 +63,7 @@ class Opening:
             return data[:at]
         size, code = _HEAD.unpack_from(self._held)
         if code != _CANCEL or size not in _CANCEL_SIZES:
-            self.is_over, self.is_encrypted, self._held = True, data.startswith(_TLS_HANDSHAKE, at), b""
+            self.is_over, self.hides_cancelling, self._held = True, data.startswith(_TLS_HANDSHAKE, at), b""
             return data
         if len(self._held) >= size:
             self.is_over, self.cancel_request = True, self._held[:size]
@@ -63,7 +72,7 @@ class Opening:
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """An encrypted connection of a client."""
+    """A connection of a client that hides its requests to cancel."""
 
     instance: str
     waited_s: float

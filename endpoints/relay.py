@@ -113,6 +113,8 @@ class _Client(_Half):
         self._relay.on_client(self)
 
     def data_received(self, data: bytes) -> None:
+        if not self.opening.is_over and self._other is not None and self._other._heard_s:
+            self.opening.on_server_data()
         if not self.opening.is_over:
             data = self.opening.receive(data)
             if self.opening.cancel_request:
@@ -203,7 +205,7 @@ class Relay:
         sessions = [
             Session(each.target.id, each.waited_s(now_s))
             for each in self._clients[client.host]
-            if each.opening.is_encrypted and each.target
+            if each.opening.hides_cancelling and each.target
         ]
         return awaited_first(self._choose(self.connections), sessions)
 

@@ -19,6 +19,7 @@ from runtime import events, lifecycle
 from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.socket_transport import SocketTransport
+from volume.database import EngineName, engine_called
 from volume.errors import VolumeError
 
 
@@ -32,7 +33,7 @@ async def _obey(given: argparse.Namespace, local: LocalProcesses) -> None:
             )
         try:
             reply = await CONTROL.ask(transport, given.control, report, pb.ReportMachineReply)
-            wanted = {_process(each, given.options) for each in reply.wanted}
+            wanted = {_process(each, given.options, given.engine) for each in reply.wanted}
             for process in set(local.spec().instances) - wanted:
                 await local.remove(process.id)
             for process in wanted - set(local.spec().instances):
@@ -44,12 +45,27 @@ async def _obey(given: argparse.Namespace, local: LocalProcesses) -> None:
             await asyncio.sleep(random.uniform(0.5, 1.0))
 
 
-def _process(wanted: pb.AddInstanceRequest, options: list[str]) -> ProcessSpec:
+def _process(wanted: pb.AddInstanceRequest, options: list[str], options_engine: EngineName) -> ProcessSpec:
+    if (engine := engine_called(wanted.engine)) is not options_engine:
+        options = _without_settings(options)
     host, port = host_and_port(wanted.address)
     addresses = wanted.address, f"{host}:{port + 1}", wanted.sql
     return ProcessSpec(
-        wanted.instance, "instance", wanted.az, *addresses, wanted.tier, wanted.cluster, tuple(options)
+        wanted.instance,
+        "instance",
+        wanted.az,
+        *addresses,
+        wanted.tier,
+        wanted.cluster,
+        tuple(options),
+        engine=engine,
     )
+
+
+def _without_settings(options: list[str]) -> list[str]:
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--set", "--locale")
+    return parser.parse_known_args(options)[1]
 
 
 async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
@@ -76,6 +92,13 @@ def main() -> int:
     parser.add_argument("--host", required=True, help="the IP address at which its instances listen")
     parser.add_argument("--dir", required=True, type=Path, help="a folder of its own")
     parser.add_argument("--control", required=True, type=address_argument, metavar="HOST:PORT")
+    parser.add_argument(
+        "--engine",
+        type=EngineName,
+        choices=list(EngineName),
+        default=EngineName.POSTGRES,
+        help="only instances of this engine get --set and --locale (default %(default)s)",
+    )
     parser.add_argument("options", nargs="*", help="after --: more words for each instance, such as --set")
     given = parser.parse_args()
     if (folder := ClusterFolder(given.dir)).exists() and folder.load().of_role("storage"):

@@ -22,11 +22,12 @@ from typing import Any, Final
 
 from launcher.plan import Wanted
 from runtime.installation import module_name
+from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
-FORMAT: Final = 3
-"""Format 2 has no locale, no size of the local cache, and no endpoints of clones."""
+FORMAT: Final = 4
+"""Format 3 knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
 
 AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: the first cluster comes from a backup."""
@@ -62,6 +63,8 @@ class ProcessSpec:
     wanted: Wanted = Wanted.RUNNING
     endpoint: str = ""
     """Instances of clones only: the clone's cluster endpoint, if it is on this machine."""
+    engine: EngineName = EngineName.POSTGRES
+    """Instances only: that of the instance's cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +78,15 @@ class ClusterSpec:
     postgres: str = ""
     """The folder of PostgreSQL's binaries; empty: those that come with Sixfold."""
     settings: tuple[str, ...] = ()
-    """PostgreSQL's settings for every instance. Each is NAME=VALUE."""
+    """The settings for every instance of `engine`. Each is NAME=VALUE."""
     locale: str = ""
     """What `up --locale` has chosen when the cluster was made."""
     local_cache_mib: int | None = None
     """What `up --local-cache` has chosen for every instance; None: the default."""
+    engine: EngineName = EngineName.POSTGRES
+    """Of the first cluster. `settings` and `locale` are only for instances of this engine."""
+    mysql: str = ""
+    """The folder of MySQL's binaries; empty: those that Sixfold fetches."""
 
     def process(self, id: str) -> ProcessSpec:
         return next(process for process in self.processes if process.id == id)
@@ -109,6 +116,15 @@ class ClusterSpec:
 
     def instances_of(self, cluster: str) -> tuple[ProcessSpec, ...]:
         return tuple(process for process in self.instances if process.cluster == cluster)
+
+    def engine_of(self, cluster: str) -> EngineName:
+        return next((process.engine for process in self.instances_of(cluster)), self.engine)
+
+    def with_engine(self, engine: EngineName) -> "ClusterSpec":
+        """The first cluster gets this engine. It must not have a volume yet."""
+        first = self.instances_of(MAIN_VOLUME)
+        changed = (replace(each, engine=engine) if each in first else each for each in self.processes)
+        return replace(self, engine=engine, processes=tuple(changed))
 
     def endpoint_of(self, cluster: str) -> str:
         """Where the cluster's writer listens. Raises LocalClusterError if there is no cluster of this name."""
@@ -143,7 +159,7 @@ class ClusterSpec:
         """Raises LocalClusterError unless the text is what `to_json` writes."""
         try:
             found = json.loads(text)
-            if found["format"] not in (2, FORMAT):
+            if found["format"] not in (2, 3, FORMAT):
                 raise LocalClusterError(
                     f"this cluster was made by another release (format {found['format']}, known is {FORMAT}):"
                     " choose another folder with --dir"
@@ -161,6 +177,8 @@ class ClusterSpec:
                 tuple(str(setting) for setting in found["settings"]),
                 str(found.get("locale", "")),
                 None if (mib := found.get("local_cache_mib")) is None else int(mib),
+                EngineName(found.get("engine", EngineName.POSTGRES)),
+                str(found.get("mysql", "")),
             )
         except (KeyError, TypeError, ValueError) as error:
             raise LocalClusterError(f"cluster.json is damaged: {type(error).__name__}: {error}") from error
@@ -172,7 +190,8 @@ def _process_from(found: dict[str, Any]) -> ProcessSpec:
     wanted, options = Wanted(found["wanted"]), tuple(str(option) for option in found["options"])
     if "endpoint" not in found and found.get("cluster", MAIN_VOLUME) != MAIN_VOLUME:  # format 2
         found["endpoint"] = re.sub(r"\d+:", "1:", found["sql"])
-    return ProcessSpec(**{**found, "wanted": wanted, "options": options})
+    engine = EngineName(found.get("engine", EngineName.POSTGRES))
+    return ProcessSpec(**{**found, "wanted": wanted, "options": options, "engine": engine})
 
 
 class ClusterFolder:
@@ -253,12 +272,20 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
             words += ["--sql", process.sql]
             words += ["--endpoint", endpoint] if (endpoint := spec.endpoint_of(process.cluster)) else []
             words += ["--volume", process.cluster]
-            words += ["--postgres", spec.postgres] if spec.postgres else []
-            words += ["--locale", spec.locale] if spec.locale else []
             if spec.local_cache_mib is not None:
                 words += ["--local-cache-mib", str(spec.local_cache_mib)]
-            for setting in spec.settings:
-                words += ["--set", setting]
+            words += _engine_words(spec, process.engine)
         case "control":
             words += ["--local-cluster", str(folder.path)]
     return [*words, *process.options]
+
+
+def _engine_words(spec: ClusterSpec, engine: EngineName) -> list[str]:
+    if engine is EngineName.MYSQL:
+        words = ["--engine", str(engine), *(["--mysql", spec.mysql] if spec.mysql else [])]
+    else:
+        words = ["--postgres", spec.postgres] if spec.postgres else []
+    if engine is spec.engine:
+        words += ["--locale", spec.locale] if spec.locale else []
+        words += [word for setting in spec.settings for word in ("--set", setting)]
+    return words

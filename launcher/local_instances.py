@@ -7,6 +7,7 @@ from collections.abc import Collection
 from typing import Final
 
 from launcher.local_cluster import ClusterSpec, LocalClusterError, ProcessSpec
+from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
@@ -15,14 +16,32 @@ CLONES_MAX: Final = 254
 
 
 def next_instance(
-    spec: ClusterSpec, az: str, tier: int = TIER_USUAL, cluster: str = MAIN_VOLUME
+    spec: ClusterSpec,
+    az: str,
+    tier: int = TIER_USUAL,
+    cluster: str = MAIN_VOLUME,
+    engine: EngineName | None = None,
 ) -> ProcessSpec:
-    """One more instance of a cluster, with the first free name. Raises LocalClusterError if the cluster is full."""
+    """One more instance of a cluster, with the first free name. Raises LocalClusterError if the cluster is full.
+
+    `engine`: by default that of the cluster.
+    """
     number, id = next_name(cluster, {process.id for process in spec.instances})
     network = f"127.0.{_network_of(spec, cluster)}"
     address, metrics, sql = (f"{network}.{10 + number}:{spec.base_port + offset}" for offset in (20, 40, 0))
     endpoint = "" if cluster == MAIN_VOLUME else f"{network}.1:{spec.base_port}"
-    return ProcessSpec(id, "instance", az, address, metrics, sql, tier, cluster, endpoint=endpoint)
+    return ProcessSpec(
+        id,
+        "instance",
+        az,
+        address,
+        metrics,
+        sql,
+        tier,
+        cluster,
+        endpoint=endpoint,
+        engine=engine or spec.engine_of(cluster),
+    )
 
 
 def next_name(cluster: str, taken: Collection[str]) -> tuple[int, str]:

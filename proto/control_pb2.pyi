@@ -300,6 +300,7 @@ class VolumeFacts(_message.Message):
     OWN_BYTES_FIELD_NUMBER: _builtins.int
     SHARED_BYTES_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     source: _builtins.str
     """of a fork: the volume it was made of, empty if that one is deleted"""
@@ -313,6 +314,8 @@ class VolumeFacts(_message.Message):
     """on all disks: what other volumes use as well"""
     ready: _builtins.bool
     """false while a fork is being made"""
+    engine: _builtins.str
+    """"postgres" or "mysql" """
     def __init__(
         self,
         *,
@@ -323,10 +326,11 @@ class VolumeFacts(_message.Message):
         own_bytes: _builtins.int = ...,
         shared_bytes: _builtins.int = ...,
         ready: _builtins.bool = ...,
+        engine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "own_bytes", b"own_bytes", "readable_since_s", b"readable_since_s", "ready", b"ready", "shared_bytes", b"shared_bytes", "source", b"source", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["engine", b"engine", "name", b"name", "own_bytes", b"own_bytes", "readable_since_s", b"readable_since_s", "ready", b"ready", "shared_bytes", b"shared_bytes", "source", b"source", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -446,21 +450,25 @@ Global___GetClustersReply: _TypeAlias = GetClustersReply  # noqa: Y015
 
 @_typing.final
 class CreateClusterRequest(_message.Message):
-    """Make a fork and give it a writer. If the control plane dies in between, nothing of the new cluster stays."""
+    """Make a fork or an empty volume, and give it a writer. If the control plane dies in between, nothing of the new cluster stays."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     FORK_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
+    engine: _builtins.str
+    """with an engine and only a name in `fork`, the cluster is empty. A copy has its source's engine"""
     @_builtins.property
     def fork(self) -> Global___ForkVolumeRequest: ...
     def __init__(
         self,
         *,
         fork: Global___ForkVolumeRequest | None = ...,
+        engine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fork", b"fork"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fork", b"fork"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["engine", b"engine", "fork", b"fork"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -635,16 +643,19 @@ class AddInstanceRequest(_message.Message):
     SQL_FIELD_NUMBER: _builtins.int
     TIER_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     az: _builtins.str
     address: _builtins.str
     """where the cluster reaches it"""
     sql: _builtins.str
-    """where its PostgreSQL listens"""
+    """where its engine listens"""
     tier: _builtins.int
     """0 to 15: the lowest one takes over first"""
     cluster: _builtins.str
     """"main" when empty; also in the requests below"""
+    engine: _builtins.str
+    """only in ReportMachineReply: an instance has the engine of its cluster"""
     def __init__(
         self,
         *,
@@ -654,10 +665,11 @@ class AddInstanceRequest(_message.Message):
         sql: _builtins.str = ...,
         tier: _builtins.int = ...,
         cluster: _builtins.str = ...,
+        engine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "az", b"az", "cluster", b"cluster", "instance", b"instance", "sql", b"sql", "tier", b"tier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "az", b"az", "cluster", b"cluster", "engine", b"engine", "instance", b"instance", "sql", b"sql", "tier", b"tier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1040,7 +1052,7 @@ class Target(_message.Message):
     CLUSTER_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     sql: _builtins.str
-    """where its PostgreSQL listens"""
+    """where its engine listens"""
     writes: _builtins.bool
     serves: _builtins.bool
     cluster: _builtins.str

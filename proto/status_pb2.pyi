@@ -26,6 +26,7 @@ class ClusterStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CLUSTER_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
     WRITER_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     VDL_FIELD_NUMBER: _builtins.int
@@ -43,6 +44,8 @@ class ClusterStatus(_message.Message):
     ENDPOINT_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
+    engine: _builtins.str
+    """"postgres" or "mysql" """
     writer: _builtins.str
     epoch: _builtins.int
     vdl: _builtins.int
@@ -82,6 +85,7 @@ class ClusterStatus(_message.Message):
         self,
         *,
         cluster: _builtins.str = ...,
+        engine: _builtins.str = ...,
         writer: _builtins.str | None = ...,
         epoch: _builtins.int | None = ...,
         vdl: _builtins.int | None = ...,
@@ -101,7 +105,7 @@ class ClusterStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

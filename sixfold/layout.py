@@ -26,10 +26,14 @@ from launcher.local_cluster import ClusterSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
 from runtime.addresses import PORT_MAX, host_and_port
 from sixfold.errors import CommandFailed
+from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import SEGMENT_SIZE_BYTES
 
 BASE_PORT: Final = 5440
+BASE_PORTS: Final = {EngineName.POSTGRES: BASE_PORT, EngineName.MYSQL: 3340}
+"""By the first cluster's engine. The engine's usual port may be in use."""
+
 BASE_PORT_MAX: Final = PORT_MAX - 40
 STORAGE_NODES: Final = 6
 HOST: Final = "127.0.0.1"
@@ -38,7 +42,11 @@ SIZE: Final = re.compile(r"(\d+)\s*(?:([KMGT])(?:i?B)?|B)?", re.IGNORECASE)
 SCALE: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 
 
-def cluster_spec(base_port: int = BASE_PORT, segment_size: int = SEGMENT_SIZE_BYTES) -> ClusterSpec:
+def cluster_spec(
+    base_port: int = BASE_PORT,
+    segment_size: int = SEGMENT_SIZE_BYTES,
+    engine: EngineName = EngineName.POSTGRES,
+) -> ClusterSpec:
     def process(number: int, id: str, role: str, az: str) -> ProcessSpec:
         address, metrics = (f"{HOST}:{base_port + offset + number}" for offset in (10, 30))
         return ProcessSpec(id, role, az, address, metrics)
@@ -48,7 +56,7 @@ def cluster_spec(base_port: int = BASE_PORT, segment_size: int = SEGMENT_SIZE_BY
         *(process(n, f"s{n}", "storage", f"az{(n + 1) // 2}") for n in range(1, STORAGE_NODES + 1)),
         ProcessSpec("endpoints", "endpoints", "", f"{HOST}:{base_port + 1}", metrics=""),
     )
-    spec = ClusterSpec("main", segment_size, base_port, f"{HOST}:{base_port}", processes)
+    spec = ClusterSpec("main", segment_size, base_port, f"{HOST}:{base_port}", processes, engine=engine)
     return with_readers(spec, 0)
 
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 from volume.regions import NO_STANDING, Standing
 
@@ -18,6 +19,13 @@ class EngineName(StrEnum):
     def label(self) -> str:
         """As its makers write it."""
         return "MySQL" if self is EngineName.MYSQL else "PostgreSQL"
+
+
+def engine_called(name: str) -> EngineName:
+    """The engine in a message. Older releases name none, and mean PostgreSQL. Raises InvalidRequest."""
+    if name and name not in list(EngineName):
+        raise InvalidRequest(f"no engine is called {name!r}; there are {' and '.join(EngineName)}")
+    return EngineName(name or EngineName.POSTGRES)
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,7 @@ class Target:
 
     id: str
     sql: str
-    """Where its PostgreSQL listens."""
+    """Where its engine listens."""
     writes: bool
     serves: bool
     cluster: str = MAIN_VOLUME

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Final, NewType
 
 from proto import instance_pb2
-from volume.database import Database
+from volume.database import Database, EngineName
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import MIB, TIER_USUAL
 from volume.quorum import COPIES, WRITE_QUORUM
@@ -50,13 +50,15 @@ class Instance:
     az: str
     address: str
     sql: str = ""
-    """Where its PostgreSQL listens."""
+    """Where its engine listens."""
     tier: int = TIER_USUAL
     """0 to 15: when the writer is lost, the lowest tier takes over first."""
     cluster: str = MAIN_VOLUME
     """The cluster that it belongs to. A cluster has the name of its volume."""
     machine: str = ""
     """The machine on which the control plane has placed it; empty if it was configured."""
+    engine: EngineName = EngineName.POSTGRES
+    """That of its cluster."""
 
 
 class Reason(StrEnum):
@@ -174,6 +176,7 @@ class PlacedVolume:
     first_opened_us: int = 0
     """When a writer first opened it. Local caches tell it by this from another cluster's volume with the same id."""
     restored: Restored | None = None
+    engine: EngineName = EngineName.POSTGRES
 
     @property
     def is_being_prepared(self) -> bool:

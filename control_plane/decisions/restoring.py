@@ -35,6 +35,11 @@ def begin_restore(
     if state.has_volume(wish.name):
         raise InvalidRequest(f"restore: {wish.name!r} is already the name of a cluster or snapshot")
     name, facts = wish.name + RESTORING, recipe.facts
+    if any(each.cluster == wish.name and each.engine is not facts.engine for each in state.instances):
+        raise InvalidRequest(
+            f"restore: the backup is of {facts.engine.label}, but the instances of {wish.name} run"
+            f" {state.engine_of(wish.name).label}; restore it under another name, or into an empty --dir"
+        )
     if state.has_volume(name):
         state = delete_volume(state, name)
     load, groups = segments_by_node(state.volumes()), []
@@ -52,6 +57,7 @@ def begin_restore(
         tuple(groups),
         window_s=facts.window_s,
         restored=restored,
+        engine=facts.engine,
     )
     # The volume's number will not do as its owner: the source may have had the same one.
     record = VolumeRecord(volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD)

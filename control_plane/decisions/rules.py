@@ -20,6 +20,7 @@ from control_plane.decisions.model import (
     segments_by_node,
 )
 from control_plane.decisions.state import State, VolumeRecord
+from volume.database import EngineName
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
@@ -105,11 +106,15 @@ def check_name(name: str, action: str) -> None:
         raise InvalidRequest(f"{action}: {name!r} is no name; use up to 63 letters, digits, `_`, `.` and `-`")
 
 
-def create_volume(state: State, name: str, segment_size: int) -> State:
+def create_volume(
+    state: State, name: str, segment_size: int, engine: EngineName = EngineName.POSTGRES
+) -> State:
     """A volume without groups, in epoch 0. An existing one stays as it is."""
     if segment_size <= 0:
         raise InvalidRequest(f"create volume {name}: the segment size must be above 0")
-    volume = PlacedVolume(_next_id(state), name, segment_size, Epoch(0), "", (), None, WINDOW_S)
+    volume = PlacedVolume(
+        _next_id(state), name, segment_size, Epoch(0), "", (), None, WINDOW_S, engine=engine
+    )
     return state if state.has_volume(name) else _with(state, VolumeRecord(volume))
 
 
@@ -117,10 +122,18 @@ def create_fork(
     state: State, name: str, source: PlacedVolume, origin: Origin, groups: Sequence[Group]
 ) -> State:
     """A volume that begins as the source was. Its epoch is that of its first timeline."""
-    _check_free(state, name, f"copy {source.name}")
+    check_free(state, name, f"copy {source.name}")
     id, placed = _next_id(state), tuple(_checked(state, group) for group in groups)
     fork = PlacedVolume(
-        id, name, source.segment_size, origin.timeline.epoch, "", placed, origin, source.window_s
+        id,
+        name,
+        source.segment_size,
+        origin.timeline.epoch,
+        "",
+        placed,
+        origin,
+        source.window_s,
+        engine=source.engine,
     )
     return _with(state, VolumeRecord(fork, owner=id))
 
@@ -130,7 +143,7 @@ def begin_cluster(
 ) -> State:
     """Make a cluster of a fork: give it its name, its first instance and its endpoints."""
     origin = state.volume(fork).origin
-    _check_free(state, name, f"copy {state.records[origin.source].volume.name if origin else fork}")
+    check_free(state, name, f"copy {state.records[origin.source].volume.name}" if origin else "create")
     return put_endpoints(put_nodes(_rename(state, fork, name), (), [instance]), endpoints)
 
 
@@ -173,13 +186,13 @@ def _next_id(state: State) -> VolumeId:
     return VolumeId(max(state.records, default=0) + 1)
 
 
-def _check_free(state: State, name: str, action: str) -> None:
+def check_free(state: State, name: str, action: str) -> None:
     if state.has_volume(name):
         raise InvalidRequest(f"{action}: {name!r} is already the name of a cluster or snapshot")
 
 
 def _rename(state: State, old: str, new: str) -> State:
-    _check_free(state, new, f"rename {old}")
+    check_free(state, new, f"rename {old}")
     return _with_volume(state, replace(state.volume(old), name=new))
 
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from control_plane.decisions.kept_history import Moment
 from control_plane.decisions.model import Appointment, Backup, Instance, Node, Past, PlacedVolume
-from volume.database import Database
+from volume.database import Database, EngineName
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
@@ -54,6 +54,12 @@ class State:
 
     def volume(self, name: str) -> PlacedVolume:
         return self.record(name).volume
+
+    def engine_of(self, cluster: str) -> EngineName:
+        """The first cluster has instances before it has a volume."""
+        if self.has_volume(cluster):
+            return self.volume(cluster).engine
+        return next((each.engine for each in self.instances if each.cluster == cluster), EngineName.POSTGRES)
 
     def volumes(self) -> tuple[PlacedVolume, ...]:
         return tuple(each.volume for each in self.records.values() if not each.deleted)

@@ -17,7 +17,10 @@ from control_plane.metadata.old_tables import take_old_tables
 from control_plane.metadata.store import Conflict
 from volume.errors import UnknownFormat, VolumeBusy
 
-FORMAT: Final = 4
+FORMAT: Final = 5
+"""Format 4 knows only PostgreSQL. Its records lack some fields, which get their defaults."""
+
+_FIRST_WITH_RECORDS: Final = 4
 LOCK_TIMEOUT_S: Final = 2.0
 
 
@@ -41,7 +44,7 @@ class SqliteStore:
             (found,) = self._db.execute("PRAGMA user_version").fetchone()
             if not 0 <= found <= FORMAT:
                 raise UnknownFormat(f"open the metadata: format {found}, this release knows {FORMAT}")
-            if found < FORMAT:
+            if found < _FIRST_WITH_RECORDS:
                 state = take_old_tables(self._db) if found else State()
                 self._db.execute("CREATE TABLE record (key TEXT PRIMARY KEY, value BLOB NOT NULL) STRICT")
                 self._db.execute("CREATE TABLE revision AS SELECT 0 AS number")

@@ -1,6 +1,7 @@
 """The relay joins clients to servers byte for byte, and finds another server when one is gone."""
 
 import asyncio
+import struct
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
@@ -129,5 +130,23 @@ def test_a_client_that_waits_for_a_server_is_let_go_when_the_relay_closes() -> N
         async with asyncio.timeout(10):
             assert await reader.read() == b""
         writer.close()
+
+    _run(scene)
+
+
+def test_nothing_is_held_back_from_a_server_that_speaks_first() -> None:
+    """As MySQL's does. Its client may send bytes that PostgreSQL would take for a cancel request."""
+
+    async def scene() -> None:
+        server = await _server(b"hello")
+        relay = Relay(_RELAY, lambda _: [_target("db2", server)])
+        await relay.start()
+        reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+        assert await reader.readexactly(5) == b"hello"
+        writer.write(said := struct.pack("!IIII", 16, 80877102, 7, 1234))
+        assert await reader.readexactly(len(said)) == said
+        writer.close()
+        await relay.close()
+        server.close()
 
     _run(scene)

@@ -1,3 +1,4 @@
+import json
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -5,8 +6,10 @@ from pathlib import Path
 import pytest
 
 from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError, command_line
+from launcher.local_instances import next_instance
 from launcher.plan import Wanted
 from sixfold.layout import cluster_spec
+from volume.database import EngineName
 
 SPEC = cluster_spec(7000, 1 << 20)
 
@@ -25,7 +28,7 @@ def test_a_description_survives_its_file(tmp_path: Path) -> None:
         "{}",
         "[]",
         SPEC.to_json()[:-20],
-        SPEC.to_json().replace('"format": 3', '"format": 1'),
+        SPEC.to_json().replace('"format": 4', '"format": 1'),
         SPEC.to_json().replace('"running"', '"flying"'),
         SPEC.to_json().replace('"metrics"', '"extra"'),
         SPEC.to_json().replace('"role": "storage"', '"role": "storagf"'),
@@ -83,3 +86,22 @@ def test_command_lines(tmp_path: Path) -> None:
         f" --metrics 127.0.0.1:7030 --local-cluster {tmp_path}"
     ).split(" ")
     assert command_line(folder, SPEC, SPEC.control)[0] == sys.executable
+
+
+def test_format_3_means_postgres() -> None:
+    old = json.loads(SPEC.to_json()) | {"format": 3}
+    for each in (old, *old["processes"]):
+        del each["engine"]
+    del old["mysql"]
+    assert ClusterSpec.from_json(json.dumps(old)) == SPEC
+
+
+def test_settings_go_only_to_instances_of_their_engine(tmp_path: Path) -> None:
+    spec = replace(SPEC.with_engine(EngineName.MYSQL), postgres="/pg", mysql="/my", settings=("a=1",))
+    spec = spec.with_process(next_instance(spec, "az1", cluster="other", engine=EngineName.POSTGRES))
+    for cluster in ("main", "other"):
+        spec = spec.with_process(next_instance(spec, "az2", cluster=cluster))
+    assert ClusterSpec.from_json(spec.to_json()) == spec
+    lines = [" ".join(command_line(ClusterFolder(tmp_path), spec, each)) for each in spec.instances]
+    mysql, postgres = "main --engine mysql --mysql /my --set a=1", "other --postgres /pg"
+    assert [line.partition("--volume ")[2] for line in lines] == [mysql, postgres, mysql, postgres]

@@ -1,0 +1,110 @@
+"""The engine is a field of each cluster: copies, instances and backups inherit it."""
+
+import asyncio
+import json
+import sqlite3
+from dataclasses import replace
+
+import pytest
+
+from archive.contents import Base, Facts, Mark
+from archive.recipes import Recipe
+from control_plane.decisions.backups import facts_of
+from control_plane.decisions.model import Appointment, Instance, RestoreWish
+from control_plane.decisions.restoring import begin_restore
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.volume_edge import VolumeEdge
+from proto import control_pb2 as pb
+from tests.unit.volume_client.volume_world import in_world
+from volume.database import EngineName
+from volume.errors import InvalidRequest
+from volume.timeline import Timeline
+
+
+async def _create(world, name, source="", engine=""):
+    running = [pb.MachineProcess(id="other")]  # so the report is answered at once
+    report = pb.ReportMachineRequest(machine="m", az="az1", host="h", process=running)
+    await world.clusters._machines.report_machine(report)
+    request = pb.CreateClusterRequest(fork=pb.ForkVolumeRequest(volume=source, name=name), engine=engine)
+    await VolumeEdge(world.metadata, world.observer, world.clusters).create_cluster(request)
+    return {
+        each.instance: each.engine for each in (await world.clusters._machines.report_machine(report)).wanted
+    }
+
+
+def test_one_control_plane_has_clusters_of_both_engines():
+    async def scene(world):
+        await _create(world, "shop", engine="mysql")
+        volume = await world.open("shop-db1", "shop")
+        await world.commit(volume)
+        await _create(world, "copy", "shop")
+        assert await _create(world, "dev") == {
+            "shop-db1": "mysql",
+            "copy-db1": "mysql",
+            "dev-db1": "postgres",
+        }
+
+        await world.metadata.appoint("shop", Appointment(1, "shop-db1", "the first writer", 0.0))
+        await world.forks.fork("shop", "shop+1")
+        await world.metadata.replace_volume("shop", "shop+1", "shop~1", 1.0)
+        listed = await VolumeEdge(world.metadata, world.observer, world.clusters).get_clusters(None)
+        engines = {each.volume.name: each.volume.engine for each in listed.cluster}
+        assert engines == {"main": "postgres", "dev": "postgres"} | dict.fromkeys(
+            ["shop", "shop~1", "copy"], "mysql"
+        )
+        await volume.close()
+
+    in_world(scene)
+
+
+def test_a_wrong_request_makes_no_cluster():
+    async def scene(world):
+        for name, source, engine, message in (
+            ("a", "", "oracle", "there are postgres and mysql"),
+            ("a", "main", "mysql", "the engine of its source, here PostgreSQL"),
+            ("main", "", "mysql", "already the name"),
+            ("a b", "", "mysql", "is no name"),
+        ):
+            with pytest.raises(InvalidRequest, match=message):
+                await _create(world, name, source, engine)
+        assert len(await world.metadata.volumes()) == 1
+
+        made = await asyncio.gather(
+            *(_create(world, "a", engine=it) for it in EngineName), return_exceptions=True
+        )
+        assert [type(each) for each in made] == [dict, InvalidRequest]
+
+    in_world(scene)
+
+
+def test_a_backup_keeps_the_engine_and_only_its_settings():
+    async def scene(world):
+        shop = await world.metadata.create_volume("shop", 1 << 20, EngineName.MYSQL)
+        state, configured = await world.metadata.state(), Facts(0, settings=("work_mem=8MB",))
+        assert facts_of(state, state.volume("main").id, configured).settings == configured.settings
+        facts = facts_of(state, shop.id, configured)
+        assert (facts.engine, facts.settings) == ("mysql", ())
+
+        mark = Mark(1, 1, Timeline(1, ()), (1,))
+        arguments = RestoreWish("new", "/b"), "", Recipe(mark, facts, Base(mark, ())), world.observer.fit(), 1
+        assert begin_restore(state, *arguments).volumes()[-1].engine == "mysql"
+        with pytest.raises(InvalidRequest, match="is of MySQL, but the instances of new run PostgreSQL"):
+            begin_restore(replace(state, instances=(Instance("db1", "az1", "", cluster="new"),)), *arguments)
+
+    in_world(scene)
+
+
+async def test_metadata_of_format_4_means_postgres(tmp_path):
+    metadata = Metadata(SqliteStore(tmp_path / "metadata.db"))
+    volume = await metadata.create_volume("main", 1 << 20)
+    await metadata.close()
+    with sqlite3.connect(tmp_path / "metadata.db") as db:
+        record = json.loads(db.execute("SELECT value FROM record WHERE key = 'volume/1'").fetchone()[0])
+        del record["volume"]["engine"]
+        db.execute("UPDATE record SET value = ? WHERE key = 'volume/1'", (json.dumps(record).encode(),))
+        db.execute("PRAGMA user_version = 4")
+    db.close()
+    metadata = Metadata(SqliteStore(tmp_path / "metadata.db"))
+    assert await metadata.volume("main") == volume
+    await metadata.close()
