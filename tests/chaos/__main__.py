@@ -19,17 +19,23 @@ from tests.chaos.mischief import Faults, Mischief, Story
 from tests.chaos.plot import plot
 from tests.chaos.report import WORKLOADS, Run, exits_by_reason, markdown
 from tests.chaos.stage import Load, keep_logs, on_stage, start
+from tests.cluster.dialects import add_engine_option
+from volume.database import EngineName
 
 _ROOT: Final = Path(__file__).parents[2]
+_OUTPUTS: Final = {EngineName.POSTGRES: "bench/chaos", EngineName.MYSQL: "build/chaos-mysql"}
 _AFTERWARDS_S: Final = 3.0
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
+    add_engine_option(parser)
     parser.add_argument("--minutes", type=float, default=2.0, help="of faults (default %(default)s)")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     parser.add_argument("--fault", choices=[fault.__name__ for fault, _ in FAULTS], help="always this one")
-    parser.add_argument("--output", type=Path, default=_ROOT / "bench" / "chaos", help="folder of the report")
+    parser.add_argument(
+        "--output", type=Path, help="folder of the report (default bench/chaos; MySQL: build/chaos-mysql)"
+    )
     parser.add_argument(
         "--keep-logs",
         type=Path,
@@ -38,6 +44,7 @@ def main() -> int:
         "those of a run that fails are kept in any case, beside its report",
     )
     found = parser.parse_args()
+    found.output = found.output or _ROOT / _OUTPUTS[found.engine]
     print(f"seed {found.seed}", flush=True)
 
     def perform(cluster: Cluster) -> int:
@@ -47,7 +54,7 @@ def main() -> int:
             keep_logs(cluster, found.output / "logs")
         return _report(run, found.output)
 
-    return on_stage(perform, found.keep_logs, REPLACE_AFTER_S)
+    return on_stage(perform, found.keep_logs, REPLACE_AFTER_S, found.engine)
 
 
 def _play(cluster: Cluster, faults: Faults, minutes: float, seed: int) -> Run:
@@ -69,7 +76,16 @@ def _play(cluster: Cluster, faults: Faults, minutes: float, seed: int) -> Run:
         findings += [wait_until_whole(cluster), scrub_all(cluster)]
         findings += judge(cluster, ledger, history, load.clients)
     return Run(
-        seed, begin, faults_end, end, history.samples, mischief.stories, findings, cluster.exits(), gate.rests
+        seed,
+        begin,
+        faults_end,
+        end,
+        history.samples,
+        mischief.stories,
+        findings,
+        cluster.exits(),
+        gate.rests,
+        cluster.engine,
     )
 
 

@@ -7,15 +7,12 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final
-
-import psycopg
+from typing import Final
 
 from tests.chaos.cluster import INSTANCES, STATEMENT_S_MAX, Cluster
 from tests.chaos.history import History, Sample, Span, outcome_of
 from tests.checkers.history import Outcome
-
-Connection = psycopg.Connection[Any]
+from tests.cluster.dialects import ERRORS, Connection
 
 _THINK_S: Final = (0.0, 0.05)
 _RETRY_S: Final = (0.2, 1.0)
@@ -64,7 +61,7 @@ def _hang_up(connection: Connection) -> None:
     try:
         with socket.socket(fileno=os.dup(connection.fileno())) as line:
             line.shutdown(socket.SHUT_RDWR)
-    except (OSError, psycopg.Error):
+    except (OSError, *ERRORS):
         return  # it is gone already
 
 
@@ -154,7 +151,7 @@ class Client(threading.Thread):
     def _use_a_connection(self) -> None:
         try:
             connection = self.connect()
-        except psycopg.Error:
+        except ERRORS:
             self._stopping.wait(self.dice.uniform(*_RETRY_S))
             return
         failures = 0
@@ -179,9 +176,9 @@ class Client(threading.Thread):
             attempt.outcome = Outcome.OK
         except Declined:
             attempt.outcome = Outcome.FAILED
-        except psycopg.Error as error:
+        except ERRORS as error:
             attempt.outcome = outcome_of(error, committing=attempt.committing)
-            told = f"{error.sqlstate or 'no answer'}: {' '.join(str(error).split())}"
+            told = f"{self.cluster.dialect.code(error)}: {' '.join(str(error).split())}"
         attempt.end = time.monotonic()
         self.settle(attempt)
         self.history.samples.append(Sample(self.workload, attempt.begin, attempt.end, attempt.outcome, told))
@@ -193,5 +190,5 @@ class Client(threading.Thread):
 def _roll_back(connection: Connection) -> None:
     try:
         connection.rollback()
-    except psycopg.Error:
+    except ERRORS:
         connection.close()

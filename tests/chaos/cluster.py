@@ -1,11 +1,12 @@
 """The cluster that is tormented: seven storage nodes in three zones, a control plane, and three db instances.
 
-The control plane decides which instance writes. Clients find it with a connection string that names all.
+The control plane decides which instance writes. Clients find it by asking one instance after the other.
 """
 
 import secrets
 import shutil
 import signal
+import socket
 import tempfile
 import threading
 import time
@@ -15,14 +16,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-import psycopg
-
 from clients.as_json import json_object
 from control_plane.decisions.model import Instance
 from sixfold.control_client import ControlClient
 from tests.chaos.machine import Exit, Machine
 from tests.chaos.network import Network, command, undo_later
-from tests.cluster.amcheck import amcheck
+from tests.cluster.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
+from volume.database import EngineName
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -50,8 +50,10 @@ STATEMENT_S_MAX: Final = 12.0
 class Cluster:
     """Everything of it is undone by the `undoing` stack: it may break off anywhere."""
 
-    def __init__(self, prefix: str, undoing: ExitStack, replace_after_s: float) -> None:
+    def __init__(self, prefix: str, undoing: ExitStack, replace_after_s: float, engine: EngineName) -> None:
         """`replace_after_s`: a storage node that is silent for so long is taken to be gone."""
+        self.engine = engine
+        self.dialect = DIALECTS[engine]
         self._replace_after_s = replace_after_s
         self.path = Path(tempfile.mkdtemp(prefix=f"{prefix}-"))
         undoing.callback(shutil.rmtree, self.path, ignore_errors=True)
@@ -97,7 +99,7 @@ class Cluster:
             words = ["db_instance", *words, "--az", zone, "--listen", self._at(name, _INSTANCE_PORT)]
             words += ["--volume", COPY if name == COPY else MAIN_VOLUME]
             words += ["--control", self._at(CONTROL, _CONTROL_PORT), "--sql", self._at(name, _SQL_PORT)]
-            words += ["--password-file", str(self.path / _PASSWORD)]
+            words += ["--password-file", str(self.path / _PASSWORD), "--engine", self.engine]
         else:
             words = ["control_plane", *words, "--listen", self._at(name, _CONTROL_PORT)]
             words += ["--segment-size", str(_SEGMENT_BYTES), "--replace-after", str(self._replace_after_s)]
@@ -113,36 +115,28 @@ class Cluster:
 
     # Clients
 
-    def connect(self, name: str = "", role: str = "read-write") -> psycopg.Connection[Any]:
-        """To whichever instance has the role, or to the named one if it believes to. `role`: libpq's word for it."""
-        return psycopg.connect(
-            host=str(self.network.address(name)) if name else self.hosts,
-            port=_SQL_PORT,
-            user="sixfold",
-            password=self._password,
-            dbname="main",
-            sslmode="require",
-            target_session_attrs=role,
-            connect_timeout=_CONNECT_S,
-            keepalives_idle=_SILENCE_S,
-            tcp_user_timeout=1000 * _SILENCE_S,
-            options=f"-c statement_timeout={int(1000 * STATEMENT_S_MAX)}",
-            autocommit=True,
-        )
+    def connect(self, name: str = "", *, reads: bool = False) -> Connection:
+        """To whichever instance writes, or to the named one if it believes to. `reads`: it must be a reader instead."""
+        reasons = []
+        for each in [name] if name else INSTANCES:
+            try:
+                return self._connect(each, reads)
+            except ERRORS as error:
+                reasons.append(f"{each}: {error}")
+        raise NoSuchServer("; ".join(reasons))
 
-    @property
-    def hosts(self) -> str:
-        return ",".join(str(self.network.address(name)) for name in INSTANCES)
-
-    def amcheck(self) -> list[str]:
-        """What is damaged in any table or index."""
-        return amcheck(
-            PGHOST=self.hosts,
-            PGPORT=str(_SQL_PORT),
-            PGPASSWORD=self._password,
-            PGSSLMODE="require",
-            PGTARGETSESSIONATTRS="read-write",
+    def _connect(self, name: str, reads: bool) -> Connection:
+        connection = self.dialect.connect(
+            str(self.network.address(name)), _SQL_PORT, _CONNECT_S, self._password
         )
+        with ExitStack() as closing:
+            closing.callback(connection.close)
+            _end_after_silence(connection)
+            self.dialect.limit_statements(connection, STATEMENT_S_MAX)
+            if bool(connection.execute(self.dialect.IS_READER).fetchone()[0]) != reads:
+                raise NoSuchServer("it has the other role")
+            closing.pop_all()
+        return connection
 
     # Looking
 
@@ -243,6 +237,14 @@ class Cluster:
         """Of processes that should not have ended."""
         machines = self.machines.values()
         return [each for m in machines for each in m.exits if each.status not in m.expected_exits]
+
+
+def _end_after_silence(connection: Connection) -> None:
+    with socket.fromfd(connection.fileno(), socket.AF_INET, socket.SOCK_STREAM) as line:
+        line.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        line.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _SILENCE_S)
+        line.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+        line.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * _SILENCE_S)
 
 
 def ailments(status: dict[str, Any]) -> list[str]:

@@ -21,17 +21,20 @@ from control_plane.decisions.membership import Patience
 from tests.chaos.clients import Gate
 from tests.chaos.cluster import CONTROL, INSTANCES, ZONES, Cluster
 from tests.chaos.history import History, longest_silence_s, quantile
-from tests.chaos.judgement import Finding, judge_answers, judge_files
+from tests.chaos.judgement import Finding, judge_answers, judge_files, judge_readers
 from tests.chaos.network import CommandFailed, Undo
 from tests.chaos.stage import Load, is_complete, on_stage, start
 from tests.chaos.workloads import keys_are_new
 from tests.checkers.history import Outcome
+from tests.cluster.dialects import add_engine_option
+from volume.database import EngineName
 
 _ROOT: Final = Path(__file__).parents[2]
 _LOAD_S: Final = (0.1, 1.0)
 _COMMITS: Final = 10
 _WAIT_S_MAX: Final = 300.0
-_ROUNDS_WITHOUT_AMCHECK: Final = 20
+_ROUNDS_WITHOUT_CHECK: Final = 20
+_RESULTS: Final = {EngineName.POSTGRES: "failovers.jsonl", EngineName.MYSQL: "failovers-mysql.jsonl"}
 
 
 def _kill(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
@@ -41,7 +44,7 @@ def _kill(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
 
 
 def _pause(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
-    """Our processes: PostgreSQL's own go on, and would answer."""
+    """Our processes: the engine's own go on, and would answer."""
     for name in names:
         cluster.machines[name].send(signal.SIGSTOP)
     return [partial(cluster.machines[name].send, signal.SIGCONT) for name in names]
@@ -77,7 +80,7 @@ class Loop:
         self._ledger = start(cluster)
 
     def play(self, fault: str, *, with_files: bool) -> Round:
-        """`with_files`: PostgreSQL's own checker looks at all tables and indexes, too."""
+        """`with_files`: the engine's own checker looks at all tables and indexes, too."""
         cluster, history = self._cluster, History()
         load = Load(cluster, history, Gate(), self._ledger, self._dice)
         self._until_committed(history)
@@ -97,6 +100,7 @@ class Loop:
         findings += [judge_files(cluster)] if with_files else []
         ended = time.monotonic()
         self._until(lambda: is_complete(cluster) and keys_are_new(ended), "every node and instance is well")
+        findings.append(judge_readers(cluster))
         return Round(fault, round(silence_s, 2), [_told(each) for each in findings if each.violations])
 
     def _lose(self, fault: str, writer: str) -> list[Undo]:
@@ -130,10 +134,12 @@ def main() -> int:
     parser.add_argument(
         "--rounds", type=int, default=200, help="with those in the file (default %(default)s)"
     )
+    add_engine_option(parser)
     parser.add_argument("--fault", choices=FAULTS, help="always this one")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    parser.add_argument("--results", type=Path, default=_ROOT / "build" / "failovers.jsonl")
+    parser.add_argument("--results", type=Path, help="default: a file for each engine in build/")
     found = parser.parse_args()
+    found.results = found.results or _ROOT / "build" / _RESULTS[found.engine]
     rounds = _read(found.results)
     print(f"seed {found.seed}, {len(rounds)} rounds were played before", flush=True)
 
@@ -141,7 +147,11 @@ def main() -> int:
         loop = Loop(cluster, random.Random(found.seed))
         while len(rounds) < found.rounds:
             number = len(rounds) + 1
-            with_files = number % _ROUNDS_WITHOUT_AMCHECK == 0 or number == found.rounds
+            with_files = (
+                cluster.dialect.CHECK_IS_QUICK
+                or number % _ROUNDS_WITHOUT_CHECK == 0
+                or number == found.rounds
+            )
             played = loop.play(found.fault or FAULTS[number % len(FAULTS)], with_files=with_files)
             rounds.append(played)
             _write(found.results, played)
@@ -152,7 +162,7 @@ def main() -> int:
         return 0
 
     status = (
-        on_stage(perform, found.results.parent / "logs", Patience().unreachable_s)
+        on_stage(perform, found.results.parent / "logs", Patience().unreachable_s, found.engine)
         if len(rounds) < found.rounds
         else 0
     )

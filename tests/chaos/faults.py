@@ -10,13 +10,11 @@ import threading
 import time
 from typing import Final
 
-import psycopg
-
 from tests.chaos.cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S, ZONES, Cluster, ailments
 from tests.chaos.mischief import Fault, Mischief
 from tests.chaos.network import FROM_HOST, TO_HOST
+from tests.cluster.dialects import ERRORS
 from tests.cluster.ledger import look
-from tests.cluster.postgres_processes import backends, postmaster
 
 _DELAY_S: Final = (0.05, 0.1, 0.2, 0.5)
 _LOSS: Final = (0.02, 0.1, 0.3)
@@ -115,9 +113,9 @@ def reader_dies(m: Mischief) -> bool:
     return m.keep_down([name for name in INSTANCES if name != writer], m.dice.choice((0.0, 0.5, 3.0)))
 
 
-def postgres_dies(m: Mischief) -> bool:
+def engine_dies(m: Mischief) -> bool:
     """Its first process or another one, and the instance lives on."""
-    name, kind = m.dice.choice(list(INSTANCES)), m.dice.choice((postmaster, backends))
+    name, kind = m.dice.choice(list(INSTANCES)), m.dice.choice(list(m.cluster.dialect.PROCESSES.values()))
     m.about(name, kind.__name__)
     instance = m.machine(name).pid
     victims = kind(instance) if instance is not None else []
@@ -249,7 +247,7 @@ def cluster_is_backtracked(m: Mischief) -> bool:
         try:
             with m.cluster.connect() as connection:
                 connection.execute("INSERT INTO later VALUES (%s)", (quiet_us,))
-        except psycopg.Error:
+        except ERRORS:
             m.about("nobody writes")
             return False
         if not m.cluster.backtrack(quiet_us):
@@ -262,8 +260,8 @@ def cluster_is_backtracked(m: Mischief) -> bool:
 def _is_gone(m: Mischief, row: int) -> bool:
     try:
         with m.cluster.connect() as connection:
-            return connection.execute("SELECT FROM later WHERE id = %s", (row,)).fetchone() is None
-    except psycopg.Error:
+            return connection.execute("SELECT 1 FROM later WHERE id = %s", (row,)).fetchone() is None
+    except ERRORS:
         return False
 
 
@@ -288,7 +286,8 @@ def _look_at_copy(m: Mischief, known: set[int]) -> bool:
     try:
         with m.cluster.connect(COPY) as connection:
             seen, half = look(connection)
-    except psycopg.Error:
+            half += m.cluster.dialect.check(connection) if m.cluster.dialect.CHECK_IS_QUICK else []
+    except ERRORS:
         return m.is_over
     m.about(f"{len(seen)} rows")
     m.violations += [f"a copy: {each}" for each in half]
@@ -358,7 +357,7 @@ FAULTS: Final[list[tuple[Fault, float]]] = [
     (writer_dies, 3),
     (writer_dies_half_heard, 3),
     (reader_dies, 1),
-    (postgres_dies, 3),
+    (engine_dies, 3),
     (writer_is_replaced_while_it_lives, 3),
     (control_dies, 2),
     (node_stays_away, 3),

@@ -2,25 +2,16 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Final
-
-import psycopg
 
 from tests.checkers.history import Outcome
 from tests.checkers.list_append import Transaction
 from tests.checkers.register import Operation
-
-_UNKNOWN_CLASSES: Final = ("08", "57")
-"""Connection exceptions; operator interventions: a cancelled or shut down COMMIT may have been one already."""
+from tests.cluster.dialects import dialect_of
 
 
-def outcome_of(error: psycopg.Error, *, committing: bool) -> Outcome:
+def outcome_of(error: Exception, *, committing: bool) -> Outcome:
     """What became of a transaction that ended with this error."""
-    if not committing:
-        return Outcome.FAILED
-    if error.sqlstate is None or error.sqlstate.startswith(_UNKNOWN_CLASSES):
-        return Outcome.UNKNOWN
-    return Outcome.FAILED
+    return Outcome.UNKNOWN if committing and dialect_of(error).leaves_doubt(error) else Outcome.FAILED
 
 
 Span = tuple[float, float]

@@ -3,16 +3,16 @@
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-import psycopg
-
-from tests.chaos.clients import Client, Connection
-from tests.chaos.cluster import ZONES, Cluster, ailments
+from tests.chaos.clients import Client
+from tests.chaos.cluster import INSTANCES, ZONES, Cluster, ailments
 from tests.chaos.faults import scrub
 from tests.chaos.history import History
 from tests.chaos.workloads import BALLAST_ROWS, ballast, counts, look_at_all
 from tests.checkers import list_append, register
+from tests.cluster.dialects import ERRORS, Connection, damage, unequal_readers
 from tests.cluster.ledger import ACCOUNTS, Ledger
 
 SERVES_S_MAX: Final = 90.0
@@ -35,10 +35,10 @@ def wait_until_served(cluster: Cluster) -> Finding:
     while time.monotonic() < begin + SERVES_S_MAX:
         try:
             with cluster.connect() as connection:
-                connection.execute("UPDATE account SET balance = balance WHERE id = 0")
+                connection.execute("INSERT INTO later VALUES (%s)", (time.time_ns(),))
             waited_s = time.monotonic() - begin
             return Finding("serves again", [], f"after {waited_s:.1f} s")
-        except psycopg.Error as error:
+        except ERRORS as error:
             told = f"{type(error).__name__}: {' '.join(str(error).split())}"
             time.sleep(0.2)
     return Finding("serves again", [f"not within {SERVES_S_MAX:.0f} s: {told}"])
@@ -73,11 +73,18 @@ def judge(cluster: Cluster, ledger: Ledger, history: History, clients: Sequence[
     findings = judge_answers(cluster, ledger, history, clients)
     with cluster.connect() as connection:
         findings += [_counts_finding(connection, len(ledger.acknowledged)), _ballast_finding(connection)]
-    return [*findings, judge_files(cluster)]
+    return [*findings, judge_files(cluster), judge_readers(cluster)]
 
 
 def judge_files(cluster: Cluster) -> Finding:
-    return Finding("pg_amcheck", cluster.amcheck()[:_SHOWN_MAX])
+    return Finding(cluster.dialect.CHECKER, damage(cluster.connect)[:_SHOWN_MAX])
+
+
+def judge_readers(cluster: Cluster) -> Finding:
+    """Both readers get the writer's rows and GTIDs. No client may run any more."""
+    writer = cluster.writer()
+    readers = {name: partial(cluster.connect, name, reads=True) for name in INSTANCES if name != writer}
+    return Finding("readers equal", unequal_readers(cluster.connect, readers, SERVES_S_MAX)[:_SHOWN_MAX])
 
 
 def judge_answers(

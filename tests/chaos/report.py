@@ -10,6 +10,7 @@ from tests.chaos.judgement import Finding
 from tests.chaos.machine import Exit
 from tests.chaos.mischief import Story
 from tests.checkers.history import Outcome
+from volume.database import EngineName
 
 WORKLOADS: Final = ("bank", "lists", "registers", "churn", "readers")
 _ERRORS_SHOWN: Final = 12
@@ -28,6 +29,7 @@ class Run:
     exits: Sequence[Exit]
     rests: Sequence[Span] = ()
     """When the clients were kept from beginning anything."""
+    engine: EngineName = EngineName.POSTGRES
 
     @property
     def silence_s(self) -> float:
@@ -45,7 +47,7 @@ def markdown(run: Run, plot: str | None) -> str:
         "# Chaos",
         f"Seven storage nodes in three zones, a control plane and three db instances, each in a network namespace of its own,"
         f" with {len(_happened(run.stories))} faults in {seconds:.0f} s. Seed {run.seed}:"
-        f' `make chaos ARGS="--minutes {seconds / 60:.2g} --seed {run.seed}"`.',
+        f' `make chaos ARGS="--engine {run.engine} --minutes {seconds / 60:.2g} --seed {run.seed}"`.',
         f"Verdict: **{'passed' if run.passed else 'VIOLATED'}**."
         f" Longest time without a commit: {run.silence_s:.1f} s.",
         *([f"![throughput and latency over time]({plot})"] if plot else []),

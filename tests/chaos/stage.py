@@ -5,6 +5,7 @@ import random
 import secrets
 import shutil
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NoReturn
 
+from db_instance.engines import programs
 from tests.chaos.clients import Gate, Guard
 from tests.chaos.cluster import ZONES, Cluster
 from tests.chaos.history import History
@@ -27,13 +29,16 @@ from tests.chaos.workloads import (
     set_up,
 )
 from tests.cluster.ledger import Ledger
+from volume.database import EngineName
 
 _UP_S_MAX: Final = 180.0
 _CLIENT_END_S_MAX: Final = 30.0
 _TOOLS: Final = ("ip", "tc", "mount", "umount")
 
 
-def on_stage(perform: Callable[[Cluster], int], logs: Path | None, replace_after_s: float) -> int:
+def on_stage(
+    perform: Callable[[Cluster], int], logs: Path | None, replace_after_s: float, engine: EngineName
+) -> int:
     """Give a cluster to `perform`, and take it down afterwards. Returns the exit status of the program.
 
     `logs`: where the processes' logs are to stay.
@@ -41,12 +46,15 @@ def on_stage(perform: Callable[[Cluster], int], logs: Path | None, replace_after
     if missing := _missing():
         print(f"chaos: {missing}", file=sys.stderr)
         return 2
+    fetch = [sys.executable, "-P", programs.__file__, "--engine", engine, programs.PACKAGES[engine].installed]
+    if subprocess.run(fetch).returncode != 0:
+        return 2
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, _stop)
     try:
         with ExitStack() as undoing:
             try:
-                cluster = Cluster(f"chs{secrets.token_hex(2)}", undoing, replace_after_s)
+                cluster = Cluster(f"chs{secrets.token_hex(2)}", undoing, replace_after_s, engine)
                 if logs is not None:
                     undoing.callback(keep_logs, cluster, logs)
                 return perform(cluster)

@@ -16,12 +16,13 @@ import time
 from itertools import count
 from typing import Any, Final
 
-from tests.chaos.clients import Attempt, Client, Connection, Declined
+from tests.chaos.clients import Attempt, Client, Declined
 from tests.chaos.cluster import INSTANCES
 from tests.chaos.history import History
 from tests.checkers.history import Outcome
 from tests.checkers.list_append import Append, Read, Transaction
 from tests.checkers.register import Operation
+from tests.cluster.dialects import Connection, dialect_of
 from tests.cluster.ledger import ACCOUNTS, Ledger
 
 CLIENTS_EACH: Final = 2
@@ -107,7 +108,7 @@ class LedgerReader(Client):
     workload = "readers"
 
     def connect(self) -> Connection:
-        return self.cluster.connect(self.dice.choice(list(INSTANCES)), "standby")
+        return self.cluster.connect(self.dice.choice(list(INSTANCES)), reads=True)
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         time.sleep(_LOOK_S)
@@ -124,7 +125,8 @@ class ListClient(Client):
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         self._operations = ()
-        connection.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
+        for statement in self.cluster.dialect.BEGIN_SERIALIZABLE:
+            connection.execute(statement)
         for _ in range(self.dice.randint(1, _OPERATIONS_MAX)):
             key = some_key(self)
             if self.dice.random() < 0.5:
@@ -147,8 +149,8 @@ class ListClient(Client):
 def _append(connection: Connection, append: Append | Read) -> None:
     assert isinstance(append, Append)
     connection.execute(
-        "INSERT INTO lists VALUES (%s, %s)"
-        " ON CONFLICT (id) DO UPDATE SET elements = lists.elements || ',' || excluded.elements",
+        f"INSERT INTO lists VALUES (%s, %s) {dialect_of(connection).OR_UPDATE}"
+        " elements = concat(lists.elements, ',', excluded.elements)",
         (append.key, str(append.value)),
     )
 
@@ -172,7 +174,7 @@ class RegisterClient(Client):
             self._operation = (key, kind, next(_numbers), None)
             attempt.committing = True
             connection.execute(
-                "INSERT INTO registers VALUES (%s, %s) ON CONFLICT (id) DO UPDATE SET value = excluded.value",
+                f"INSERT INTO registers VALUES (%s, %s) {self.cluster.dialect.OR_UPDATE} value = excluded.value",
                 self._operation[:3:2],
             )
         else:
@@ -211,8 +213,8 @@ class ChurnClient(Client):
         rows, version = self.dice.sample(range(CHURN_ROWS), _CHURN_BATCH), next(_numbers)
         connection.execute("BEGIN")
         connection.execute(
-            f"INSERT INTO churn VALUES {', '.join(['(%s, %s, %s)'] * _CHURN_BATCH)} ON CONFLICT (id)"
-            " DO UPDATE SET version = excluded.version, content = excluded.content",
+            f"INSERT INTO churn VALUES {', '.join(['(%s, %s, %s)'] * _CHURN_BATCH)}"
+            f" {self.cluster.dialect.OR_UPDATE} version = excluded.version, content = excluded.content",
             [value for row in rows for value in (row, version, ballast(row, version))],
         )
         attempt.committing = True

@@ -1,8 +1,8 @@
 """`python -m tests.cluster.kill_loop --rounds 50`: kill -9 in mid-load, again and again.
 
 There is one cluster, and a line for each round. In a round clients transfer money, processes are killed, the cluster
-serves again, and everything is compared with what the clients were told. Now and then, and after the last round,
-`pg_amcheck` looks at every table and index.
+serves again, and everything is compared with what the clients were told; readers must be equal to the writer. The engine's
+own checker looks at every table and index: MySQL's after each round, PostgreSQL's now and then and after the last round.
 """
 
 import argparse
@@ -17,36 +17,30 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-import psycopg
-
 from launcher import pids
 from launcher.local_cluster import command_line
-from tests.cluster.amcheck import amcheck
+from tests.cluster.dialects import DIALECTS, add_engine_option
 from tests.cluster.ledger import Ledger, Verdict, run_clients
-from tests.cluster.postgres_processes import backends, postmaster
 from tests.cluster.real_cluster import Cluster
 
 _CLIENTS: Final = 4
 _LOAD_S: Final = (0.3, 1.5)
 _ACKNOWLEDGED_MIN: Final = 20
 _DEADLINE_S: Final = 240.0
-_ROUNDS_WITHOUT_AMCHECK: Final = 10
-
-Victims = Callable[[dict[str, int], random.Random], list[int]]
-"""Chooses process ids, given those of the cluster's processes by name."""
+_ROUNDS_WITHOUT_CHECK: Final = 10
 
 
-KINDS: Final[dict[str, Victims]] = {
-    "all": lambda pids, dice: list(pids.values()),
-    "instance": lambda pids, dice: [pids["db1"]],
-    "postmaster": lambda pids, dice: postmaster(pids["db1"]),
-    "backend": lambda pids, dice: [dice.choice(backends(pids["db1"]))],
-}
+def _victims(cluster: Cluster, kind: str, dice: random.Random) -> Callable[[], list[int]]:
+    """Asks the cluster now. The function that it returns chooses process ids, and takes no time."""
+    running, writer = cluster.pids(), cluster.status()["writer"]
+    if kind == "all":
+        return lambda: list(running.values())
+    if kind == "instance":
+        return lambda: [running[writer]]
+    return lambda: [dice.choice(cluster.dialect.PROCESSES[kind](running[writer]))]
 
 
-def play_round(
-    cluster: Cluster, ledger: Ledger, dice: random.Random, victims: Victims = KINDS["all"]
-) -> Verdict:
+def play_round(cluster: Cluster, ledger: Ledger, dice: random.Random, kind: str = "all") -> Verdict:
     """Load, death, resurrection, judgement."""
     before = len(ledger.acknowledged)
     clients = run_clients(ledger, dice, _CLIENTS)
@@ -57,9 +51,9 @@ def play_round(
         return len(ledger.acknowledged) >= before + _ACKNOWLEDGED_MIN
 
     cluster.until(under_load)
-    running = cluster.pids()
+    victims = _victims(cluster, kind, dice)
     time.sleep(dice.uniform(*_LOAD_S))
-    for pid in victims(running, dice):
+    for pid in victims():
         os.kill(pid, signal.SIGKILL)
     for client in clients:
         client.wait_until_cut_off()
@@ -72,31 +66,29 @@ def start(cluster: Cluster) -> None:
     if pids.search(cluster.folder, "control") is None:
         spec = cluster.spec()
         pids.start(cluster.folder, "control", command_line(cluster.folder, spec, spec.control))
-    cluster.until(lambda: _answers(cluster))
-
-
-def _answers(cluster: Cluster) -> bool:
-    try:
-        with cluster.connect() as connection:
-            connection.execute("SELECT 1")
-    except psycopg.OperationalError:
-        return False
-    return True
+    cluster.until(cluster.answers)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.cluster.kill_loop", description=__doc__)
     parser.add_argument("--rounds", type=int, default=50)
-    parser.add_argument("--kill", choices=[*KINDS, "any"], default="all", help="default: %(default)s")
+    add_engine_option(parser)
+    processes = [kind for dialect in DIALECTS.values() for kind in dialect.PROCESSES]
+    parser.add_argument(
+        "--kill", choices=["all", "instance", *processes, "any"], default="all", help="default: %(default)s"
+    )
+    parser.add_argument("--readers", type=int, help="default: none with PostgreSQL, one with MySQL")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     found = parser.parse_args()
+    dialect = DIALECTS[found.engine]
+    kinds = [kind for kind in ("all", "instance", *dialect.PROCESSES) if found.kill in (kind, "any")]
+    if not kinds:
+        parser.error(f"{found.engine.label} has no {found.kill}: choose the engine with --engine")
     print(f"seed {found.seed}", flush=True)
-    kinds = list(KINDS) if found.kill == "any" else [found.kill]
     folder = Path(tempfile.mkdtemp(prefix="sixfold-kill-loop-"))
-    cluster = Cluster(folder, _DEADLINE_S)
-    cluster.configure()
+    cluster = Cluster(folder, _DEADLINE_S, found.engine)
     try:
-        start(cluster)
+        cluster.up("--readers", str(dialect.READERS if found.readers is None else found.readers))
         status = _play(cluster, found.rounds, kinds, random.Random(found.seed))
     finally:
         cluster.down()
@@ -110,10 +102,10 @@ def _play(cluster: Cluster, rounds: int, kinds: list[str], dice: random.Random) 
     ledger = Ledger(cluster.connect)
     ledger.set_up()
     started = time.monotonic()
-    lost = half = ghosts = damaged = 0
+    lost = half = ghosts = damaged = unequal = 0
     for number in range(1, rounds + 1):
-        began, kind = time.monotonic(), dice.choice(kinds)
-        verdict = play_round(cluster, ledger, dice, KINDS[kind])
+        began, kind = time.monotonic(), kinds[number % len(kinds)]
+        verdict = play_round(cluster, ledger, dice, kind)
         lost, half, ghosts = lost + len(verdict.lost), half + len(verdict.half), ghosts + len(verdict.ghosts)
         print(
             f"round {number}, {kind}: {verdict.rows} rows, lost={len(verdict.lost)} half={len(verdict.half)}"
@@ -122,19 +114,21 @@ def _play(cluster: Cluster, rounds: int, kinds: list[str], dice: random.Random) 
         )
         if not verdict:
             print(f"  {verdict}")
-        if number % _ROUNDS_WITHOUT_AMCHECK == 0 or number == rounds:
-            damaged += _amcheck(cluster)
+        unequal += _count("readers", cluster.unequal_readers())
+        if cluster.dialect.CHECK_IS_QUICK or number % _ROUNDS_WITHOUT_CHECK == 0 or number == rounds:
+            damaged += _count(cluster.dialect.CHECKER, cluster.damage())
     print(
         f"{rounds} rounds: acknowledged={len(ledger.acknowledged)} in doubt={ledger.doubts}"
-        f" lost={lost} half={half} ghosts={ghosts} damaged={damaged} {time.monotonic() - started:.0f} s"
+        f" lost={lost} half={half} ghosts={ghosts} damaged={damaged} unequal={unequal}"
+        f" {time.monotonic() - started:.0f} s"
     )
-    return 1 if lost or half or ghosts or damaged else 0
+    return 1 if lost or half or ghosts or damaged or unequal else 0
 
 
-def _amcheck(cluster: Cluster) -> int:
-    """Print what is damaged. Returns how many lines that were."""
-    problems = amcheck(PGHOST="127.0.0.1", PGPORT=str(cluster.port))
-    print("\n".join(["pg_amcheck:", *problems]) if problems else "pg_amcheck: ok", flush=True)
+def _count(checker: str, problems: list[str]) -> int:
+    """Print the problems. Returns how many there are."""
+    for problem in problems:
+        print(f"  {checker}: {problem}", flush=True)
     return len(problems)
 
 

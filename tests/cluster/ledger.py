@@ -8,14 +8,12 @@ has looked.
 import random
 import threading
 import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
-import psycopg
-
-Connect = Callable[[], psycopg.Connection[Any]]
+from tests.cluster import mysql_dialect
+from tests.cluster.dialects import ERRORS, Connect, Connection, dialect_of
 
 ACCOUNTS: Final = 20
 BALANCE: Final = 1_000
@@ -40,8 +38,11 @@ class Verdict:
 
 
 class Ledger:
-    def __init__(self, connect: Connect) -> None:
+    def __init__(self, connect: Connect, *, several_writers: bool = False) -> None:
+        """`several_writers`: a transfer may lose a conflict, and a server may be outside its group."""
         self.connect = connect
+        self.several_writers = several_writers
+        self.conflicts = 0
         self.acknowledged: set[int] = set()
         self.refused: set[int] = set()
         self.in_doubt: set[int] = set()
@@ -78,6 +79,11 @@ class Ledger:
             source.discard(number)
             target.add(number)
 
+    def lose_conflict(self, number: int) -> None:
+        self.move(number, self.in_doubt, self.refused)
+        with self._lock:
+            self.conflicts += 1
+
     def judge(self) -> Verdict:
         """Compare what is there with what was told. No client may run meanwhile."""
         with self.connect() as connection:
@@ -92,7 +98,7 @@ class Ledger:
         return Verdict(len(seen), lost, ghosts, half)
 
 
-def look(connection: psycopg.Connection[Any]) -> tuple[set[int], list[str]]:
+def look(connection: Connection) -> tuple[set[int], list[str]]:
     """The transactions that are there, and the balances that they do not explain."""
     with connection.transaction():
         balances = dict(connection.execute("SELECT id, balance FROM account").fetchall())
@@ -142,19 +148,29 @@ class Client(threading.Thread):
     def run(self) -> None:
         try:
             with self._ledger.connect() as connection:
-                connection.autocommit = False
                 while not self._stopping.wait(self._rest_s):
-                    self._transfer(connection)
-        except psycopg.OperationalError:
-            return  # the server is gone
+                    self._try(connection, self._ledger.begin())
+        except ERRORS as error:
+            has_left = self._ledger.several_writers and mysql_dialect.is_outside_the_group(error)
+            if not has_left and not dialect_of(error).is_gone(error):
+                self._unexpected = error
         except Exception as error:
             self._unexpected = error
 
-    def _transfer(self, connection: psycopg.Connection[Any]) -> None:
+    def _try(self, connection: Connection, number: int) -> None:
+        try:
+            self._transfer(connection, number)
+        except ERRORS as error:
+            if not (self._ledger.several_writers and mysql_dialect.is_conflict(error)):
+                raise
+            self._ledger.lose_conflict(number)
+            connection.rollback()
+
+    def _transfer(self, connection: Connection, number: int) -> None:
         ledger, dice = self._ledger, self._dice
-        number = ledger.begin()
         source, target = dice.sample(range(ACCOUNTS), 2)
         amount = dice.randint(1, 50)
+        connection.execute("BEGIN")
         # In the order of their numbers: two transfers in opposite directions would wait for each other.
         for account, change in sorted([(source, -amount), (target, amount)]):
             connection.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (change, account))

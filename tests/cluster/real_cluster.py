@@ -7,15 +7,18 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-import psycopg
-
 from launcher.local_cluster import ClusterFolder, ClusterSpec
+from runtime.addresses import host_and_port
 from sixfold.layout import cluster_spec
 from sixfold.status import status_object, status_of
+from tests.cluster.dialects import DIALECTS, ERRORS, Connect, Connection, damage, unequal_readers
 from tests.harness.ports import free_ports
+from volume.database import EngineName
+from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
 _DEADLINE_S: Final = 200.0
@@ -23,17 +26,23 @@ _DEADLINE_S: Final = 200.0
 
 _ROOT: Final = Path(__file__).parents[2]
 _SEGMENT_BYTES: Final = 10_240 * MIB
+_CONNECT_S: Final = 5
 _PORTS: Final = 42
 """All that `sixfold up` takes lie in so many ports (sixfold/layout.py)."""
 
 
 class Cluster:
-    def __init__(self, folder: Path, deadline_s: float = _DEADLINE_S) -> None:
+    def __init__(
+        self, folder: Path, deadline_s: float = _DEADLINE_S, engine: EngineName = EngineName.POSTGRES
+    ) -> None:
+        self.engine = EngineName(engine)
+        self.dialect = DIALECTS[self.engine]
         self._deadline_s = deadline_s
         self.folder = ClusterFolder(folder / ".sixfold")
         self.port = free_ports(_PORTS)
         """Where the cluster endpoint listens; the other addresses follow."""
         self.dsn = f"host=127.0.0.1 port={self.port} user=sixfold dbname=main connect_timeout=5"
+        """For PostgreSQL's drivers."""
 
     def run(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "sixfold", *arguments]
@@ -56,14 +65,19 @@ class Cluster:
 
     def configure(self, *options: str, control: tuple[str, ...] = ()) -> None:
         """Before the first `up`: more words for the command lines of the db instance and the control plane."""
-        spec = cluster_spec(self.port, _SEGMENT_BYTES)
+        spec = cluster_spec(self.port, _SEGMENT_BYTES, **self._engine_if_chosen)
         by_role = {"instance": options, "control": control}
         processes = (replace(each, options=by_role.get(each.role, ())) for each in spec.processes)
         self.folder.make()
         self.folder.save(replace(spec, processes=tuple(processes)))
 
-    def up(self) -> None:
-        self.must("up", "--detach", "--base-port", str(self.port))
+    @property
+    def _engine_if_chosen(self) -> dict[str, EngineName]:
+        return {} if self.engine is EngineName.POSTGRES else {"engine": self.engine}
+
+    def up(self, *options: str) -> None:
+        engine = ("--engine", self.engine) if self._engine_if_chosen else ()
+        self.must("up", "--detach", "--base-port", str(self.port), *engine, *options)
 
     def down(self) -> None:
         self.run("down")
@@ -112,8 +126,36 @@ class Cluster:
             scls.setdefault(segment["group"], []).append(segment["scl"])
         return bool(scls) and all(len(each) == 6 and len(set(each)) == 1 for each in scls.values())
 
-    def connect(self) -> psycopg.Connection[Any]:
-        return psycopg.connect(self.dsn, autocommit=True)
+    def connect(self, address: str = "") -> Connection:
+        """To the writer, or to HOST:PORT. With either engine, `execute` returns a cursor, and statements commit at once."""
+        host, port = host_and_port(address) if address else ("127.0.0.1", self.port)
+        return self.dialect.connect(host, port, _CONNECT_S)
+
+    def writer_of(self, cluster: str) -> Connect:
+        return partial(self.connect, self.spec().endpoint_of(cluster))
+
+    def instances_of(self, cluster: str = MAIN_VOLUME) -> dict[str, Connect]:
+        return {each.id: partial(self.connect, each.sql) for each in self.spec().instances_of(cluster)}
+
+    def answers(self) -> bool:
+        try:
+            with self.connect() as connection:
+                connection.execute("SELECT 1")
+        except ERRORS as error:
+            if not self.dialect.is_gone(error):
+                raise
+            return False
+        return True
+
+    def damage(self, cluster: str = MAIN_VOLUME) -> list[str]:
+        """What the engine's own checker finds on the writer."""
+        return damage(self.writer_of(cluster))
+
+    def unequal_readers(self, cluster: str = MAIN_VOLUME) -> list[str]:
+        """Wait until all readers have the writer's rows and GTIDs. Returns what is still wrong. No client may write."""
+        readers = self.instances_of(cluster)
+        readers.pop(status_of(self.folder, cluster).writer, None)
+        return unequal_readers(self.writer_of(cluster), readers, self._deadline_s)
 
     def until(self, condition: Callable[[], bool]) -> None:
         deadline = time.monotonic() + self._deadline_s

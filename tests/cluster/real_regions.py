@@ -1,30 +1,27 @@
 """Real clusters that are regions of one database, and all SQL that their tests use."""
 
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-import psycopg
-
+from tests.cluster.dialects import ERRORS, Connection, unequal_readers
 from tests.cluster.real_cluster import Cluster
 from tests.harness.distance import Distance
-
-Refused: Final = psycopg.Error
+from volume.database import EngineName
 
 _FAR, _FAR_CONTROL, _CONTROL = 8, 18, 10
 """Counted from a cluster's first port. The cluster does not use the first two."""
 
-_SMALL: Final = ("--set", "shared_buffers=32MB")
-"""Several regions share this machine."""
+_CONNECT_S: Final = 15
 
 
 class Rows:
     """A session with a table of numbers."""
 
-    def __init__(self, port: int) -> None:
-        where = f"host=127.0.0.1 port={port} user=sixfold dbname=main connect_timeout=15"
-        self._connection = psycopg.connect(where, autocommit=True)
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
 
     def __enter__(self) -> "Rows":
         return self
@@ -49,25 +46,21 @@ class Rows:
     def kept_logs(self) -> int:
         return self._connection.execute("SELECT 1 FROM pg_replication_slots").rowcount
 
-    def check_index(self) -> None:
-        self._connection.execute("CREATE EXTENSION IF NOT EXISTS amcheck")
-        self._connection.execute("SELECT bt_index_check('numbers_pkey', true)")
-
 
 class RealRegion(Cluster):
-    def __init__(self, folder: Path, one_way_s: float) -> None:
+    def __init__(self, folder: Path, one_way_s: float, engine: EngineName) -> None:
         folder.mkdir()
-        super().__init__(folder)
+        super().__init__(folder, engine=engine)
         self.name = folder.name
         self.url = f"127.0.0.1:{self.port + _FAR}"
         ports = {self.port + _FAR: self.port, self.port + _FAR_CONTROL: self.port + _CONTROL}
         self.way_in = Distance(ports, one_way_s)
 
     def writing(self) -> Rows:
-        return Rows(self.port)
+        return Rows(self.dialect.connect("127.0.0.1", self.port, _CONNECT_S))
 
     def reading(self) -> Rows:
-        return Rows(self.port + 1)
+        return Rows(self.dialect.connect("127.0.0.1", self.port + 1, _CONNECT_S))
 
     def add(self, number: int) -> None:
         with self.writing() as rows:
@@ -78,11 +71,16 @@ class RealRegion(Cluster):
         try:
             with self.reading() as rows:
                 return rows.above(0)
-        except Refused:
+        except ERRORS:
             return None
 
     def numbers_in(self, *options: str) -> set[int]:
-        return set(map(int, self.must("sql", *options, "COPY numbers TO STDOUT").split()))
+        printed = self.must("sql", *options, "SELECT concat('n=', n) AS marked FROM numbers")
+        return set(map(int, re.findall(r"n=(\d+)", printed)))
+
+    def unequal_to(self, primary: "RealRegion") -> list[str]:
+        """Wait until each instance here has the primary's rows and GTIDs. Returns what is still wrong."""
+        return unequal_readers(primary.connect, self.instances_of(), self._deadline_s)
 
     def until_it_has(self, numbers: set[int]) -> None:
         self.until(lambda: self.numbers() == numbers)
@@ -103,20 +101,30 @@ def cut(regions: list[RealRegion], *, is_cut: bool = True) -> None:
 
 @contextmanager
 def global_database(
-    folder: Path, count: int, one_way_s: float = 0.0, readers: int = 0
+    folder: Path,
+    count: int,
+    one_way_s: float = 0.0,
+    readers: int = 0,
+    engine: EngineName = EngineName.POSTGRES,
 ) -> Iterator[list[RealRegion]]:
     """The first region is the primary, and has an empty table."""
     backup, regions = str(folder / "backup"), list[RealRegion]()
     with ExitStack() as stack:
         for number in range(1, count + 1):
-            region = RealRegion(folder / f"region{number}", one_way_s)
+            region = RealRegion(folder / f"region{number}", one_way_s, engine)
             stack.callback(region.way_in.close)
             stack.callback(region.down)
-            options = ("--base-port", str(region.port), "--readers", str(readers), *_SMALL)
+            options = (
+                "--readers",
+                str(readers),
+                "--set",
+                region.dialect.LITTLE_MEMORY,
+            )  # they share a machine
             if regions:
-                region.must("follow", regions[0].url, "--from", backup, "--own-url", region.url, *options)
+                own = ("--own-url", region.url, "--base-port", str(region.port))
+                region.must("follow", regions[0].url, "--from", backup, *own, *options)
             else:
-                region.must("up", "--detach", *options)
+                region.up(*options)
                 with region.writing() as rows:
                     rows.create()
                 region.must("backup", backup)

@@ -17,7 +17,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from tests.cluster.real_regions import RealRegion, Refused, cut, global_database
+from tests.cluster.dialects import ERRORS, add_engine_option
+from tests.cluster.real_regions import RealRegion, cut, global_database
 
 _ONE_WAY_S: Final = 0.075
 _EVERY_S: Final = 0.025
@@ -29,7 +30,7 @@ _GOALS: Final = {"lag": "0.2 s, 99 % below 1 s", "switchover": "5 s", "promote":
 def _repeating(step: Callable[[threading.Event], None]) -> Iterator[None]:
     def run() -> None:
         while not ends.wait(_EVERY_S):
-            with suppress(Refused):
+            with suppress(*ERRORS):
                 step(ends)
 
     ends, thread = threading.Event(), threading.Thread(target=run, daemon=True)
@@ -131,15 +132,17 @@ class Rounds:
 
     def _all(self, primary: RealRegion) -> set[int]:
         with primary.writing() as rows:
-            rows.check_index()
             return rows.above(0)
 
     def _until_equal(self, primary: RealRegion, follower: RealRegion) -> None:
         follower.until(lambda: follower.follows(primary) and follower.numbers() == self._all(primary))
+        problems = primary.damage() + primary.unequal_readers() + follower.unequal_to(primary)
+        assert not problems, problems
 
     def report(self) -> None:
         print(f"{len(self.acknowledged)} acknowledged rows are in both regions; switchovers have lost 0.")
         print(f"Promotions have lost {self.lost}: all after the time that was told, none shown again.")
+        print("After each change of roles, all instances were equal and undamaged.")
         for name, values in self.seconds.items():
             values.sort()
             figures = (
@@ -152,13 +155,17 @@ class Rounds:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
+    add_engine_option(parser)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--readers", type=int, default=1, help="in each region")
     parser.add_argument("--dir", type=Path, help="an empty folder that stays; by default a temporary one")
     chosen, rounds = parser.parse_args(), Rounds()
     with (
         tempfile.TemporaryDirectory() as folder,
-        global_database(chosen.dir or Path(folder), 2, _ONE_WAY_S, chosen.readers) as (one, two),
+        global_database(chosen.dir or Path(folder), 2, _ONE_WAY_S, chosen.readers, chosen.engine) as (
+            one,
+            two,
+        ),
     ):
         for number in range(1, chosen.rounds + 1):
             rounds.measure_lag(one, two)

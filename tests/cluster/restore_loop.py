@@ -1,7 +1,7 @@
 """Destroys a cluster under load again and again, and restores it from its backup. Then restores random times.
 
-Each restored cluster is the next one to be destroyed, and begins its own backup while it still fetches. Only ledger.py and
-amcheck.py know the engine and its SQL.
+Each restored cluster is the next one to be destroyed, and begins its own backup while it still fetches. It runs with
+either engine.
 """
 
 import argparse
@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.cluster.amcheck import amcheck
+from tests.cluster.dialects import Connect, add_engine_option
 from tests.cluster.ledger import Ledger, Load, look, until_acknowledged
 from tests.cluster.real_cluster import Cluster
 
@@ -31,9 +31,9 @@ class TimedLedger(Ledger):
         (self.sent_s if target is self.in_doubt else self.acknowledged_s)[number] = time.time()
         super().move(number, source, target)
 
-    def compare(self, cluster: Cluster, time_s: float) -> set[int]:
-        """The cluster must be what clients had at that time. Returns its transactions."""
-        with cluster.connect() as connection:
+    def compare(self, connect: Connect, time_s: float) -> set[int]:
+        """The database must be what clients had at that time. Returns its transactions."""
+        with connect() as connection:
             seen, half = look(connection)
         undone = {each for each, when_s in self.undone_s.items() if when_s < time_s}
         needed = {each for each, when_s in self.acknowledged_s.items() if when_s <= time_s} - undone
@@ -70,8 +70,12 @@ def restore(cluster: Cluster, backup: Path, *words: str) -> str:
     return cluster.must("restore", "--from", str(backup), "--base-port", str(cluster.port), *words, "again")
 
 
-def check_indexes(cluster: Cluster) -> None:
-    assert not (damage := amcheck(PGHOST="127.0.0.1", PGPORT=str(cluster.port))), damage
+def check(cluster: Cluster) -> None:
+    """The restored cluster is undamaged, and so are new readers of it."""
+    assert not (damage := cluster.damage()), damage
+    for _ in range(cluster.dialect.READERS):
+        cluster.must("add-reader")
+    assert not (unequal := cluster.unequal_readers()), unequal
 
 
 def lose_everything(
@@ -91,7 +95,7 @@ def lose_everything(
     restored = cluster.status()["restore"]
     end_s = restored["time_us"] / 1e6
     assert restored["lsn"] >= archived
-    seen = ledger.compare(cluster, max(end_s, promised_s))
+    seen = ledger.compare(cluster.connect, max(end_s, promised_s))
     ledger.go_on_with(seen)
     return f"{len(seen)} rows; the backup ends {killed_s - end_s:.1f} s before the loss"
 
@@ -107,7 +111,7 @@ def make_history(
         if period == 3:
             back_s = dice.uniform(*periods[0])
             cluster.must("backtrack", as_typed(back_s))
-            ledger.go_on_with(ledger.compare(cluster, back_s))
+            ledger.go_on_with(ledger.compare(cluster.connect, back_s))
             time.sleep(1.0)  # the second of a backtrack belongs to the old volume
         with under_load(ledger, dice):
             began_s = time.time()
@@ -115,39 +119,43 @@ def make_history(
                 cluster.kill(cluster.status()["writer"])
             until_acknowledged(ledger, 300)
             periods.append((began_s, time.time()))
+    assert not (unequal := cluster.unequal_readers()), unequal
     cluster.must("backup", "--wait")
     return periods
 
 
 def run(cluster: Cluster, folder: Path, rounds: int, times: int, dice: random.Random) -> None:
-    cluster.must("up", "--detach", "--base-port", str(cluster.port), "--segment-size", "32MiB")
+    cluster.up("--segment-size", "32MiB")
     ledger = TimedLedger(cluster)
     ledger.set_up()
     for number in range(1, rounds + 1):
         line = lose_everything(cluster, ledger, folder / f"backup-{number}", dice, dice.uniform(0, 6))
         shutil.rmtree(folder / f"backup-{number - 1}", ignore_errors=True)
-        check_indexes(cluster)
+        check(cluster)
         print(f"loss {number}: {line}", flush=True)
     periods = make_history(cluster, ledger, folder / "history", dice) if times else []
     for number in range(times):
         time_s = dice.uniform(*periods[number % len(periods)])
         remove(cluster)
         restore(cluster, folder / "history", "--at", as_typed(time_s))
-        seen = ledger.compare(cluster, time_s)
-        check_indexes(cluster)
+        seen = ledger.compare(cluster.connect, time_s)
+        check(cluster)
         print(f"time {as_typed(time_s)}: {len(seen)} rows", flush=True)
-    print(f"{rounds} total losses, {times} times: no row lost, none half, none too many; indexes sound")
+    print(
+        f"{rounds} total losses, {times} times: no row lost, none half, none too many; {cluster.dialect.CHECKER} clean"
+    )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
+    add_engine_option(parser)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--times", type=int, default=12)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     given = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="sixfold-restores-"))
     print(f"seed {given.seed}; {folder} stays after a failure", flush=True)
-    cluster = Cluster(folder)
+    cluster = Cluster(folder, engine=given.engine)
     try:
         run(cluster, folder, given.rounds, given.times, random.Random(given.seed))
     finally:

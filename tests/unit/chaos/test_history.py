@@ -1,6 +1,7 @@
 """Which errors leave a transaction in doubt, and what is counted."""
 
 import psycopg
+import pymysql
 import pytest
 from psycopg import errors
 
@@ -19,9 +20,13 @@ OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
         (errors.CrashShutdown("57P02"), UNKNOWN),
         (errors.SerializationFailure("40001"), FAILED),
         (errors.ReadOnlySqlTransaction("25006"), FAILED),
+        (pymysql.OperationalError(2013, "Lost connection to MySQL server during query"), UNKNOWN),
+        (pymysql.InterfaceError(0, ""), UNKNOWN),
+        (pymysql.OperationalError(1180, "Got error 5 during COMMIT"), UNKNOWN),
+        (pymysql.OperationalError(1213, "Deadlock found when trying to get lock"), FAILED),
     ],
 )
-def test_only_a_commit_can_be_in_doubt(error: psycopg.Error, outcome: Outcome) -> None:
+def test_only_a_commit_can_be_in_doubt(error: Exception, outcome: Outcome) -> None:
     assert outcome_of(error, committing=True) is outcome
     assert outcome_of(error, committing=False) is FAILED
 

@@ -1,4 +1,4 @@
-"""PostgreSQL's processes below a db instance, for tests that kill them."""
+"""The engine's processes below a db instance, for tests that kill them."""
 
 from pathlib import Path
 
@@ -11,6 +11,11 @@ def postmaster(instance: int) -> list[int]:
 def backends(instance: int) -> list[int]:
     """All other processes of PostgreSQL: those that serve clients, the checkpointer, and so on."""
     return [pid for pid in _below(instance) if _program(pid).startswith("postgres: ")]
+
+
+def mysqld(instance: int) -> list[int]:
+    """The process id of MySQL's server; empty if it does not run now."""
+    return [pid for pid in _below(instance) if _program(pid).endswith("/bin/mysqld")]
 
 
 def _program(pid: int) -> str:
