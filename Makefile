@@ -11,7 +11,7 @@ ARGS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers restores bench bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -99,7 +99,7 @@ sim-long: $(VENV)/dev-ready ## new simulation seeds until stopped
 sim-bugs: $(VENV)/dev-ready ## put deliberate bugs into the code; the simulation must find each of them
 	@$(BIN)/python -m tests.simulation.all_bugs $(ARGS)
 
-kill-loop: $(VENV)/dev-ready ## kill -9 in mid-load, fifty times: make kill-loop ARGS="--rounds 5 --kill any"
+kill-loop: $(VENV)/dev-ready ## kill -9 in mid-load, fifty times: make kill-loop ARGS="--engine mysql --rounds 5 --kill any"
 	@$(BIN)/python -m tests.cluster.kill_loop $(ARGS)
 
 region-loop: $(VENV)/dev-ready ## switchover and promotion at 150 ms, twenty times each: make region-loop ARGS="--rounds 3"
@@ -114,8 +114,14 @@ failovers: $(VENV)/dev-ready ## lose the writer 200 times under load, as root; r
 restores: $(VENV)/dev-ready ## destroy a cluster under load 20 times, and restore it from its backup: make restores ARGS="--rounds 2"
 	@$(BIN)/python -m tests.cluster.restore_loop $(ARGS)
 
+forks: $(VENV)/dev-ready ## compare clones, snapshots and backtracks row by row: make forks ARGS="--engine mysql --rounds 2"
+	@$(BIN)/python -m tests.cluster.fork_loop $(ARGS)
+
 bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minutes: make bench ARGS="--quick --only TPC-B"
 	@$(BIN)/python -m bench.run $(ARGS)
+
+bench-mysql: $(VENV)/dev-ready ## compare with MySQL and two semi-synchronous replicas, in 5 minutes (needs sysbench)
+	@$(BIN)/python -m bench.mysql $(ARGS)
 
 bench-idle: $(VENV)/dev-ready ## measure the processor time of an idle cluster
 	@$(BIN)/python -m bench.idle $(ARGS)

@@ -15,6 +15,7 @@ from bench.commands import catch_interrupts, run, work_folder
 from bench.errors import BenchFailed
 from bench.machine import description
 from bench.processes import memory_bytes
+from bench.side import PROGRAMS
 from bench.sixfold_side import BASE_PORT, REPOSITORY, sixfold_side
 
 
@@ -50,7 +51,7 @@ def _report(work: Path, port: int) -> None:
         ["make", "-C", "clone", "up", "VENV=.venv", f"ARGS=--base-port {port}"],
         ["clone/.venv/bin/sixfold", "sql", "SELECT 1"],
     ]
-    print(description())
+    print(description(PROGRAMS / "postgres"))
     print("| way | readers | to the first query | idle memory (PSS) |\n|---|---|---|---|", flush=True)
     print(f"| `uv tool install`, `sixfold up` | 0 | {_measure(work / 'uv', port, with_uv)} |", flush=True)
     print(f"| `git clone`, `make up` | 1 | {_measure(work / 'make', port, with_make)} |")

@@ -9,19 +9,18 @@ from pathlib import Path
 
 from bench.commands import run
 from bench.errors import BenchFailed
-from bench.side import PROGRAMS
 from bench.sixfold_side import REPOSITORY
 
 
-def description() -> str:
-    """Lines of a Markdown list."""
+def description(server: Path) -> str:
+    """Lines of a Markdown list. `server`: the engine's program."""
     gib = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30)
     return (
         f"- date: {datetime.now().astimezone():%Y-%m-%d %H:%M %Z}\n"
         f"- machine: {os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()};"
         f" load average before: {os.getloadavg()[0]:.1f}\n"
         f"- Sixfold: {_revision()}, {_python()}\n"
-        f"- {run([PROGRAMS / 'postgres', '--version']).strip()}\n"
+        f"- {run([server, '--version']).strip().removeprefix(f'{server.parent}/')}\n"
     )
 
 

@@ -15,3 +15,9 @@ def verdict(ratios: Sequence[float], goal: float) -> str:
     if max(ratios) < goal:
         return f"{goal:g} missed"
     return f"{goal:g} met" if len(ratios) > 1 and min(ratios) >= goal else f"{goal:g} unclear"
+
+
+def verdict_below(values: Sequence[float], goal: float, unit: str) -> str:
+    """Like `verdict`, for a goal that must not be exceeded."""
+    word = verdict([goal / value for value in values], 1).partition(" ")[2]
+    return f"{goal:g} {unit} {word}"

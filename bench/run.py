@@ -18,8 +18,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from statistics import median
-from typing import Final, NamedTuple
+from typing import Final
 
 import psycopg
 
@@ -27,12 +26,12 @@ from bench import pgbench
 from bench.errors import BenchFailed
 from bench.load import SETUP, TABLE, copy_rows
 from bench.postgres import postgres_side
-from bench.processes import cpu_seconds, until_idle
-from bench.rounds import spread, verdict
+from bench.processes import cpu_seconds
 from bench.script import parser_of, report, say
 from bench.side import Side
 from bench.sixfold_side import sixfold_side
 from bench.tables import TextTable
+from bench.turns import Sample, compared, take_turns
 from sixfold.layout import parse_size
 
 POSTGRES_PORT_STEP: Final = 100
@@ -40,13 +39,6 @@ POSTGRES_PORT_STEP: Final = 100
 
 
 COPY_GOAL: Final = 1.5
-
-
-class Sample(NamedTuple):
-    """What one database did in one round."""
-
-    value: float
-    cpu_ms: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,10 +51,6 @@ class Work:
     rounds: int = 1
     goal: float | None = None
     less_is_better: bool = False
-
-    def ratios(self, ours: Sequence[Sample], theirs: Sequence[Sample]) -> list[float]:
-        pairs = zip(theirs, ours, strict=True) if self.less_is_better else zip(ours, theirs, strict=True)
-        return [above.value / below.value for above, below in pairs]
 
 
 def _transactions(workload: pgbench.Workload, seconds: int, side: Side) -> Sample:
@@ -139,25 +127,14 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
 
 def _add_lines(table: TextTable, work: Work, sides: Sequence[Side]) -> None:
     """`sides`: PostgreSQL, Sixfold, and perhaps an older Sixfold."""
-    samples: dict[Side, list[Sample]] = {side: [] for side in sides}
     try:
-        for number in range(work.rounds):
-            first = number % len(sides)
-            for side in (*sides[first:], *sides[:first]):
-                # Compaction of one database must not take processor time from another.
-                until_idle([pid for each in sides for pid in each.pids()], look_s=0.2)
-                samples[side].append(work.sample(side))
+        theirs, *versions = take_turns(sides, work.rounds, work.sample)
     except (BenchFailed, psycopg.Error) as error:
         say(f"{work.name}: {error}")
         table.add(work.name, "failed", "", "", "", "", "")
         return
-    theirs, *versions = samples.values()
     for (name, goal), ours in zip(((work.name, work.goal), ("... before", None)), versions, strict=False):
-        ratios = work.ratios(ours, theirs)
-        values = [f"{median(each.value for each in side):,.0f} {work.unit}" for side in (ours, theirs)]
-        cpus = [median(each.cpu_ms for each in side) for side in (ours, theirs)]
-        judged = verdict(ratios, goal) if goal else ""
-        table.add(name, spread(ratios), judged, *values, *(f"{cpu:.3g} ms" if cpu else "" for cpu in cpus))
+        table.add(name, *compared(ours, theirs, work.unit, goal, less_is_better=work.less_is_better))
         say("   ".join(table.rows[-1]))
 
 

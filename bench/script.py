@@ -9,10 +9,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import psycopg
+import pymysql
 
 from bench.commands import catch_interrupts, work_folder
 from bench.errors import BenchFailed
 from bench.machine import description
+from bench.side import PROGRAMS
 from bench.sixfold_side import BASE_PORT
 from bench.tables import TextTable
 
@@ -36,18 +38,24 @@ def parser_of(program: str, about: str | None) -> argparse.ArgumentParser:
     return parser
 
 
-def report(title: str, table: TextTable, folder: Path, measure: Callable[[Path], None]) -> int:
+def report(
+    title: str,
+    table: TextTable,
+    folder: Path,
+    measure: Callable[[Path], None],
+    server: Callable[[], Path] = lambda: PROGRAMS / "postgres",
+) -> int:
     """Let `measure` fill the table, and print it. Returns the program's exit status.
 
-    What is known is also printed when the measurement ends early.
+    What is known is also printed when the measurement ends early. `server` finds the engine's program.
     """
     catch_interrupts()
     try:
-        about = description()
+        about = description(server())
         with work_folder(folder.absolute()) as work:
             measure(work)
         return 0
-    except (BenchFailed, psycopg.Error, OSError) as error:
+    except (BenchFailed, psycopg.Error, pymysql.Error, OSError) as error:
         say(f"bench: {' '.join(str(error).split())}")
         return 1
     except KeyboardInterrupt:

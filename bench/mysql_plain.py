@@ -1,0 +1,139 @@
+"""MySQL on a plain disk with two semi-synchronous replicas; a commit waits until both have received it.
+
+All three servers have the settings of Sixfold's writer, since each may have to take over. Only what suits the volume and
+not a disk stays at MySQL's default: so doublewrite is on, and each commit syncs the redo log.
+"""
+
+import shutil
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+from bench.commands import run, start
+from bench.failover import until
+from bench.mysql_side import first_answer
+from bench.side import HOST
+
+REPLICAS: Final = 2
+_SHARED: Final = (
+    *("innodb_", "binlog_", "replica_", "performance_schema", "max_", "table_", "thread_"),
+    *("character_set_server", "collation_server", "partial_revokes", "skip_name_resolve"),
+)
+"""Settings whose names begin so are taken from Sixfold."""
+_OF_THE_VOLUME: Final = (
+    *("innodb_doublewrite", "innodb_use_native_aio", "innodb_extend_and_initialize", "innodb_temp"),
+    *("innodb_flush_log_at_trx_commit", "innodb_flush_method", "innodb_tmpdir"),
+)
+_CHOSEN: Final = """
+SELECT variable_name, variable_value
+FROM performance_schema.variables_info JOIN performance_schema.global_variables USING (variable_name)
+WHERE variable_source = 'COMMAND_LINE'"""
+
+_FIRST_STATEMENTS: Final = """SET sql_log_bin = 0;
+CREATE DATABASE main;
+CREATE USER sixfold@'127.0.0.1';
+GRANT ALL ON *.* TO sixfold@'127.0.0.1';
+"""
+_PRIMARY: Final = (
+    "--plugin_load_add=semisync_source.so",
+    "--rpl_semi_sync_source_enabled=ON",
+    f"--rpl_semi_sync_source_wait_for_replica_count={REPLICAS}",
+    "--rpl_semi_sync_source_timeout=4000000000",  # it never goes on without the replicas
+)
+_REPLICA: Final = ("--plugin_load_add=semisync_replica.so", "--rpl_semi_sync_replica_enabled=ON")
+
+
+def settings_of(port: int) -> list[str]:
+    """Options for a plain server, from Sixfold's writer at this port."""
+    chosen = first_answer(_CHOSEN, port)
+    return [
+        f"--{name}={value}"
+        for name, value in chosen
+        if name.startswith(_SHARED) and not name.startswith(_OF_THE_VOLUME)
+    ]
+
+
+class PlainMySql:
+    name = "MySQL"
+
+    def __init__(self, folder: Path, port: int, server: Path, settings: Sequence[str]) -> None:
+        self.port = port
+        self._folder = folder
+        prefix = server.parents[1]
+        self._words = (
+            *(
+                str(server),
+                "--no-defaults",
+                "--user=root",
+                "--mysqlx=OFF",
+                f"--plugin_dir={prefix}/lib/plugin",
+            ),
+            *(
+                f"--lc_messages_dir={prefix}/share/mysql",
+                f"--character_sets_dir={prefix}/share/mysql/charsets",
+            ),
+            *("--gtid_mode=ON", "--enforce_gtid_consistency=ON", "--log_bin=binlog", "--sync_binlog=1"),
+            *settings,
+        )
+        self._servers: list[subprocess.Popen[str]] = []
+
+    def pids(self) -> list[int]:
+        return [server.pid for server in self._servers]
+
+    def reader(self) -> str:
+        return f"{HOST}:{self.port + 1}"
+
+    def make(self) -> None:
+        """Create the primary's data, and the replicas' as copies of it."""
+        first, data = self._folder / "first.sql", self._folder / "0"
+        first.write_text(_FIRST_STATEMENTS)
+        run([*self._words, "--initialize-insecure", f"--datadir={data}", f"--init_file={first}"])
+        (data / "auto.cnf").unlink()  # each server chooses a UUID of its own
+        for number in range(1, REPLICAS + 1):
+            shutil.copytree(data, self._folder / str(number))
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """All servers, until the block is left."""
+        source = f"SOURCE_HOST = '{HOST}', SOURCE_PORT = {self.port}, SOURCE_USER = 'sixfold', SOURCE_AUTO_POSITION = 1"
+        with ExitStack() as stack:
+            for number in range(REPLICAS + 1):
+                stack.enter_context(self._server(number, _REPLICA if number else _PRIMARY))
+            first_answer("SELECT 1", self.port)
+            for port in range(self.port + 1, self.port + REPLICAS + 1):
+                first_answer(f"CHANGE REPLICATION SOURCE TO {source}", port)
+                first_answer("START REPLICA", port)
+            until(self.waits_for_replicas)
+            yield
+
+    def waits_for_replicas(self) -> bool:
+        found = {
+            name: value for name, value in first_answer("SHOW STATUS LIKE 'Rpl_semi_sync_source%'", self.port)
+        }
+        wanted = {"status": "ON", "clients": str(REPLICAS), "no_tx": "0"}
+        return all(found[f"Rpl_semi_sync_source_{name}"] == value for name, value in wanted.items())
+
+    @contextmanager
+    def _server(self, number: int, options: Sequence[str]) -> Iterator[None]:
+        words = [*self._words, *options, f"--datadir={self._folder / str(number)}", "--socket=mysql.sock"]
+        words += [f"--server_id={number + 1}", f"--port={self.port + number}", f"--bind_address={HOST}"]
+        with (self._folder / f"{number}.log").open("w") as log:
+            server = start(words, output=log)
+        self._servers.append(server)
+        try:
+            yield
+        finally:
+            server.kill()  # at once: nobody needs the data any more
+            server.wait()
+
+
+@contextmanager
+def plain_mysql(folder: Path, port: int, server: Path, settings: Sequence[str]) -> Iterator[PlainMySql]:
+    """A new primary and its replicas in `folder`, on `port` and those after it."""
+    folder.mkdir()
+    side = PlainMySql(folder, port, server, settings)
+    side.make()
+    with side.running():
+        yield side

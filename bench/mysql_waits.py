@@ -1,0 +1,113 @@
+"""How long MySQL's clients wait: for a reader, for a new writer, for a clone, and for a backtrack."""
+
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from typing import Final
+
+from bench import sysbench
+from bench.errors import BenchFailed
+from bench.failover import Cluster, until
+from bench.mysql_side import MySqlSide, SixfoldMySql, ask, connect, first_answer
+from bench.processes import until_idle
+from bench.sixfold_side import ANSWER_S_MAX
+from launcher import pids
+from runtime.addresses import host_and_port
+
+LOOK_EVERY_S: Final = 0.01
+HEAD_START_S: Final = 0.5
+"""Of the writing clients, before the first look at the reader."""
+
+_COUNT: Final = "UPDATE bench_seen SET number = number + 1"
+_READ: Final = "SELECT number FROM bench_seen"
+
+
+def set_up(side: MySqlSide) -> None:
+    first_answer("CREATE TABLE bench_seen (id int PRIMARY KEY, number bigint NOT NULL)", side.port)
+    first_answer("INSERT INTO bench_seen VALUES (1, 0)", side.port)
+
+
+def until_level(side: MySqlSide) -> None:
+    """Wait until the reader has all that the writer has."""
+    (host, port), gtids = host_and_port(side.reader()), "SELECT @@gtid_executed"
+    until(lambda: first_answer(gtids, port, host) == first_answer(gtids, side.port))
+
+
+def lags_ms(writers: int, seconds: int, side: MySqlSide) -> list[float]:
+    """From the acknowledgement of commits until the reader shows them, while so many other clients write."""
+    until_level(side)
+    if not writers:
+        return _lags_ms(side, seconds)
+    with ThreadPoolExecutor() as pool:
+        load = pool.submit(sysbench.work, sysbench.WRITE_ONLY, writers, seconds, side)
+        time.sleep(HEAD_START_S)
+        found = _lags_ms(side, seconds - HEAD_START_S)
+        load.result()
+    return found
+
+
+def _lags_ms(side: MySqlSide, seconds: float) -> list[float]:
+    host, port = host_and_port(side.reader())
+    found, end_s = list[float](), time.monotonic() + seconds
+    with connect(side.port) as writer, connect(port, host) as reader:
+        ((number,),) = ask(writer, _READ)
+        while not found or time.monotonic() < end_s:
+            ask(writer, _COUNT)
+            number, began_s = number + 1, time.monotonic()
+            while ask(reader, _READ) != [(number,)]:
+                if time.monotonic() > began_s + ANSWER_S_MAX:
+                    raise BenchFailed(f"the reader of {side.name} does not follow")
+            found.append(1000 * (time.monotonic() - began_s))
+            time.sleep(LOOK_EVERY_S)
+    return found
+
+
+def _until_quiet(side: SixfoldMySql) -> None:
+    until(Cluster(side).all_serve)
+    until_level(side)
+    until_idle(side.pids(), look_s=0.5)
+
+
+def failover_s(side: SixfoldMySql) -> float:
+    """From kill -9 of the writer's instance to the next commit."""
+    _until_quiet(side)
+    writer = pids.find(side.folder, Cluster(side).newest().writer)
+    if writer is None:
+        raise BenchFailed("the writer does not run")
+    os.kill(writer.pid, signal.SIGKILL)
+    killed_s = time.monotonic()
+    first_answer(_COUNT, side.port)
+    took_s = time.monotonic() - killed_s
+    _until_quiet(side)
+    return took_s
+
+
+def clone_s(side: SixfoldMySql) -> float:
+    """From the start of the command to the first query."""
+    _until_quiet(side)
+    expected, began_s = first_answer(_READ, side.port), time.monotonic()
+    side.command("clone", "timed")
+    host, port = host_and_port(side.folder.load().endpoint_of("timed"))
+    found = first_answer(_READ, port, host)
+    took_s = time.monotonic() - began_s
+    if found != expected:
+        raise BenchFailed("the clone differs from its source")
+    side.command("delete", "timed")
+    return took_s
+
+
+def backtrack_s(side: SixfoldMySql) -> float:
+    """From the start of the command to the first query."""
+    _until_quiet(side)
+    expected, before = first_answer(_READ, side.port), datetime.now().astimezone().isoformat()
+    first_answer(_COUNT, side.port)
+    began_s = time.monotonic()
+    side.command("backtrack", before)
+    found = first_answer(_READ, side.port)
+    took_s = time.monotonic() - began_s
+    if found != expected:
+        raise BenchFailed(f"the backtrack to {before} did not lead there")
+    _until_quiet(side)
+    return took_s

@@ -1,0 +1,145 @@
+"""Clones, snapshots and backtracks, compared row by row: python -m tests.cluster.fork_loop [--engine mysql] [--rounds 5]
+
+A round notes all rows while no client writes, and takes a snapshot. Then clients write, and tables are changed and rebuilt.
+A clone of the noted moment, the restored snapshot, and the cluster after a backtrack must have exactly the noted rows
+and GTIDs. A clone of a moment under load must be what the clients had then. No GTID may name two transactions.
+"""
+
+import argparse
+import random
+import shutil
+import tempfile
+import time
+from pathlib import Path
+from typing import Final
+
+from tests.cluster.dialects import Contents, add_engine_option, contents, differences
+from tests.cluster.ledger import until_acknowledged
+from tests.cluster.real_cluster import Cluster
+from tests.cluster.restore_loop import TimedLedger, as_typed, under_load
+from volume.ids import MAIN_VOLUME
+
+_WIDE_ROWS: Final = 2_000
+_WIDE_BYTES: Final = (10, 100, 1_000, 12_000)
+"""The longest values do not fit into a page."""
+_BATCH: Final = 100
+_COPY: Final = "copy"
+
+
+class Forks:
+    def __init__(self, cluster: Cluster, dice: random.Random) -> None:
+        self.compared = 0
+        """Rows."""
+        self._cluster = cluster
+        self._dice = dice
+        self._positions: set[str] = set()
+        self._ledger = TimedLedger(cluster)
+        self._ledger.set_up()
+        with cluster.connect() as connection:
+            connection.execute("CREATE TABLE wide (id bigint PRIMARY KEY, tag bigint, content text)")
+            connection.execute("CREATE TABLE marks (id bigint PRIMARY KEY)")
+        self._change_tables()
+
+    def play(self) -> None:
+        cluster = self._cluster
+        noted, noted_s = self._contents(MAIN_VOLUME), time.time()
+        cluster.must("snapshot", "noted")
+        self._mark(MAIN_VOLUME)
+        with under_load(self._ledger, self._dice):
+            self._change_tables()
+            busy_s = self._dice.uniform(noted_s, time.time())
+            until_acknowledged(self._ledger, 10)
+            cluster.must("clone", _COPY, "--at", as_typed(busy_s))
+        self.compared += len(self._ledger.compare(cluster.writer_of(_COPY), busy_s))
+        self._check(_COPY)
+        cluster.must("delete", _COPY)
+        latest, latest_s = self._contents(MAIN_VOLUME), time.time()
+        assert differences(noted, latest), "nothing has changed, so a fork would prove nothing"
+
+        self._copy(noted, "clone", _COPY, "--at", as_typed(noted_s))
+        self._copy(noted, "restore", "noted", _COPY)
+        cluster.must("delete", "noted")
+        self._expect(MAIN_VOLUME, latest)  # what the copies wrote has stayed there
+        self._backtrack(noted_s, noted)
+        self._backtrack(latest_s, latest)
+
+    def _change_tables(self) -> None:
+        dice = self._dice
+        with self._cluster.connect() as connection:
+            for _ in range(5):
+                first = dice.randrange(_WIDE_ROWS)
+                rows = [(first + at, dice.randrange(1000), self._text()) for at in range(_BATCH)]
+                with connection.transaction(), connection.cursor() as cursor:
+                    cursor.execute("DELETE FROM wide WHERE id BETWEEN %s AND %s", (first, first + 2 * _BATCH))
+                    cursor.executemany("INSERT INTO wide VALUES (%s, %s, %s)", rows)
+            connection.execute("DROP TABLE IF EXISTS rebuilt")
+            connection.execute("CREATE TABLE rebuilt (id bigint PRIMARY KEY, tag bigint, content text)")
+            connection.execute("INSERT INTO rebuilt SELECT * FROM wide WHERE tag < 500")
+            connection.execute("CREATE INDEX by_tag ON rebuilt (tag)")
+
+    def _text(self) -> str:
+        return self._dice.randbytes(self._dice.choice(_WIDE_BYTES)).hex()
+
+    def _copy(self, expected: Contents, *command: str) -> None:
+        self._cluster.must(*command)
+        self._expect(_COPY, expected)
+        for _ in range(self._cluster.dialect.READERS):
+            self._cluster.must("add-reader", "--cluster", _COPY)
+        self._check(_COPY)
+        self._cluster.must("delete", _COPY)
+
+    def _backtrack(self, time_s: float, expected: Contents) -> None:
+        self._cluster.must("backtrack", as_typed(time_s))
+        self._expect(MAIN_VOLUME, expected)
+        self._check(MAIN_VOLUME)
+
+    def _contents(self, name: str) -> Contents:
+        with self._cluster.writer_of(name)() as connection:
+            return contents(connection)
+
+    def _expect(self, name: str, expected: Contents) -> None:
+        assert not (found := differences(expected, self._contents(name))), f"{name}: {found}"
+        self.compared += sum(map(len, expected.tables.values()))
+
+    def _check(self, name: str) -> None:
+        """It can write, its readers follow, and nothing is damaged."""
+        self._mark(name)
+        assert not (found := self._cluster.damage(name) + self._cluster.unequal_readers(name)), (
+            f"{name}: {found}"
+        )
+
+    def _mark(self, name: str) -> None:
+        """Write a row that no other history has. So no other history may have the same GTIDs afterwards."""
+        with self._cluster.writer_of(name)() as connection:
+            connection.execute("INSERT INTO marks VALUES (%s)", (time.time_ns(),))
+            position = self._cluster.dialect.position(connection)
+        assert position not in self._positions, f"{name}: two histories have the GTIDs {position}"
+        self._positions |= {position} - {""}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add_engine_option(parser)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    given = parser.parse_args()
+    folder = Path(tempfile.mkdtemp(prefix="sixfold-forks-"))
+    print(f"seed {given.seed}; {folder} stays after a failure", flush=True)
+    cluster = Cluster(folder, engine=given.engine)
+    try:
+        cluster.up("--readers", "1")
+        forks = Forks(cluster, random.Random(given.seed))
+        for number in range(1, given.rounds + 1):
+            forks.play()
+            print(f"round {number}: {forks.compared} rows compared so far", flush=True)
+    finally:
+        cluster.down()
+    print(
+        f"{2 * given.rounds} clones, {given.rounds} snapshots, {2 * given.rounds} backtracks: no row differs;"
+        f" readers equal; {cluster.dialect.CHECKER} clean"
+    )
+    shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()
