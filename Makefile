@@ -3,15 +3,18 @@ PYTHON ?=
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --editable
+# Not in pyproject.toml: it needs a compiler and a C library, and all other tests run without them.
+MYSQLCLIENT := mysqlclient>=2.2,<3
 SEED ?=
 TEST_PROCESSES ?= 3
 ARGS ?=
+ENGINE =
 
 # Where it is set, every start compiles the whole code again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -34,11 +37,13 @@ $(VENV)/ready: pyproject.toml setup.py deploy/sixfold $(wildcard */_*.c)
 $(VENV)/dev-ready: $(VENV)/ready
 	@echo "installing the tools for tests and checks into $(VENV)"
 	@umask 022 && $(INSTALL) '.[dev]'
+	@umask 022 && $(BIN)/python -m pip install --quiet --disable-pip-version-check '$(MYSQLCLIENT)' >/dev/null 2>&1 || \
+	  echo "mysqlclient could not be built, so its test is skipped: .ci/run installs what it needs"
 	@install deploy/sixfold $(BIN)
 	@touch $@
 
-up: $(VENV)/ready          ## a running database: six storage nodes in three zones, a writer and a reader
-	@$(BIN)/sixfold up --detach --readers 1 $(ARGS)
+up: $(VENV)/ready          ## a running database: six storage nodes in three zones, a writer and a reader; ENGINE=mysql for MySQL
+	@$(BIN)/sixfold up --detach --readers 1 $(if $(ENGINE),--engine "$(ENGINE)") $(ARGS)
 
 image:           ## the image `sixfold`, a whole cluster in one container; BASE=... names another base image
 	docker build -f deploy/Dockerfile --target cluster $(if $(BASE),--build-arg "BASE=$(BASE)") -t sixfold .
@@ -59,10 +64,14 @@ compose-down:    ## stop the containers; the data stays in their volumes
 down: $(if $(wildcard $(VENV)/ready),,$(VENV)/ready) ## stop the cluster; the data stays
 	@$(BIN)/python -m sixfold down
 
-test: $(VENV)/dev-ready ## unit tests, simulation seeds, and real clusters on loopback
+# Fetched before the tests, so that the download does not count towards a test's time limit.
+mysql: $(VENV)/ready
+	@$(BIN)/python -c 'from sixfold.engines import *; fetch(EngineName.MYSQL)'
+
+test: $(VENV)/dev-ready mysql ## unit tests, simulation seeds, and real clusters on loopback
 	@$(BIN)/python -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile
 
-test-long: $(VENV)/dev-ready ## the tests that take too long for `make test`
+test-long: $(VENV)/dev-ready mysql ## the tests that take too long for `make test`
 	@$(BIN)/python -m pytest -m long $(ARGS)
 
 docs: $(VENV)/dev-ready ## write the tables of docs/ that come from the code

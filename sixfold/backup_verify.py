@@ -19,11 +19,13 @@ from proto.status_pb2 import ClusterStatus
 from sixfold.clusters import to_millisecond
 from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
+from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address
 from sixfold.ready import look
 from sixfold.status import size_text
 from sixfold.testing.temporary import reserved_ports, temporary_folder
+from volume.database import EngineName
 from volume.quorum import COPIES
 
 _LOOK_S: Final = 0.5
@@ -43,7 +45,7 @@ def verify(archive: Archive, *, restores: bool, as_json: bool) -> None:
         if restores:
             size = sum(each.size_bytes for group in recipe.base.layers for each in group)
             size += sum(each.size_bytes for each in recipe.pieces)
-            time_us = _restore_once(archive, size)
+            time_us = _restore_once(archive, size, recipe.facts.engine)
             restored_s = time_us / 1e6
             tell(
                 f"A trial restore as of {to_millisecond(time_us)} has answered a query. It is removed again."
@@ -75,7 +77,7 @@ async def _read_back(archive: Archive) -> ArchiveFindings:
         await release(archive, holder)
 
 
-def _restore_once(archive: Archive, size_bytes: int) -> int:
+def _restore_once(archive: Archive, size_bytes: int, engine: EngineName) -> int:
     """Returns the time of the last restored commit."""
     others = _holders(archive)
     with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
@@ -85,7 +87,7 @@ def _restore_once(archive: Archive, size_bytes: int) -> int:
                 "set TMPDIR to a larger place, or add --no-restore"
             )
         commands.run("restore", "--from", archive.url, "--base-port", str(port), "main")
-        commands.run("sql", stdin="SELECT count(*) FROM pg_class;")
+        commands.run("sql", stdin=f"{CLIENTS[engine].CATALOG_QUERY};")
         with ControlClient(control_address(commands.folder, None)) as client:
             time_us = _until_fetched(client).restore.time_us
         give_up_at = time.monotonic() + _RELEASE_S

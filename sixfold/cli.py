@@ -29,7 +29,7 @@ COMMANDS: Final = {
         "endpoints": ["endpoints"],
     },
     "Copies and the past": {
-        "clusters": ["clone", "backtrack", "snapshot", "clusters", "delete", "window"],
+        "clusters": ["create", "clone", "backtrack", "snapshot", "clusters", "delete", "window"],
         "restore": ["restore"],
     },
     "Backup": {"backup": ["backup"]},
@@ -64,7 +64,7 @@ def _app(typed: str) -> typer.Typer:
     So a command starts quickly: it imports only its own file.
     """
     app = typer.Typer(
-        help="Sixfold: PostgreSQL on a volume that exists six times in three zones.",
+        help="Sixfold: PostgreSQL or MySQL on a volume that exists six times in three zones.",
         callback=_options,
         no_args_is_help=True,
         add_completion=False,

@@ -1,4 +1,4 @@
-"""`sixfold clone`, `snapshot`, `backtrack`, `window`, `clusters` and `delete`: copies and the past.
+"""`sixfold create`, `clone`, `snapshot`, `backtrack`, `window`, `clusters` and `delete`: more clusters, and the past.
 
 A copy is a new volume that begins as another one was at some moment. The control plane makes it.
 """
@@ -17,20 +17,59 @@ from rich.table import Table
 
 from launcher.local_cluster import ClusterFolder
 from proto.control_pb2 import ClusterFacts
+from proto.status_pb2 import ClusterStatus
 from sixfold.console import console
 from sixfold.control_client import ControlClient
+from sixfold.engines import fetch_for, how_to_reach, parse_engine
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
-from sixfold.psql import how_to_connect, login_of
 from sixfold.ready import until_writer_serves, wait_until_ready
 from sixfold.status import size_text
 from sixfold.times import length_in_words, parse_length, parse_time
+from volume.database import EngineName, engine_called
 from volume.errors import LsnCollected, VolumeError
 from volume.ids import MAIN_VOLUME
 
 At = Annotated[str | None, typer.Option(metavar="TIME", help="As it was then: '10:05', '5 minutes ago'.")]
 NewName = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
+
+
+def create(
+    new: NewName,
+    engine: Annotated[
+        EngineName | None,
+        typer.Option(
+            metavar="NAME", parser=parse_engine, help="postgres or mysql; by default as the first cluster."
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Start an empty cluster beside the others, on the same storage nodes. Its engine may differ."""
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        chosen = engine or engine_called(client.status().engine)
+        if control is None:
+            fetch_for(ClusterFolder(dir), chosen)
+        made = client.create_empty_cluster(new, chosen)
+        found = _until_ready(client, made.instance, new, dir, control)
+    console.out(
+        f"{new} is an empty {chosen.label} cluster; it answers after {time.monotonic() - began_s:.1f} s."
+    )
+    for line in how_to_reach(found, ClusterFolder(dir)):
+        console.out(line)
+
+
+def _until_ready(
+    client: ControlClient, instance: str, new: str, dir: Path, control: str | None
+) -> ClusterStatus:
+    try:
+        return wait_until_ready(ClusterFolder(dir), instance, client, new)
+    except CommandFailed as error:
+        raise CommandFailed(
+            f"{error}; `{command('delete', new, dir=dir, control=control)}` removes {new}"
+        ) from error
 
 
 def clone(
@@ -42,22 +81,18 @@ def clone(
 ) -> None:
     """Start a new cluster that begins as a copy of this one. No data is copied.
 
-    Both go on independently, and either one may be deleted first. The clone has
-    no replication slots, and its subscriptions and its archive are off.
+    Both go on independently, and either one may be deleted first. A clone of
+    PostgreSQL has no replication slots, and its subscriptions and its archive are
+    off. A clone of MySQL replicates from nowhere, and its events are off.
     """
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         with _explaining_early_times(client, cluster):
             made = client.create_cluster(cluster, new, moment_us(at))
-        try:
-            found = wait_until_ready(ClusterFolder(dir), made.instance, client, new)
-        except CommandFailed as error:
-            raise CommandFailed(
-                f"{error}; `{command('delete', new, dir=dir, control=control)}` removes {new}"
-            ) from error
+        found = _until_ready(client, made.instance, new, dir, control)
     landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
     console.out(f"{new} begins as {cluster} was at {landed}; it answers after {took_s:.1f} s.")
-    for line in how_to_connect(found.endpoint, login_of(found.instances)):
+    for line in how_to_reach(found, ClusterFolder(dir)):
         console.out(line)
 
 
@@ -93,11 +128,11 @@ def snapshot(
 
 
 def delete(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A clone or a snapshot.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A further cluster, or a snapshot.")],
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Delete a clone or a snapshot, and free the space that only it uses. There is no way back."""
+    """Delete a further cluster or a snapshot, and free the space that only it uses. There is no way back."""
     with ControlClient(control_address(dir, control)) as client:
         client.delete_cluster(name)
     console.out(f"{name} is deleted.")
@@ -113,7 +148,8 @@ def backtrack(
     """Take the cluster back to an earlier time. Clients have to connect again.
 
     Later changes are kept for the window, so another backtrack can lead forward
-    again. Replication slots are dropped: their consumers have seen later changes.
+    again. Replicas outside the cluster have seen those changes, and must be made
+    anew: PostgreSQL drops their slots, but MySQL's replicas may show no error.
     """
     time_us, began_s = moment_us(to), time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
@@ -161,10 +197,13 @@ def clusters(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Show clusters and snapshots: their sources, and how many bytes only they use."""
     with ControlClient(control_address(dir, control)) as client:
         found = client.clusters()
-    table = Table("name", "address", "instances", "source", "own", "shared", "since", box=box.SIMPLE_HEAD)
+    table = Table(
+        "name", "engine", "address", "instances", "source", "own", "shared", "since", box=box.SIMPLE_HEAD
+    )
     for each in found:
         table.add_row(
             each.volume.name,
+            engine_called(each.volume.engine),
             each.endpoint if each.instance else _kind(each),
             ", ".join(each.instance),
             each.volume.source,

@@ -24,6 +24,7 @@ from proto.status_pb2 import ClusterStatus
 from runtime.object_access import Access
 from runtime.transport import Transport
 from sixfold.errors import OlderCluster
+from volume.database import EngineName
 from volume.endpoint import Endpoint
 from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
@@ -41,6 +42,8 @@ SLOW_S_MAX: Final = 40.0
 
 NEWS_S_MAX: Final = 0.5
 AWAY_S: Final = 0.1
+
+_RESTART: Final = "the cluster still runs an older Sixfold: restart it with `sixfold down` and `sixfold up`"
 
 
 class ControlClient:
@@ -69,9 +72,7 @@ class ControlClient:
         """Raises OlderCluster, too."""
         reply = self._call(pb.StatusRequest(cluster=cluster), pb.StatusReply, QUICK_S_MAX)
         if not reply.HasField("status"):
-            raise OlderCluster(
-                "the cluster still runs an older Sixfold: restart it with `sixfold down` and `sixfold up`"
-            )
+            raise OlderCluster(_RESTART)
         return reply.status
 
     def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
@@ -100,6 +101,12 @@ class ControlClient:
         self.status()  # raises if the control plane is too old for this
         fork = pb.ForkVolumeRequest(volume=source, name=name, at=pb.Moment(time_us=time_us))
         return self._call(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
+
+    def create_empty_cluster(self, name: str, engine: EngineName) -> pb.CreateClusterReply:
+        if not self.status().engine:
+            raise OlderCluster(_RESTART)
+        request = pb.CreateClusterRequest(fork=pb.ForkVolumeRequest(name=name), engine=engine)
+        return self._call(request, pb.CreateClusterReply, SLOW_S_MAX)
 
     def restore(self, access: Access, name: str, time_us: int | None, snapshot: str) -> None:
         keys = ObjectAccess(url=access.url, keys=access.keys)

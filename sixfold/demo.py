@@ -5,17 +5,22 @@ import time
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-import psycopg
 import typer
 
 from sixfold.console import console
 from sixfold.demo_client import Client
+from sixfold.engines import EngineOption, fetch
 from sixfold.errors import CommandFailed
-from sixfold.settings import fetch_postgres
 from sixfold.testing import Cluster, temporary_cluster
 from sixfold.testing.cluster import wait_until
+from sixfold.testing.drivers import DRIVERS
+from volume.database import EngineName
 
 _ROWS: Final = 100_000
+_MAKE_ORDERS: Final = {
+    EngineName.POSTGRES: f"CREATE TABLE orders AS SELECT generate_series(1, {_ROWS}) AS id",
+    EngineName.MYSQL: "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1), (2), (3)",
+}
 _ROWS_AROUND_KILL: Final = 300
 _PAUSE_S: Final = 3
 
@@ -30,6 +35,7 @@ def demo(
             help=f"Time to read each step; {_PAUSE_S} in a terminal, else 0.",
         ),
     ] = None,
+    engine: EngineOption = None,
 ) -> None:
     """Watch a dropped table come back, a zone die under load, and a clone start.
 
@@ -38,19 +44,20 @@ def demo(
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
     if pause is None:
         pause = _PAUSE_S if console.is_terminal else 0
-    fetch_postgres()
+    engine = engine or EngineName.POSTGRES
+    fetch(engine)
     _say("Starting six storage nodes in three zones, a writer and a reader.")
     try:
         with (
             console.status("starting") as spinner,
-            temporary_cluster("--readers", "1") as cluster,
+            temporary_cluster("--engine", engine, "--readers", "1") as cluster,
         ):
             spinner.stop()
             terminal = _Terminal(cluster, pause)
             for scene in (_undo_a_drop, _lose_a_zone, _clone):
                 console.out()
                 scene(cluster, terminal)
-    except psycopg.Error as error:
+    except DRIVERS[engine].error as error:
         raise CommandFailed(f"the demo's client has failed: {error}") from error
     console.out()
     _say("The demo's cluster is removed. `sixfold up` starts one that stays.")
@@ -79,7 +86,7 @@ def _wait_for_reader(cluster: Cluster) -> None:
 
 def _undo_a_drop(cluster: Cluster, terminal: _Terminal) -> None:
     _say("1. Drop a table, and get it back.")
-    terminal.run("sql", f"CREATE TABLE orders AS SELECT generate_series(1, {_ROWS}) AS id")
+    terminal.run("sql", _MAKE_ORDERS[cluster.engine])
     before = cluster.now()
     terminal.run("sql", "DROP TABLE orders")
     terminal.run("backtrack", before.isoformat(" ", "milliseconds"), lines=2)

@@ -5,9 +5,8 @@ from itertools import count, pairwise
 from threading import Event, Thread
 from typing import Final, Self
 
-import psycopg
-
 from sixfold.testing.cluster import Cluster, wait_until
+from sixfold.testing.drivers import DRIVERS, rows
 
 _RECONNECT_S: Final = 0.02
 
@@ -17,9 +16,10 @@ class Client:
 
     def __init__(self, cluster: Cluster, first_id: int) -> None:
         self._cluster = cluster
+        self._driver = DRIVERS[cluster.engine]
         self._ids = count(first_id)
         self._stop = Event()
-        self._error: psycopg.Error | None = None
+        self._error: Exception | None = None
         self._thread = Thread(target=self._insert, daemon=True)
         self.acknowledged: Final[dict[int, float]] = {}
         """By a row's id: when its commit returned."""
@@ -42,7 +42,7 @@ class Client:
     def missing(self) -> int:
         """How many acknowledged rows are not in the table."""
         with self._cluster.connect() as session:
-            stored = {id for (id,) in session.execute("SELECT id FROM orders")}
+            stored = {id for (id,) in rows(session, "SELECT id FROM orders")}
         return len(self.acknowledged.keys() - stored)
 
     def longest_gap_s(self) -> float:
@@ -51,13 +51,13 @@ class Client:
     def _insert(self) -> None:
         while not self._stop.is_set():
             try:
-                with self._cluster.connect() as session:
+                with self._cluster.connect() as session, session.cursor() as cursor:
                     while not self._stop.is_set():
                         id = next(self._ids)  # never used twice: a second try could hide a lost row
-                        session.execute("INSERT INTO orders VALUES (%s)", [id])
+                        cursor.execute("INSERT INTO orders VALUES (%s)", [id])
                         self.acknowledged[id] = time.monotonic()
-            except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+            except self._driver.no_writer:
                 self._stop.wait(_RECONNECT_S)
-            except psycopg.Error as error:
+            except self._driver.error as error:
                 self._error = error
                 return

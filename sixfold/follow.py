@@ -3,13 +3,13 @@
 import asyncio
 import os
 import time
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
-from archive.recipes import recipe_at
+from archive.recipes import Recipe, recipe_at
 from archive.store import Archive
 from clients.regions import FIRST_STANDING
 from launcher.local_cluster import ClusterFolder
@@ -20,13 +20,12 @@ from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
-from sixfold.layout import BASE_PORT, cluster_spec
 from sixfold.options import DEFAULT_DIR, Dir
 from sixfold.region_urls import parse_region
 from sixfold.regions import until_regions
 from sixfold.restore import restore_from
-from sixfold.settings import Settings, check_ports, check_postgres
-from sixfold.up import BasePort, Postgres, Set, checked_settings
+from sixfold.settings import check_engines, check_ports, new_spec
+from sixfold.up import BasePort, MySql, Postgres, Set, engine_options
 from volume.errors import PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.regions import Region, Standing
@@ -55,20 +54,25 @@ def follow(
     base_port: BasePort = None,
     set: Set = None,
     postgres: Postgres = None,
+    mysql: MySql = None,
 ) -> None:
     """Start another region in an empty folder: a cluster that follows the primary.
 
     Its reader endpoint answers reads, and its cluster endpoint leads to the primary.
     """
-    began_s, folder, spec = time.monotonic(), ClusterFolder(dir), cluster_spec(base_port or BASE_PORT)
-    primary, own = parse_region(primary_name, cluster_url), parse_region(name, own_url or spec.endpoint)
-    settings = Settings(
-        None, base_port, postgres and str(Path(postgres).resolve()), checked_settings(set), readers
-    )
+    began_s, folder = time.monotonic(), ClusterFolder(dir)
+    primary = parse_region(primary_name, cluster_url)
+    settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
     if folder.exists():
         raise CommandFailed(f"{folder.path} has a cluster already: choose an empty --dir for the new region")
+    with console.status(
+        "waiting for the backup's first copy"
+    ):  # refuse a wrong backup before anything changes
+        engine = asyncio.run(_until_backed_up(backup, 0.0)).facts.engine
+    spec = new_spec(engine, settings)
+    own = parse_region(name, own_url or spec.endpoint)
     check_ports(spec, ())
-    check_postgres(folder, settings)
+    check_engines(folder, replace(settings, engine=engine))
     standing = _join(primary, own, backup)
     file = folder.data_dir(spec.control.id) / FIRST_STANDING
     try:
@@ -89,8 +93,6 @@ def follow(
 
 def _join(primary: Region, own: Region, backup: str) -> Standing:
     """The primary keeps its log from now on, so the backup must reach this moment."""
-    with console.status("waiting for the backup's first copy"):
-        asyncio.run(_until_backed_up(backup, 0.0))  # refuse a wrong backup before anything changes
     joined_s = time.time()
     try:
         with ControlClient(primary.control) as client:
@@ -105,16 +107,16 @@ def _join(primary: Region, own: Region, backup: str) -> Standing:
     return standing
 
 
-async def _until_backed_up(url: str, time_s: float) -> None:
+async def _until_backed_up(url: str, time_s: float) -> Recipe:
     """After a while an older backup is accepted: the primary may have been idle since."""
     give_up_at = time.monotonic() + _BACKUP_S
     archive = Archive(open_objects(access_from_environment(url)))
     while True:
         index, is_late = await archive.index(), time.monotonic() > give_up_at
         if is_late or any(span.bases for span in index.spans):
-            end_us = (await recipe_at(archive, index)).mark.time_us
-            if is_late or end_us >= 1e6 * time_s:
-                return
+            recipe = await recipe_at(archive, index)
+            if is_late or recipe.mark.time_us >= 1e6 * time_s:
+                return recipe
         await asyncio.sleep(_LOOK_S)
 
 

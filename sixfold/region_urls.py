@@ -5,10 +5,11 @@ from urllib.parse import parse_qs, urlsplit
 
 from runtime.addresses import host_and_port
 from sixfold.errors import CommandFailed
-from sixfold.layout import BASE_PORT, cluster_spec
+from sixfold.layout import BASE_PORT, BASE_PORTS, cluster_spec
+from volume.database import EngineName
 from volume.regions import Region
 
-_SCHEMES: Final = ("", "postgresql", "postgres", "sixfold")
+_SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")
 
 
 def parse_region(name: str, url: str) -> Region:
@@ -19,7 +20,7 @@ def parse_region(name: str, url: str) -> Region:
             raise ValueError
         host, port = (
             f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname,
-            parts.port or BASE_PORT,
+            parts.port or (BASE_PORTS[EngineName.MYSQL] if parts.scheme == "mysql" else BASE_PORT),
         )
         query = parse_qs(parts.query)
         control = query.get("control", [str(host_and_port(cluster_spec(port).control.address)[1])])[-1]

@@ -7,17 +7,22 @@ from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
-from volume.database import StaleIndex
+from volume.database import EngineName, StaleIndex
 from volume.ids import MAIN_VOLUME
 
 
 def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = MAIN_VOLUME) -> None:
-    """Rebuild the indexes that `status` names after the rules for sorting text have changed.
+    """Rebuild PostgreSQL's indexes that `status` names after the rules for sorting text have changed.
 
     Statements on a table wait while one of its indexes is rebuilt.
     """
     with ControlClient(control_address(dir, control)) as client:
-        reports = [each.report for each in client.status(cluster).instances]
+        found = client.status(cluster)
+    if found.engine == EngineName.MYSQL:
+        raise CommandFailed(
+            "reindex is for PostgreSQL. MySQL needs none: the order of a collation never changes"
+        )
+    reports = [each.report for each in found.instances]
     writer = next((each for each in reports if (each.role, each.state) == ("writer", "ok")), None)
     if writer is None:
         raise CommandFailed("no writer answers clients; `sixfold status` says why")

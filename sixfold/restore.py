@@ -23,16 +23,15 @@ from runtime.objects import open_objects
 from sixfold.clusters import At, clone, moment_us, to_millisecond
 from sixfold.console import console
 from sixfold.control_client import ControlClient
+from sixfold.engines import fetch_for, how_to_reach, login_of
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
-from sixfold.layout import BASE_PORT, cluster_spec
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
-from sixfold.psql import how_to_connect, login_of
 from sixfold.ready import look, problem_of
-from sixfold.settings import Settings, check_postgres
+from sixfold.settings import Settings, check_engines, new_spec
 from sixfold.status import size_text
 from sixfold.stop import stop
-from sixfold.up import BasePort, Postgres, Set, checked_settings, start_processes, what_next
+from sixfold.up import BasePort, MySql, Postgres, Set, engine_options, start_processes, what_next
 from volume.ids import MAIN_VOLUME
 
 _STUCK_S: Final = 180.0
@@ -60,15 +59,16 @@ def restore(
     base_port: BasePort = None,
     set: Set = None,
     postgres: Postgres = None,
+    mysql: MySql = None,
 ) -> None:
     """Start a new cluster from a snapshot or a backup. Both stay as they are.
 
     With --from, the cluster answers at once and fetches its data meanwhile. That
     also works where no cluster is left: then it starts all processes, and takes
-    --base-port, --set and --postgres as `up` does.
+    --base-port, --set, --postgres and --mysql as `up` does.
     """
     names = names or []
-    settings = Settings(None, base_port, postgres and str(Path(postgres).resolve()), checked_settings(set))
+    settings = replace(engine_options(set, postgres, mysql), base_port=base_port)
     if len(names) > 2 or (url is None and (len(names) != 2 or at or settings != _NO_SETTINGS)):
         raise typer.BadParameter("write `restore SNAPSHOT NEW`, or `restore --from URL [--at TIME] NEW`")
     if at and len(names) == 2:
@@ -104,7 +104,7 @@ def restore_from(
         recipe = asyncio.run(_look_into(access, time_us, snapshot))
         cluster = _start(folder, new, recipe.facts, settings)
     elif settings != _NO_SETTINGS:
-        raise CommandFailed("--base-port, --set and --postgres are for a cluster on this machine")
+        raise CommandFailed("--base-port, --set, --postgres and --mysql are for a cluster on this machine")
     watch = command("status", dir=dir, control=control, cluster=cluster)
     with ControlClient(control_address(dir, control)) as client:
         look(client)  # raises if the control plane is too old for this
@@ -146,19 +146,23 @@ def _tell_contents(url: str, index: ArchiveIndex) -> None:
 
 def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) -> str:
     """Start the folder's processes unless they run. Returns the name by which the control plane knows the new cluster."""
+    engine = facts.engine
     if folder.exists():
         start_processes(folder, settings)
         spec = folder.load()
         with ControlClient(spec.control.address) as client:
             found = look(client)
         if not spec.awaits_restore or found.HasField("volume") or found.restore.state == "preparing":
+            fetch_for(folder, engine)
             return spec.cluster_called(new)
         stop(folder, spec)  # an earlier restore has left nothing
+        spec = spec.with_engine(engine)
+        folder.save(spec)
     else:
-        spec = cluster_spec(settings.base_port or BASE_PORT)
+        spec = new_spec(engine, settings)
         _check_empty(folder, spec)
         spec = spec.without(spec.control.id).with_process(replace(spec.control, options=(AWAITS_RESTORE,)))
-    check_postgres(folder, settings)
+    check_engines(folder, replace(settings, engine=engine))
     folder.make()
     folder.save(
         replace(spec, name=new, segment_size=facts.segment_size, settings=facts.settings, locale=facts.locale)
@@ -216,7 +220,5 @@ def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, contr
     )
     folder = ClusterFolder(dir)
     is_first = cluster == MAIN_VOLUME and control is None
-    for line in (
-        what_next(folder.load(), folder, login) if is_first else how_to_connect(found.endpoint, login)
-    ):
+    for line in what_next(folder.load(), folder, login) if is_first else how_to_reach(found, folder):
         console.out(line)

@@ -7,14 +7,16 @@ import sys
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
-from db_instance.engines import programs
 from launcher.local_cluster import ClusterFolder, ClusterSpec
 from launcher.plan import Wanted
 from runtime.addresses import host_and_port
 from runtime.installation import module_name
+from sixfold.engines import CLIENTS, bindir_of, fetch
 from sixfold.errors import CommandFailed
-from sixfold.layout import BASE_PORT, cluster_spec, listeners, moved, with_readers
+from sixfold.hints import command
+from sixfold.layout import BASE_PORTS, cluster_spec, listeners, moved, with_readers
 from sixfold.stop import running
+from volume.database import EngineName
 from volume.limits import SEGMENT_SIZE_BYTES
 
 
@@ -26,55 +28,74 @@ class Settings:
     base_port: int | None = None
     postgres: str | None = None
     """The folder of PostgreSQL's binaries."""
-    postgres_settings: tuple[str, ...] = ()
+    engine_settings: tuple[str, ...] = ()
     """Each is NAME=VALUE. The cluster keeps a setting until NAME= removes it."""
     readers: int = 0
     """The cluster gets at least this many."""
     locale: str | None = None
     local_cache_mib: int | None = None
+    engine: EngineName | None = None
+    mysql: str | None = None
+    """The folder of MySQL's binaries."""
+
+    def bindir(self, engine: EngineName) -> str | None:
+        return self.mysql if engine is EngineName.MYSQL else self.postgres
 
 
-def fetch_postgres() -> None:
-    """Fetch PostgreSQL's programs unless they are there. The progress goes to stderr. Raises CommandFailed."""
-    if programs.POSTGRES.is_in(programs.POSTGRES.installed):
-        return
-    if subprocess.run([sys.executable, "-P", programs.__file__, programs.POSTGRES.installed]).returncode != 0:
+def engine_for(folder: ClusterFolder, settings: Settings) -> EngineName:
+    """The engine of the folder's first cluster. Raises CommandFailed if the settings ask for another one."""
+    if not folder.exists():
+        only_mysql = settings.mysql and not settings.postgres
+        return settings.engine or (EngineName.MYSQL if only_mysql else EngineName.POSTGRES)
+    engine = folder.load().engine
+    if settings.engine not in (None, engine):
         raise CommandFailed(
-            "PostgreSQL is missing: try again, choose another place for it with XDG_DATA_HOME,"
-            " or use your own with `sixfold up --postgres BINDIR`"
+            f"{folder.path} has a {engine.label} cluster, and an engine never changes. Choose another folder with"
+            f" --dir, or add a cluster beside this one: `{command('create', 'NAME', '--engine', str(settings.engine), dir=folder.path)}`"
         )
+    return engine
 
 
-def check_postgres(folder: ClusterFolder, settings: Settings) -> None:
-    """Raise CommandFailed if PostgreSQL would not start with these settings. The cluster remembers only valid ones.
+def check_engines(folder: ClusterFolder, settings: Settings) -> None:
+    """Raise CommandFailed if an engine would not start with these settings. The cluster remembers only valid ones.
 
-    Fetches PostgreSQL first if the cluster needs it.
+    First fetches the engines that the folder's clusters need.
     """
-    remembered = folder.load().postgres if folder.exists() else ""
-    binaries = remembered if settings.postgres is None else settings.postgres
-    if not binaries:
-        fetch_postgres()
-    if settings.postgres is None and not settings.postgres_settings:
-        return
-    command = [sys.executable, "-P", "-m", module_name("db_instance.engines.postgres.binaries"), binaries]
-    values = [setting for setting in settings.postgres_settings if setting.partition("=")[2]]
-    check = subprocess.run([*command, *values], stderr=subprocess.PIPE, text=True)
+    first = engine_for(folder, settings)
+    if settings.locale is not None and first is EngineName.MYSQL:
+        raise CommandFailed(CLIENTS[first].OTHER_LOCALE)
+    needed = {first, *(each.engine for each in (folder.load().instances if folder.exists() else ()))}
+    for engine in EngineName:
+        named = settings.bindir(engine)
+        bindir = bindir_of(folder, engine) if named is None else named
+        if engine in needed and not bindir:
+            fetch(engine)
+        values = [each for each in settings.engine_settings if each.partition("=")[2] and engine is first]
+        if named or values:
+            _check_programs(engine, bindir, values)
+
+
+def _check_programs(engine: EngineName, bindir: str, values: list[str]) -> None:
+    words = [sys.executable, "-P", "-m", module_name(f"db_instance.engines.{engine}.binaries"), bindir]
+    check = subprocess.run([*words, *values], stderr=subprocess.PIPE, text=True)
     if check.returncode != 0:
         raise CommandFailed(check.stderr.strip())
+
+
+def new_spec(engine: EngineName, settings: Settings) -> ClusterSpec:
+    base_port = settings.base_port or BASE_PORTS[engine]
+    return cluster_spec(base_port, settings.segment_size or SEGMENT_SIZE_BYTES, engine)
 
 
 def prepare(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
     """Write cluster.json: a new one, or the old one with all processes wanted again."""
     if not folder.exists():
         folder.make()
-        spec = cluster_spec(settings.base_port or BASE_PORT, settings.segment_size or SEGMENT_SIZE_BYTES)
+        spec = new_spec(engine_for(folder, settings), settings)
         folder.save(replace(spec, locale=settings.locale or ""))
     found = folder.load()
     if settings.locale not in (None, found.locale):
-        raise CommandFailed(
-            "--locale is for new clusters. Here, make another database:"
-            " CREATE DATABASE name TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"
-        )
+        raise CommandFailed(CLIENTS[found.engine].OTHER_LOCALE)
     if settings.segment_size not in (None, found.segment_size):
         raise CommandFailed(
             f"the segment size of a volume never changes: here it is {found.segment_size} bytes"
@@ -98,16 +119,19 @@ def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
         here,
         processes=tuple(replace(process, wanted=Wanted.RUNNING) for process in here.processes),
         postgres=before.postgres if settings.postgres is None else settings.postgres,
+        mysql=before.mysql if settings.mysql is None else settings.mysql,
         local_cache_mib=before.local_cache_mib
         if settings.local_cache_mib is None
         else settings.local_cache_mib,
-        settings=_merged(before.settings, settings.postgres_settings),
+        settings=_merged(before.engine, before.settings, settings.engine_settings),
     )
 
 
-def _merged(before: Iterable[str], changed: Iterable[str]) -> tuple[str, ...]:
-    """PostgreSQL's settings. The later value of a name counts, and NAME= removes it."""
-    values = {setting.partition("=")[0].strip().lower(): setting for setting in (*before, *changed)}
+def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -> tuple[str, ...]:
+    """The engine's settings. The later value of a name counts, and NAME= removes it."""
+    values = {
+        CLIENTS[engine].setting_name(setting.partition("=")[0]): setting for setting in (*before, *changed)
+    }
     return tuple(setting for setting in values.values() if setting.partition("=")[2])
 
 

@@ -24,6 +24,7 @@ from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from sixfold.region_status import region_notes, regions_table
+from volume.database import EngineName, engine_called
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES
@@ -82,6 +83,7 @@ def status_of(
     alive = pids.search_all(folder, [process.id for process in spec.processes])
     processes = [_process(process, alive.get(process.id)) for process in spec.processes]
     found = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")
+    found.engine = spec.engine_of(cluster)
     if writer := next(
         (each for each in ask_instances(folder, cluster) if each.report.role == "writer"), None
     ):
@@ -117,7 +119,11 @@ def _process(process: ProcessSpec, alive: pids.Alive | None) -> pb.Process:
 
 
 def draw(found: pb.ClusterStatus) -> None:
-    parts = [f"cluster [bold]{found.cluster}[/]", f"writer {found.writer or 'none'}"]
+    parts = [
+        f"cluster [bold]{found.cluster}[/]",
+        engine_called(found.engine).label,
+        f"writer {found.writer or 'none'}",
+    ]
     parts += [f"epoch {found.epoch}", f"vdl {found.vdl}"] if found.HasField("epoch") else []
     console.print("   ".join(parts))
     if not any(process.pid for process in found.processes):
@@ -131,7 +137,7 @@ def draw(found: pb.ClusterStatus) -> None:
         console.print(warning, soft_wrap=True)
     console.print(processes_table(found.processes, found.nodes))
     if found.instances:
-        console.print(instances_table(found.instances))
+        console.print(instances_table(found.instances, engine_called(found.engine)))
     if found.HasField("regions"):
         console.print(regions_table(found.regions))
     if found.segments:
@@ -245,8 +251,18 @@ def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -
     return table
 
 
-def instances_table(instances: Sequence[pb.Instance]) -> Table:
-    names = ("instance", "role", "tier", "SQL", "connections", "lag", "own changes", "WAL since checkpoint")
+def instances_table(instances: Sequence[pb.Instance], engine: EngineName) -> Table:
+    log = "redo" if engine is EngineName.MYSQL else "WAL"
+    names = (
+        "instance",
+        "role",
+        "tier",
+        "SQL",
+        "connections",
+        "lag",
+        "own changes",
+        f"{log} since checkpoint",
+    )
     table = Table(*names, "local cache", box=box.SIMPLE_HEAD)
     for each in instances:
         if not each.HasField("report"):
@@ -259,7 +275,7 @@ def instances_table(instances: Sequence[pb.Instance]) -> Table:
             str(each.tier),
             each.report.sql_address,
             str(each.report.connections),
-            _lag(each.report) if reads else "-",
+            _lag(each.report, engine) if reads else "-",
             size_text(each.report.private_bytes) if reads else "-",
             size_text(each.report.wal_bytes),
             _local_cache(each.report),
@@ -274,7 +290,9 @@ def _local_cache(instance: InstanceReport) -> Text:
     return Text(size_text(cache.size_bytes) if cache.state == "ok" else cache.state or "-")
 
 
-def _lag(instance: InstanceReport) -> str:
+def _lag(instance: InstanceReport, engine: EngineName) -> str:
+    if engine is EngineName.MYSQL:  # a reader does not know how much binary log the writer has
+        return f"{instance.lag_ms} ms" if instance.lag_ms else "0"
     return f"{instance.lag_ms} ms, {size_text(instance.lag_bytes)}" if instance.lag_bytes else "0"
 
 

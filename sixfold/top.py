@@ -13,6 +13,7 @@ from proto import status_pb2 as pb
 from sixfold.console import console
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from sixfold.status import instances_table, processes_table, size_text, status_of, warnings
+from volume.database import engine_called
 from volume.ids import MAIN_VOLUME
 
 EVERY_S: Final = 1.0
@@ -43,5 +44,8 @@ def picture(found: pb.ClusterStatus, changes_per_s: float) -> Group:
     free = [node.free_bytes for node in found.nodes if node.HasField("free_bytes")]
     if free:
         parts.append(f"{size_text(min(free))} free on the fullest disk")
-    tables = processes_table(found.processes, found.nodes), instances_table(found.instances)
+    tables = (
+        processes_table(found.processes, found.nodes),
+        instances_table(found.instances, engine_called(found.engine)),
+    )
     return Group(Text("   ".join(parts)), *warnings(found), *tables)

@@ -5,7 +5,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
-from importlib import import_module
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -15,21 +15,21 @@ from launcher import pids
 from launcher.local_cluster import ClusterFolder, ClusterSpec, command_line
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
-from runtime.addresses import host_and_port
+from sixfold.client_programs import how_to_type
 from sixfold.console import console
 from sixfold.control_client import ControlClient
+from sixfold.engines import CLIENTS, EngineOption, how_to_connect, login_of
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
-from sixfold.layout import BASE_PORT, BASE_PORT_MAX, parse_size
+from sixfold.layout import BASE_PORT_MAX, BASE_PORTS, parse_size
 from sixfold.locales import parse_locale
 from sixfold.options import DEFAULT_DIR, Dir
-from sixfold.psql import how_to_connect, how_to_type, login_of
 from sixfold.ready import did_not_start, problem_of
 from sixfold.region_status import follows
-from sixfold.settings import Settings, changes, check_ports, check_postgres, prepare
+from sixfold.settings import Settings, changes, check_engines, check_ports, engine_for, prepare
 from sixfold.status import status_of, warnings
 from sixfold.stop import kill_moved, running, stop
-from volume.database import Login
+from volume.database import EngineName, Login
 from volume.errors import VolumeError
 from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
 
@@ -64,7 +64,7 @@ Set = Annotated[
     list[str] | None,
     typer.Option(
         metavar="NAME=VALUE",
-        help="A setting of PostgreSQL; may be repeated. It is remembered until NAME= removes it."
+        help="A setting of PostgreSQL or MySQL; may be repeated. It is remembered until NAME= removes it."
         " \"NAME=''\" sets an empty value.",
     ),
 ]
@@ -72,24 +72,37 @@ Postgres = Annotated[
     str | None,
     typer.Option(metavar="BINDIR", help="A folder with other PostgreSQL binaries, version 15 or newer."),
 ]
+MySql = Annotated[
+    str | None,
+    typer.Option(metavar="BINDIR", help="A folder with other MySQL binaries, version 8.4 or newer."),
+]
 BasePort = Annotated[
     int | None,
     typer.Option(
-        min=1024, max=BASE_PORT_MAX, help=f"SQL port; all others follow it. {BASE_PORT} by default."
+        min=1024,
+        max=BASE_PORT_MAX,
+        help=f"SQL port; all others follow it. {BASE_PORTS[EngineName.POSTGRES]} by default,"
+        f" {BASE_PORTS[EngineName.MYSQL]} for MySQL.",
     ),
 ]
 
 
-def checked_settings(set: list[str] | None) -> tuple[str, ...]:
+def engine_options(set: list[str] | None, postgres: str | None, mysql: str | None) -> Settings:
+    """The options that `restore` and `follow` have, too."""
     for setting in set or []:
         name, equals, _ = setting.partition("=")
         if not equals or not name.strip():
-            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, as in work_mem=64MB")
-    return tuple(set or [])
+            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, as in max_connections=200")
+    return Settings(
+        engine_settings=tuple(set or []),
+        postgres=postgres and str(Path(postgres).resolve()),
+        mysql=mysql and str(Path(mysql).resolve()),
+    )
 
 
 def up(
     dir: Dir = DEFAULT_DIR,
+    engine: EngineOption = None,
     readers: Annotated[int, typer.Option(min=0, max=15, help="Have at least this many readers.")] = 0,
     detach: Annotated[bool, typer.Option("--detach", help="Return once the cluster runs.")] = False,
     segment_size: Annotated[
@@ -100,11 +113,12 @@ def up(
     ] = None,
     set: Set = None,
     postgres: Postgres = None,
+    mysql: MySql = None,
     locale: Annotated[
         str | None,
         typer.Option(
             metavar="NAME",
-            help="How a new cluster sorts text: as a language does (sv-SE), or by bytes (C). By default as most languages do.",
+            help="How a new PostgreSQL cluster sorts text: as a language does (sv-SE), or by bytes (C). By default as most languages do.",
         ),
     ] = None,
     local_cache: Annotated[
@@ -118,17 +132,20 @@ def up(
     ] = None,
     base_port: BasePort = None,
 ) -> None:
-    """Start a local cluster: six storage nodes in three zones, a control plane and a writer."""
+    """Start a local cluster: six storage nodes in three zones, a control plane and a writer.
+
+    The folder remembers its engine, which is fetched at the first use.
+    """
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
     folder = ClusterFolder(dir)
-    settings = Settings(
-        segment_size,
-        base_port,
-        postgres and str(Path(postgres).resolve()),
-        checked_settings(set),
-        readers,
-        locale and parse_locale(locale),
-        local_cache,
+    settings = replace(
+        engine_options(set, postgres, mysql),
+        engine=engine,
+        segment_size=segment_size,
+        base_port=base_port,
+        readers=readers,
+        locale=locale and parse_locale(locale),
+        local_cache_mib=local_cache,
     )
     started = start(folder, settings)
     spec = folder.load()
@@ -171,14 +188,15 @@ def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool
 
 
 def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
+    engine_for(folder, settings)  # `sixfold down` would not help with another engine
     if _already_runs(folder):
-        if settings != Settings(readers=settings.readers):
+        if settings != Settings(readers=settings.readers, engine=settings.engine):
             raise CommandFailed(
                 "the cluster runs already: `sixfold down` first, then `up` with other settings"
             )
         wait(folder, None)
         return False
-    check_postgres(folder, settings)
+    check_engines(folder, settings)
     spec = prepare(folder, settings)
     ran_before = running(folder, spec)
     check_ports(spec, ran_before)
@@ -237,7 +255,7 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
             if (found := _status(client)) is not None:
                 if spec.awaits_restore:
                     _check_restored(folder, found)
-                import_module("psycopg")  # this takes a moment, in which the other processes start
+                CLIENTS[spec.engine].preload()  # this takes a moment, in which the other processes start
                 problems = {each.id: problem_of(folder, each, found) for each in found.processes}
             for process in spec.processes:
                 if problems.get(process.id) == "" and process.id not in shown:
@@ -264,20 +282,16 @@ def _status(client: ControlClient) -> pb.ClusterStatus | None:
 
 
 def _sql_problem(spec: ClusterSpec) -> str:
-    """Why the writer does not answer yet; empty if it does. A refused role or database is an answer, too."""
-    from psycopg import pq
-
-    host, port = host_and_port(spec.endpoint)
-    user, database = Login()
-    where = f"host={host} port={port} user={user} dbname={database} connect_timeout={SQL_CONNECT_S_MAX}"
-    return "" if pq.PGconn.ping(where.encode()) == pq.Ping.OK else f"does not answer at {spec.endpoint}"
+    """Why the writer does not answer yet; empty if it does."""
+    answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)
+    return "" if answers else f"does not answer at {spec.endpoint}"
 
 
 def what_next(spec: ClusterSpec, folder: ClusterFolder, login: Login) -> list[str]:
     """What to type now, ready to copy."""
     where = "" if folder.path == DEFAULT_DIR.resolve() else f" --dir {shlex.quote(str(folder.path))}"
     return [
-        *how_to_connect(spec.endpoint, login),
+        *how_to_connect(spec.engine, spec.endpoint, login, folder),
         f'  {how_to_type(Path(sys.argv[0]))} sql{where} "SELECT 1"',
         f"  {how_to_type(Path(sys.argv[0]))} status{where}",
         f"  {how_to_type(Path(sys.argv[0]))} down{where}",

@@ -9,16 +9,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Final
-
-import psycopg
-from psycopg.conninfo import conninfo_to_dict
-from psycopg.rows import TupleRow
+from urllib.parse import unquote, urlsplit
 
 from sixfold.errors import CommandFailed
 from sixfold.testing.commands import Commands, url_in
+from sixfold.testing.drivers import DRIVERS, rows
+from volume.database import EngineName
 
 _WAIT_S_MAX: Final = 120.0
-_CONNECT_S_MAX: Final = 30
 _LOOK_EVERY_S: Final = 0.05
 
 
@@ -29,23 +27,18 @@ class Cluster:
         self.name: Final = name
         self.url: Final = url
         """Leads to the writer, also after a failover or a backtrack."""
-        parts = conninfo_to_dict(url)
-        self.host: Final = str(parts["host"])
-        self.port: Final = int(str(parts["port"]))
-        self.user: Final = str(parts["user"])
-        self.database: Final = str(parts["dbname"])
+        parts = urlsplit(url)
+        self.engine: Final = EngineName.MYSQL if parts.scheme == "mysql" else EngineName.POSTGRES
+        """Equal to "postgres" or "mysql"."""
+        self._driver = DRIVERS[self.engine]
+        self.host: Final = str(parts.hostname)
+        self.port: Final = parts.port or 0
+        self.user: Final = unquote(parts.username or "")
+        self.database: Final = unquote(parts.path[1:])
 
-    def connect(self) -> psycopg.Connection[TupleRow]:
-        """A new connection to the writer, in autocommit mode."""
-        return psycopg.connect(
-            self.url,
-            autocommit=True,
-            connect_timeout=_CONNECT_S_MAX,
-            # These override PG* variables, which are meant for another server.
-            hostaddr=self.host,
-            sslmode="prefer",
-            options="",
-        )
+    def connect(self) -> Any:
+        """A new connection to the writer, in autocommit mode: of psycopg, or of PyMySQL."""
+        return self._driver.connect(self.url)
 
     def run(self, command: str, *arguments: str, stdin: str = "") -> str:
         """Run a `sixfold` command for this cluster, and return its output. Raises CommandFailed."""
@@ -91,7 +84,7 @@ class Cluster:
         self.wait_for_writer()
         with self.connect() as session:
             os.kill(self.writer()["pid"], signal.SIGKILL)
-            wait_until(lambda: not _is_writer(session), "the end of the old writer")
+            wait_until(lambda: not self._is_writer(session), "the end of the old writer")
         if wait:
             self.wait_for_writer()
 
@@ -99,20 +92,19 @@ class Cluster:
         """Return when a writer answers, and `status` shows it."""
 
         def serves() -> bool:
-            with suppress(psycopg.OperationalError), self.connect() as session:
-                return _is_writer(session) and any(
+            with suppress(*self._driver.no_writer), self.connect() as session:
+                return self._is_writer(session) and any(
                     each["state"] == "ok" and each["role"] == "writer" for each in self.status()["instances"]
                 )
             return False
 
         wait_until(serves, f"a writer of {self.name}")
 
-
-def _is_writer(session: psycopg.Connection[TupleRow]) -> bool:
-    try:
-        return session.execute("SELECT pg_is_in_recovery()").fetchone() == (False,)
-    except psycopg.OperationalError:
-        return False
+    def _is_writer(self, session: Any) -> bool:
+        try:
+            return not rows(session, self._driver.is_reader)[0][0]
+        except self._driver.no_writer:
+            return False
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:

@@ -22,8 +22,10 @@ class Commands:
 
     def run(self, *words: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
         """Return what the command prints. Raises CommandFailed with its output if it fails."""
-        # Variables such as PGHOSTADDR would lead psql to another server.
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
+        # Variables such as PGHOSTADDR and MYSQL_PWD are meant for another server.
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith(("PG", "MYSQL_"))
+        }
         own = {
             "SIXFOLD_DIR": str(self.folder),
             "SIXFOLD_CLUSTER": cluster,
@@ -46,7 +48,7 @@ class Commands:
 
 def url_in(output: str) -> str:
     """The URL that `up` or `clone` has printed."""
-    found = re.search(r"postgresql://\S+", output)
+    found = re.search(r"(postgresql|mysql)://\S+", output)
     if found is None:
         raise CommandFailed(f"the command has printed no URL: {output}")
     return found[0]

@@ -9,7 +9,7 @@ from sixfold.testing import Cluster, temporary_cluster
 
 @pytest.fixture(scope="session")
 def sixfold_options() -> list[str]:
-    """Options for `sixfold up`. Override this fixture to give some."""
+    """Options for `sixfold up`. Override this fixture to give some, such as ["--engine", "mysql"]."""
     return []
 
 
@@ -23,7 +23,8 @@ def sixfold_cluster(sixfold_options: list[str]) -> Iterator[Cluster]:
 @pytest.fixture
 def sixfold_clone(sixfold_cluster: Cluster) -> Iterator[Cluster]:
     """A clone of the session's cluster, for this test alone."""
-    with sixfold_cluster.connect() as session:
-        session.execute("CHECKPOINT")  # otherwise every clone would replay the WAL of the migrations
+    if sixfold_cluster.engine == "postgres":
+        with sixfold_cluster.connect() as session:
+            session.execute("CHECKPOINT")  # otherwise every clone would replay the WAL of the migrations
     with sixfold_cluster.clone() as clone:
         yield clone

@@ -1,11 +1,13 @@
-"""One cluster for all clients, and its empty schema `public` for each test."""
+"""One cluster of each engine for all clients, and an empty schema for each test."""
 
 from collections.abc import Iterator
 
 import psycopg
+import pymysql
 import pytest
 
 from tests.clients.database import Database
+from tests.clients.mysql_database import MySqlDatabase
 from tests.cluster.real_cluster import Cluster
 
 
@@ -26,3 +28,23 @@ def database(server: Database) -> Iterator[Database]:
     yield server
     with psycopg.connect(server.conninfo, autocommit=True) as connection:
         connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+
+
+@pytest.fixture(scope="session")
+def mysql_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySqlDatabase]:
+    cluster = Cluster(tmp_path_factory.mktemp("mysql-clients"))
+    try:
+        options = ("--engine", "MySQL", "--readers", "1", "--set", "max-connections=77")
+        yield MySqlDatabase(
+            cluster, cluster.must("up", "--detach", "--base-port", str(cluster.port), *options)
+        )
+    finally:
+        cluster.down()
+
+
+@pytest.fixture
+def mysql(mysql_server: MySqlDatabase) -> Iterator[MySqlDatabase]:
+    yield mysql_server
+    with pymysql.connect(**mysql_server.where) as session:
+        session.query("DROP DATABASE main")
+        session.query("CREATE DATABASE main")

@@ -1,9 +1,11 @@
 """A Django site with its admin pages, in a process of its own: `migrate`, then somebody works in the admin.
 
-Run as `python -m tests.clients.django_site HOST PORT USER DATABASE`.
+Run as `python -m tests.clients.django_site BACKEND HOST PORT USER DATABASE`.
 """
 
 import sys
+from importlib import import_module
+from importlib.util import find_spec
 
 import django
 from django.conf import settings
@@ -15,14 +17,16 @@ urlpatterns: list[URLResolver] = []
 """Django looks for this name; the admin pages exist only once Django is set up."""
 
 
-def main(host: str, port: str, user: str, name: str) -> None:
-    _configure(host, port, user, name)
+def main(backend: str, host: str, port: str, user: str, name: str) -> None:
+    if backend == "mysql" and find_spec("MySQLdb") is None:
+        import_module("pymysql").install_as_MySQLdb()
+    _configure(backend, host, port, user, name)
     call_command("migrate", verbosity=0)
     call_command("check", databases=["default"])
     _work_in_the_admin()
 
 
-def _configure(host: str, port: str, user: str, name: str) -> None:
+def _configure(backend: str, host: str, port: str, user: str, name: str) -> None:
     where = {"HOST": host, "PORT": port, "USER": user, "NAME": name}
     settings.configure(
         SECRET_KEY="test",
@@ -30,7 +34,7 @@ def _configure(host: str, port: str, user: str, name: str) -> None:
         ROOT_URLCONF=__name__,
         USE_TZ=True,
         STATIC_URL="static/",
-        DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **where}},
+        DATABASES={"default": {"ENGINE": f"django.db.backends.{backend}", **where}},
         PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],
         INSTALLED_APPS=[
             f"django.contrib.{app}" for app in ("admin", "auth", "contenttypes", "sessions", "messages")
@@ -73,6 +77,9 @@ def _work_in_the_admin() -> None:
     assert browser.post(f"/admin/auth/group/{group.pk}/delete/", {"post": "yes"}).status_code == 302
     assert [entry.get_change_message() for entry in LogEntry.objects.order_by("id")] == ["Added.", ""]
     assert not Group.objects.exists()
+    assert (
+        User.objects.datetimes("date_joined", "day").count() == 1
+    )  # the server must know the time zone's name
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from tests.clients.database import Database
 def test_migrate_and_the_admin_pages(database: Database) -> None:
     where = (database.host, str(database.port), database.user, database.name)
     done = subprocess.run(
-        [sys.executable, "-m", "tests.clients.django_site", *where],
+        [sys.executable, "-m", "tests.clients.django_site", "postgresql", *where],
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,

@@ -30,6 +30,18 @@ def test_the_whole_demo_whatever_the_shell_has_set(programs) -> None:
     assert programs.leftovers() == []
 
 
+@pytest.mark.long
+def test_the_demo_with_mysql(programs) -> None:
+    demo = programs.start("sixfold", "demo", "--engine", "mysql")
+    output, _ = demo.communicate()
+    assert demo.returncode == 0, output
+    [acknowledged] = re.findall(r"acknowledged (\d+)   missing 0   longest gap \d", output)
+    after_backtrack, at_the_end = map(int, re.findall(r"^(\d+)$", output, re.MULTILINE))
+    assert after_backtrack == 3
+    assert at_the_end >= after_backtrack + int(acknowledged)
+    assert programs.leftovers() == []
+
+
 @pytest.mark.parametrize(
     "signal", [SIGTERM, *(pytest.param(each, marks=pytest.mark.long) for each in (SIGINT, SIGHUP, SIGKILL))]
 )

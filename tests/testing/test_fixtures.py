@@ -56,3 +56,37 @@ def test_a_clone_goes_back_and_forward_and_its_reader_takes_over() -> None:
             clone.wait_for_writer()
             assert clone.writer()["pid"] != old
         assert clone.name not in cluster.run("clusters")
+
+
+_WITH_MYSQL = """
+import pytest
+
+pytest_plugins = ["sixfold.testing.fixtures"]
+
+@pytest.fixture(scope="session")
+def sixfold_options():
+    return ["--engine", "mysql"]
+
+def test_a_crash_and_a_backtrack(sixfold_clone):
+    with sixfold_clone.connect() as db, db.cursor() as cursor:
+        cursor.execute("CREATE TABLE t (n int PRIMARY KEY) SELECT 1 AS n")
+        before = sixfold_clone.now()
+        cursor.execute("UPDATE t SET n = 2")
+    sixfold_clone.kill_writer()
+    assert sixfold_clone.run("sql", "TABLE t").split() == ["n", "2"]
+    sixfold_clone.backtrack(before)
+    assert sixfold_clone.run("sql", "TABLE t").split() == ["n", "1"]
+
+def test_the_source_is_unchanged(sixfold_cluster):
+    assert sixfold_cluster.run("sql", "SHOW TABLES") == ""
+"""
+
+
+@pytest.mark.long
+def test_the_fixtures_with_mysql(programs, tmp_path_factory: pytest.TempPathFactory) -> None:
+    file = tmp_path_factory.mktemp("suite") / "test_mine.py"
+    file.write_text(_WITH_MYSQL)
+    run = programs.start("pytest", str(file), "--disable-plugin-autoload", MYSQL_PWD="for another server")
+    output, _ = run.communicate()
+    assert run.returncode == 0 and "2 passed" in output, output
+    assert programs.leftovers() == []

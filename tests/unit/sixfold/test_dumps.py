@@ -4,8 +4,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sixfold.dumps import DumpAdapter
-from sixfold.script_parts import Script
+from sixfold.postgres.dumps import DumpAdapter
+from sixfold.postgres.script_parts import Script
 
 _DUMP = b"-- PostgreSQL database cluster dump\n"
 _ELSEWHERE = b"\nCREATE TABLESPACE t LOCATION '/x';\n"

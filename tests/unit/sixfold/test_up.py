@@ -15,7 +15,7 @@ from proto.status_pb2 import ClusterStatus, Process
 from sixfold.errors import CommandFailed
 from sixfold.layout import cluster_spec, next_storage
 from sixfold.ready import last_lines, readiness_problem
-from sixfold.settings import Settings, check_postgres, prepare
+from sixfold.settings import Settings, check_engines, prepare
 from sixfold.up import what_next
 from volume.database import Login
 
@@ -35,7 +35,7 @@ def test_an_old_one_keeps_its_own_and_wants_everything_again(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        (Settings(postgres_settings=("work_memm = 1MB",)), "unrecognized configuration parameter"),
+        (Settings(engine_settings=("work_memm = 1MB",)), "unrecognized configuration parameter"),
         (Settings(postgres="/nowhere"), "--postgres /nowhere"),
     ],
 )
@@ -43,7 +43,7 @@ def test_what_postgres_would_not_take_is_not_remembered(
     tmp_path: Path, settings: Settings, message: str
 ) -> None:
     with pytest.raises(CommandFailed, match=message):
-        check_postgres(ClusterFolder(tmp_path), settings)
+        check_engines(ClusterFolder(tmp_path), settings)
 
 
 def test_ports_binaries_and_settings_may_change_between_two_starts(tmp_path: Path) -> None:
@@ -53,7 +53,7 @@ def test_ports_binaries_and_settings_may_change_between_two_starts(tmp_path: Pat
     assert changed == replace(
         cluster_spec(8000, 1 << 20), postgres="/opt/pg", settings=("Work_Mem = 9MB", "jit=off")
     )
-    assert prepare(folder, Settings(postgres_settings=("work_mem=",))).settings == ("jit=off",)
+    assert prepare(folder, Settings(engine_settings=("work_mem=",))).settings == ("jit=off",)
 
 
 def test_ports_do_not_change_under_what_still_runs(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from sixfold.script_parts import Part, PartKind
+from sixfold.postgres.script_parts import Part, PartKind
 
 WHY_IN_PLACE: Final = "a folder outside the volume would be on one machine only, and a failover would lose it"
 

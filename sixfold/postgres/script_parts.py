@@ -8,6 +8,8 @@ from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from sixfold.client_programs import whole_lines
+
 
 class PartKind(Enum):
     STATEMENT = auto()
@@ -54,7 +56,7 @@ _TWO_BYTES: Final = {
 
 class Script:
     def __init__(self, chunks: Iterable[bytes], encoding: bytes = b"") -> None:
-        self._blocks = _whole_lines(chunks)
+        self._blocks = whole_lines(chunks)
         self._block, self._block_at = b"", 0
         self._text = bytearray()
         """The lines that are being cut. They begin with the next part."""
@@ -170,15 +172,3 @@ class Script:
         if self._block_at == len(self._block):
             self._block, self._block_at = next(self._blocks, b""), 0
         return bool(self._block)
-
-
-def _whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The same bytes, in blocks that end where a line ends."""
-    begun: list[bytes] = []
-    for chunk in chunks:
-        lines, newline, rest = chunk.rpartition(b"\n")
-        if newline:
-            yield b"".join((*begun, lines, newline))
-            begun.clear()
-        begun.append(rest)
-    yield b"".join(begun)

@@ -1,0 +1,108 @@
+"""Finds an engine's client programs, and passes a script to one of them."""
+
+import os
+import select
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Final
+
+from db_instance.engines.programs import Package
+from sixfold.errors import CommandFailed
+
+_CHUNK_BYTES: Final = 64 * 1024
+
+
+def client_program(package: Package, name: str, bindir: str) -> str:
+    """The path of a client program. Raises CommandFailed if there is none."""
+    if (found := _find(package, name, bindir)) is None:
+        raise CommandFailed(
+            f"{name} is not in PATH: add the folder of {package.name}'s programs, or install its client package"
+        )
+    return str(found)
+
+
+def typed_program(package: Package, name: str, bindir: str) -> str:
+    found = _find(package, name, bindir)
+    return how_to_type(found) if found else name
+
+
+def _find(package: Package, name: str, bindir: str) -> Path | None:
+    """The one that came with Sixfold, else the one beside the user's own server, else the one in PATH.
+
+    PATH comes last, because an older client may refuse to talk to a newer server.
+    """
+    ours = package.installed / "bin" / name
+    if ours.exists():
+        link = Path(sys.executable).with_name(name)  # `make up` makes it, and it is shorter to type
+        return link if link.resolve() == ours.resolve() else ours
+    found = shutil.which(name, path=bindir) or shutil.which(name)
+    return Path(found) if found else None
+
+
+def how_to_type(program: Path) -> str:
+    """The shortest way to type the program: by name if the shell finds it, else by a relative path if there is one."""
+    found = shutil.which(program.name)
+    if found is not None and Path(found).resolve() == program.resolve():
+        return program.name
+    path = Path(os.path.abspath(program))
+    here = Path.cwd()
+    return shlex.quote(str(path.relative_to(here) if path.parent.parent.is_relative_to(here) else path))
+
+
+def run_script(
+    words: list[str], environment: Mapping[str, str], adapt: Callable[[Iterable[bytes]], Iterable[bytes]]
+) -> bool:
+    """Pass standard input through `adapt` to the client. False if the client fails."""
+    process = subprocess.Popen(words, env=environment, stdin=subprocess.PIPE)
+    assert process.stdin is not None
+    try:
+        with suppress(BrokenPipeError):  # the client has ended before the script, and has said why
+            process.stdin.writelines(adapt(_standard_input(process.stdin)))
+            process.stdin.close()
+        return process.wait() == 0
+    except KeyboardInterrupt:
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(timeout=1)  # the client got Ctrl-C too, and cancels its statement
+        raise
+    finally:
+        process.kill()  # at the end of its input, the client would run half a statement
+        with suppress(BrokenPipeError):
+            process.stdin.close()
+
+
+def _standard_input(to_client: IO[bytes]) -> Iterator[bytes]:
+    """The input as it arrives. Before each wait, the client gets all that is ready.
+
+    Raises BrokenPipeError if the client ends.
+    """
+    events = select.poll()
+    events.register(sys.stdin, select.POLLIN)
+    events.register(to_client, select.POLLERR)
+    while True:
+        to_client.flush()
+        if to_client.fileno() in dict(events.poll()):
+            raise BrokenPipeError
+        if not (chunk := os.read(sys.stdin.fileno(), _CHUNK_BYTES)):
+            return
+        yield chunk
+
+
+def whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """The same bytes, in blocks that end where a line ends."""
+    begun: list[bytes] = []
+    for chunk in chunks:
+        lines, newline, rest = chunk.rpartition(b"\n")
+        if newline:
+            yield b"".join((*begun, lines, newline))
+            begun.clear()
+        begun.append(rest)
+    yield b"".join(begun)
+
+
+def tell(line: str) -> None:
+    print(f"sixfold: {line}", file=sys.stderr)

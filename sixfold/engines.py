@@ -1,0 +1,128 @@
+"""The engines, as the command line knows them: their names, their programs, and how users connect."""
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping
+from typing import Annotated, Final, Protocol
+from urllib.parse import quote
+
+import typer
+
+from clients.instance import login_from
+from db_instance.engines import programs
+from launcher.local_cluster import ClusterFolder
+from proto import status_pb2 as pb
+from sixfold.errors import CommandFailed
+from sixfold.mysql import client as mysql
+from sixfold.postgres import client as postgres
+from volume.database import EngineName, Login, engine_called
+
+
+class EngineClient(Protocol):
+    """All that commands do differently for an engine. `bindir`: the user's own programs, or empty."""
+
+    @property
+    def URL_SCHEME(self) -> str: ...
+
+    @property
+    def CATALOG_QUERY(self) -> str:
+        """Reads stored data, and works in every database."""
+
+    @property
+    def OTHER_LOCALE(self) -> str:
+        """What to do if --locale cannot be used."""
+
+    def setting_name(self, written: str) -> str:
+        """The same text for all ways to write a setting's name."""
+
+    def typed_command(self, address: str, login: Login, bindir: str) -> str:
+        """Opens a prompt."""
+
+    def preload(self) -> None:
+        """Import what `answers` needs."""
+
+    def answers(self, address: str, timeout_s: int) -> bool:
+        """Does the server take clients? A refused user or database is an answer, too."""
+
+    def run(self, address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
+        """Run a statement; without one, a prompt, or a script from standard input.
+
+        False: a statement failed, or no connection was made.
+        """
+
+
+CLIENTS: Final[Mapping[EngineName, EngineClient]] = {EngineName.POSTGRES: postgres, EngineName.MYSQL: mysql}
+
+_NAMES: Final = {
+    **dict.fromkeys(("postgres", "postgresql", "pg", "pgsql", "psql"), EngineName.POSTGRES),
+    "mysql": EngineName.MYSQL,
+}
+
+
+def parse_engine(text: str) -> EngineName:
+    """Takes names such as MySQL, postgresql, aurora-mysql and mysql8.4. Raises typer.BadParameter."""
+    found = re.fullmatch(r"(?:aurora)?([a-z]+)([\d.]*)", re.sub(r"[\s_:@-]", "", text.lower()))
+    if found is None or found[1] not in _NAMES:
+        raise typer.BadParameter(f"{text!r} is no engine of Sixfold: choose postgres or mysql")
+    engine = _NAMES[found[1]]
+    version = programs.PACKAGES[engine].version
+    if found[2] and not f"{version}.".startswith(f"{found[2]}."):
+        raise typer.BadParameter(
+            f"Sixfold brings {engine.label} {version}. For another version, write {engine}, and name its"
+            f" programs with `sixfold up --{engine} BINDIR`"
+        )
+    return engine
+
+
+EngineOption = Annotated[
+    EngineName | None,
+    typer.Option(metavar="NAME", parser=parse_engine, help="postgres (the default) or mysql."),
+]
+
+
+def bindir_of(folder: ClusterFolder, engine: EngineName) -> str:
+    """What `up --postgres` or `up --mysql` has named; empty for the programs that come with Sixfold."""
+    if not folder.exists():
+        return ""
+    return folder.load().mysql if engine is EngineName.MYSQL else folder.load().postgres
+
+
+def fetch(engine: EngineName) -> None:
+    """Fetch the engine's programs unless they are there. The progress goes to stderr. Raises CommandFailed."""
+    package = programs.PACKAGES[engine]
+    if package.is_in(package.installed):
+        return
+    words = [sys.executable, "-P", programs.__file__, "--engine", engine, str(package.installed)]
+    if subprocess.run(words, check=False).returncode != 0:
+        raise CommandFailed(
+            f"{engine.label} is missing: try again, choose another place for it with XDG_DATA_HOME,"
+            f" or use your own with `sixfold up --{engine} BINDIR`"
+        )
+
+
+def fetch_for(folder: ClusterFolder, engine: EngineName) -> None:
+    """Fetch the engine unless the folder's clusters use the user's own programs."""
+    if not bindir_of(folder, engine):
+        fetch(engine)
+
+
+def login_of(instances: Iterable[pb.Instance]) -> Login:
+    """The names to connect with. Users may have renamed or dropped the first ones."""
+    return next(
+        (login_from(each.report.login) for each in instances if each.report.role == "writer"), Login()
+    )
+
+
+def how_to_connect(engine: EngineName, address: str, login: Login, folder: ClusterFolder) -> list[str]:
+    """A command that opens a prompt, and a URL for drivers."""
+    client = CLIENTS[engine]
+    return [
+        f"  {client.typed_command(address, login, bindir_of(folder, engine))}",
+        f"  {client.URL_SCHEME}://{quote(login.user, safe='')}@{address}/{quote(login.database, safe='')}",
+    ]
+
+
+def how_to_reach(found: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
+    """How to connect to the writer of this cluster."""
+    return how_to_connect(engine_called(found.engine), found.endpoint, login_of(found.instances), folder)

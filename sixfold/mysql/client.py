@@ -1,0 +1,74 @@
+"""MySQL as its users meet it: the program mysql, and URLs. `EngineClient` in sixfold/engines.py describes these names."""
+
+import os
+import shlex
+import socket
+import subprocess
+import sys
+from typing import Final
+
+from db_instance.engines.programs import MYSQL
+from runtime.addresses import host_and_port
+from sixfold.client_programs import client_program, run_script, tell, typed_program
+from sixfold.mysql.dumps import adapted
+from volume.database import Login
+
+URL_SCHEME: Final = "mysql"
+CATALOG_QUERY: Final = "SELECT count(*) FROM information_schema.tables"
+OTHER_LOCALE: Final = (
+    "--locale is for PostgreSQL. In MySQL, each database has a collation:"
+    " sixfold sql 'ALTER DATABASE main COLLATE utf8mb4_sv_0900_ai_ci'"
+)
+
+_OPTION_FILES: Final = ("~/.my.cnf", "~/.mylogin.cnf")
+_NO_OPTION_FILES: Final = ("--no-defaults", "--no-login-paths")
+"""A password in those files is meant for another server, and an account without a password refuses it."""
+
+
+def setting_name(written: str) -> str:
+    return written.strip().lower().replace("-", "_").lstrip("_")
+
+
+def typed_command(address: str, login: Login, bindir: str) -> str:
+    has_files = any(os.path.exists(os.path.expanduser(file)) for file in _OPTION_FILES)
+    words = [*(_NO_OPTION_FILES if has_files else ()), *_where(address, login)]
+    return f"{typed_program(MYSQL, 'mysql', bindir)} {shlex.join(words)}"
+
+
+def _where(address: str, login: Login) -> list[str]:
+    host, port = host_and_port(address)
+    return ["-h", host, "-P", str(port), "-u", login.user, *filter(None, [login.database])]
+
+
+def preload() -> None:
+    """`answers` needs no driver."""
+
+
+def answers(address: str, timeout_s: int) -> bool:
+    """MySQL's server speaks first."""
+    try:
+        with socket.create_connection(host_and_port(address), timeout_s) as connection:
+            return bool(connection.recv(1024))
+    except OSError:
+        return False
+
+
+def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
+    """The instance's report is up to a second old, and `main` may have been dropped or made again since."""
+    usual = reported._replace(database=Login().database)
+    if subprocess.run([*mysql, *_where(address, usual), "-e", "DO 0"], capture_output=True).returncode == 0:
+        return usual
+    return reported._replace(database="") if reported == usual else reported
+
+
+def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
+    words = [client_program(MYSQL, "mysql", bindir), *_NO_OPTION_FILES, "--protocol=TCP", "--local-infile"]
+    words += ["--default-character-set=utf8mb4", "--max-allowed-packet=1G"]
+    words += _where(address, _present_login(words, address, login))
+    if read_only:
+        words.append("--init-command=SET SESSION TRANSACTION READ ONLY")
+    if statement is not None:
+        return subprocess.run([*words, "-e", statement or " "], check=False).returncode == 0
+    if not sys.stdin.isatty():
+        return run_script([*words, "--unbuffered"], os.environ, lambda chunks: adapted(chunks, tell))
+    return subprocess.run(words, check=False).returncode == 0

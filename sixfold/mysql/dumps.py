@@ -1,0 +1,95 @@
+"""Changes the few statements of mysqldump that need rights which a cluster's administrator does not have.
+
+Only lines as mysqldump writes them are changed, and never within a string or a comment. Each line keeps its number, so
+mysql's errors point into the user's file.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from io import BytesIO
+from typing import Final
+
+from sixfold.client_programs import whole_lines
+
+_LOG_AND_GTIDS: Final = re.compile(
+    rb"SET @@SESSION\.SQL_LOG_BIN(?:= 0| = @MYSQLDUMP_TEMP_LOG_BIN);\s*$"
+    rb"|SET @@GLOBAL\.GTID_PURGED=(?:/\*!80000 '\+'\*/ )?'[\w:,-]*(?:';)?\s*$"
+)
+_STATISTICS: Final = re.compile(rb"/\*!50606 SET GLOBAL INNODB_STATS_AUTO_RECALC=\S+ \*/;\s*$")
+_DATABASE: Final = re.compile(
+    rb"(?:CREATE DATABASE /\*!32312 IF NOT EXISTS\*/|/\*!40000 DROP DATABASE IF EXISTS) `((?:[^`]|``)+)`"
+)
+_OTHER_SECTION: Final = re.compile(rb"USE `(?!mysql`;)|/\*!40103 SET TIME_ZONE=@OLD_TIME_ZONE")
+_ROOT_AS_DEFINER: Final = re.compile(rb"((?:CREATE |/\*!\d+ CREATE\*/ )?(?:/\*!\d+ )?DEFINER=)`root`@`[^`]*`")
+_SQL_MODE: Final = re.compile(rb"(?:/\*!\d+ )?SET (?:SESSION |@@)?sql_mode\s*=(.*)", re.I)
+
+_OPENING: Final = re.compile(rb"""['"`]|/\*""")
+
+
+def adapted(chunks: Iterable[bytes], tell: Callable[[str], None]) -> Iterator[bytes]:
+    """What mysql gets for this script. `tell` hears once of each kind of change."""
+    quotes, dump = _Quotes(), _Dump(cache(tell))
+    for block in whole_lines(chunks):
+        for line in BytesIO(block):
+            yield dump.adapted(line, is_code=not quotes.opened)
+            quotes.follow(line)
+
+
+class _Dump:
+    def __init__(self, tell: Callable[[str], None]) -> None:
+        self._tell = tell
+        self._in_own_schema = False
+        """The lines are about the schema `mysql`."""
+        self._skips = False
+        """The last line that began as code was left out. So are the lines that continue its string."""
+
+    def adapted(self, line: bytes, *, is_code: bool) -> bytes:
+        if is_code:
+            self._skips = self._is_left_out(line)
+        if self._skips:
+            return b"\n"
+        if is_code and (found := _ROOT_AS_DEFINER.match(line)):
+            self._tell("views, triggers, routines and events of root get your account as their DEFINER")
+            return found[1] + b"CURRENT_USER" + line[found.end() :]
+        return line
+
+    def _is_left_out(self, line: bytes) -> bool:
+        if found := _DATABASE.match(line):
+            self._in_own_schema = found[1] == b"mysql"
+        elif _OTHER_SECTION.match(line):
+            self._in_own_schema = False
+        if self._in_own_schema:
+            self._tell("the schema `mysql` is left out: make the accounts anew with CREATE USER and GRANT")
+            return True
+        if _LOG_AND_GTIDS.match(line):
+            self._tell("SQL_LOG_BIN and GTID_PURGED are left out, so that the rows reach the readers")
+            return True
+        return _STATISTICS.match(line) is not None
+
+
+class _Quotes:
+    """Knows whether the next line begins within a string, a quoted name or a comment."""
+
+    def __init__(self) -> None:
+        self.opened = b""
+        """The mark that has opened it; empty in code."""
+        self._escapes = True
+
+    def follow(self, line: bytes) -> None:
+        if not self.opened and (mode := _SQL_MODE.match(line)):
+            self._escapes = b"NO_BACKSLASH_ESCAPES" not in mode[1].upper()
+        text = self.opened + b" " + line
+        closed = _closed(escapes=self._escapes).match(text)
+        assert closed is not None
+        opening = _OPENING.match(text, closed.end())
+        self.opened = opening[0] if opening else b""
+
+
+@cache
+def _closed(*, escapes: bool) -> re.Pattern[bytes]:
+    """Matches up to the first quote or comment that the text does not close. /*! and /*+ begin code."""
+    string = rb"Q[^Q\\]*(?:\\.[^Q\\]*)*Q" if escapes else rb"Q[^Q]*Q"
+    strings = b"|".join(string.replace(b"Q", quote) for quote in (b"'", b'"'))
+    comments = rb"(?:#|--\s).*|/\*[!+]|/\*.*?\*/"
+    return re.compile(rb"""(?:[^'"`#/-]+|%s|`[^`]*`|%s|-|/(?!\*))*""" % (strings, comments), re.S)

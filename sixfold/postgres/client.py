@@ -1,0 +1,74 @@
+"""PostgreSQL as its users meet it: psql, and URLs. `EngineClient` in sixfold/engines.py describes these names."""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterable
+from importlib import import_module
+from typing import Final
+
+from db_instance.engines.programs import POSTGRES
+from runtime.addresses import host_and_port
+from sixfold.client_programs import client_program, run_script, tell, typed_program
+from sixfold.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
+from sixfold.postgres.script_parts import Script
+from volume.database import Login
+
+URL_SCHEME: Final = "postgresql"
+CATALOG_QUERY: Final = "SELECT count(*) FROM pg_class"
+OTHER_LOCALE: Final = (
+    "--locale is for new clusters. Here, make another database:"
+    " CREATE DATABASE name TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"
+)
+
+
+def setting_name(written: str) -> str:
+    return written.strip().lower()
+
+
+def typed_command(address: str, login: Login, bindir: str) -> str:
+    host, port = host_and_port(address)
+    return f"{typed_program(POSTGRES, 'psql', bindir)} -h {host} -p {port} -U {shlex.join(login)}"
+
+
+def preload() -> None:
+    import_module("psycopg")
+
+
+def answers(address: str, timeout_s: int) -> bool:
+    from psycopg import pq
+
+    (host, port), (user, database) = host_and_port(address), Login()
+    where = f"host={host} port={port} user={user} dbname={database} connect_timeout={timeout_s}"
+    return pq.PGconn.ping(where.encode()) == pq.Ping.OK
+
+
+def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
+    host, port = host_and_port(address)
+    psql = [client_program(POSTGRES, "psql", bindir), "-h", host, "-p", str(port)]
+    psql += ["-U", login.user, "-d", login.database]
+    environment = {**os.environ, "PGAPPNAME": "sixfold sql"}
+    if read_only:
+        options = f"{os.environ.get('PGOPTIONS', '')} -c default_transaction_read_only=on"
+        environment["PGOPTIONS"] = options.strip()
+    if statement is not None:
+        return _run_statement(psql, environment, statement)
+    if not sys.stdin.isatty():
+        words = [*psql, "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", "-"]
+        return run_script(words, environment, lambda chunks: _adapted(chunks, login))
+    return subprocess.run(psql, env=environment, check=False).returncode == 0
+
+
+def _run_statement(psql: list[str], environment: dict[str, str], statement: str) -> bool:
+    done = (
+        subprocess.run([*psql, "--no-psqlrc", "-c", statement], env=environment, check=False).returncode == 0
+    )
+    if not done and any(map(makes_tablespace_elsewhere, Script([os.fsencode(statement)]).parts())):
+        tell(f"{WHY_IN_PLACE}; write LOCATION '' to make the tablespace inside the volume")
+    return done
+
+
+def _adapted(chunks: Iterable[bytes], login: Login) -> Iterable[bytes]:
+    adapter = DumpAdapter(login.user.encode(), login.database.encode(), tell)
+    return map(adapter.adapted, Script(chunks, os.environb.get(b"PGCLIENTENCODING", b"")).parts())

@@ -1,0 +1,51 @@
+"""A database of a MySQL cluster with a reader, and MySQL's own client programs."""
+
+import os
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import pymysql
+
+from db_instance.engines.programs import MYSQL
+from sixfold.testing.drivers import rows
+from tests.cluster.real_cluster import Cluster
+
+
+@dataclass(frozen=True)
+class MySqlDatabase:
+    cluster: Cluster
+    printed: str
+    """What `sixfold up` has printed."""
+    name: str = "main"
+
+    @property
+    def where(self):
+        """The arguments of a driver's `connect`."""
+        return {"host": "127.0.0.1", "port": self.cluster.port, "user": "sixfold", "database": self.name}
+
+    def url(self, driver):
+        return f"mysql+{driver}://sixfold@127.0.0.1:{self.cluster.port}/{self.name}"
+
+    def ask(self, query):
+        with pymysql.connect(**self.where, autocommit=True) as session:
+            return rows(session, query)
+
+    def ask_reader(self, query):
+        """The answer of the reader, once it has all commits."""
+        [(gtids,)] = self.ask("SELECT @@gtid_executed")
+        with pymysql.connect(**self.where | {"port": self.cluster.port + 1}, autocommit=True) as session:
+            waited = rows(session, f"SELECT @@read_only, WAIT_FOR_EXECUTED_GTID_SET('{gtids}', 60)")
+            assert waited == [(1, 0)]
+            return rows(session, query)
+
+    def run(self, program, *arguments, stdin=b""):
+        where = ["--no-defaults", "-h", "127.0.0.1", "-P", str(self.cluster.port), "-u", "sixfold"]
+        words = [MYSQL.installed / "bin" / program, *where, *arguments]
+        return subprocess.run(words, input=stdin, capture_output=True, timeout=60)
+
+    def sixfold_sql(self, *arguments, stdin=b""):
+        """Dumps are no text, so this takes and returns bytes."""
+        words = [sys.executable, "-m", "sixfold", "sql", "--dir", self.cluster.folder.path, *arguments]
+        environment = os.environ | {"LC_ALL": "C"}
+        return subprocess.run(words, input=stdin, env=environment, capture_output=True, timeout=60)

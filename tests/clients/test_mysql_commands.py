@@ -1,0 +1,38 @@
+"""The commands that print or choose an engine, with both engines in one folder."""
+
+import json
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.real_cluster import Cluster
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+
+def test_both_engines_share_a_folder_and_keep_their_data(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    try:
+        cluster.must("up", "--detach", "--base-port", str(cluster.port), "--set", "work_mem=7MB")
+        assert "mysql://sixfold@127.0.1.1" in cluster.must("create", "shop", "--engine", "aurora-mysql")
+        cluster.must("sql", "--cluster", "shop", "CREATE TABLE t (n int PRIMARY KEY) SELECT 1 AS n")
+        before = datetime.now(UTC).isoformat()
+        cluster.must("sql", "--cluster", "shop", "UPDATE t SET n = 2")
+        past = cluster.run("sql", "--cluster", "shop", "--at", before, "TABLE t; DELETE FROM t")
+        assert past.stdout.split() == ["n", "1"] and "ERROR 1792" in past.stderr
+        assert "MySQL needs none" in cluster.run("reindex", "--cluster", "shop").stderr
+
+        cluster.must("down")
+        cluster.up()
+        assert "7MB" in cluster.must("sql", "SHOW work_mem")
+        control = cluster.spec().control.address
+        assert cluster.must("sql", "--control", control, "--cluster", "shop", "TABLE t").split() == ["n", "2"]
+        assert json.loads(cluster.must("status", "--cluster", "shop", "--json"))["engine"] == "mysql"
+
+        backup = str(tmp_path / "backup")
+        cluster.must("backup", "--cluster", "shop", backup, "--wait")
+        assert "has answered a query" in cluster.must("backup", "--cluster", "shop", "verify")
+        assert "mysql://sixfold@127.0.2.1" in cluster.must("restore", "--from", backup, "again")
+    finally:
+        cluster.down()
