@@ -34,6 +34,10 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "innodb_flush_method": "fsync",
     "innodb_buffer_pool_dump_at_shutdown": "OFF",
     "innodb_buffer_pool_load_at_startup": "OFF",
+    # Every start fills these tables of statistics with zeros: 140 MB with MySQL's own sizes.
+    "performance_schema_digests_size": "2000",
+    "performance_schema_error_size": "0",
+    "performance_schema_events_statements_history_long_size": "1000",
     # It would take the same port, 33060, on every instance.
     "mysqlx": "OFF",
 }
