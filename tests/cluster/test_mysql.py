@@ -12,7 +12,7 @@ from volume.database import EngineName
 
 pytestmark = pytest.mark.timeout(300)
 
-_DENIED = (1044, 1142, 1227, 1410, 3879)
+_DENIED = (1044, 1045, 1142, 1227, 1410, 3630, 3879)
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +56,8 @@ def _as_root(cluster, instance, *statements):
         "GRANT SYSTEM_USER ON *.* TO CURRENT_USER",
         "GRANT root@localhost TO CURRENT_USER",
         "GRANT INSERT ON mysql.* TO CURRENT_USER",
+        "GRANT UPDATE ON mysql.user TO CURRENT_USER",
+        "GRANT UPDATE (Super_priv) ON mysql.user TO CURRENT_USER",
         "UPDATE mysql.user SET Super_priv = 'Y'",
         "INSERT INTO mysql.global_grants VALUES ('sixfold', '127.0.0.0/8', 'SYSTEM_USER', 'Y')",
         "CREATE DEFINER = root@localhost PROCEDURE p() SET GLOBAL sync_binlog = 0",
@@ -80,6 +82,11 @@ def test_a_new_user_inherits_the_limits_and_internal_accounts_admit_no_client(my
     for user in ("root", "sixfold_replica"):
         with pytest.raises(pymysql.Error, match="1045"):
             pymysql.connect(host="127.0.0.1", port=mysql.port, user=user)
+
+
+def test_a_new_database_has_four_byte_text_and_summer_time(mysql) -> None:
+    summer = "CONVERT_TZ('2030-07-01 12:00', 'UTC', 'Europe/Berlin')"
+    assert _ask(mysql.connect, f"SELECT @@collation_database, hour({summer})") == [("utf8mb4_0900_ai_ci", 14)]
 
 
 def test_what_would_lose_rows_is_refused(mysql) -> None:

@@ -33,6 +33,13 @@ def test_a_wrong_setting_is_refused_before_any_start(name, value, words) -> None
         check_settings(find_binaries(None), {name: value})
 
 
+@pytest.mark.parametrize(
+    "settings", [{"character-set-server": "latin1"}, {"collation_server": "utf8mb4_bin"}]
+)
+def test_a_character_set_or_a_collation_may_be_chosen_alone(settings) -> None:
+    assert check_settings(find_binaries(None), settings) is None
+
+
 async def test_beyond_loopback_a_password_and_tls_are_needed(tmp_path) -> None:
     key, certificate, password = tmp_path / "own.key", tmp_path / "own.crt", "it's a \\ secret;"
     for file, content in zip((key, certificate), self_signed(), strict=True):

@@ -40,6 +40,7 @@ def first_statements(password: str, replica_password: str) -> list[str]:
     if password:
         accounts[f"{login.user}@'%'"] = f"IDENTIFIED BY {escape_str(password)} REQUIRE SSL"
     statements = [
+        "SET collation_server = @@global.collation_server",  # this session begins with that of the build
         f"CREATE DATABASE {login.database}",
         f"CREATE USER {REPLICA} IDENTIFIED BY {escape_str(replica_password)} REQUIRE SSL PASSWORD EXPIRE NEVER",
         f"GRANT REPLICATION SLAVE, SYSTEM_USER, CONNECTION_ADMIN, GROUP_REPLICATION_STREAM ON *.* TO {REPLICA}",

@@ -15,7 +15,7 @@ from typing import Final
 
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
-from db_instance.engines.mysql.settings import normal, options, refused
+from db_instance.engines.mysql.settings import normal, options, refused, with_defaults
 from db_instance.engines.programs import MYSQL
 
 _OLDEST: Final = (8, 4)
@@ -77,7 +77,11 @@ def check_settings(binaries: MysqlBinaries, settings: Mapping[str, str]) -> None
     for name, value in chosen.items():
         if (reason := refused(name, value)) is not None:
             raise EngineError(f"--set {name}: {reason}")
-    words = [*options({**binaries.settings, **chosen}), "--log_error_verbosity=2", "--validate-config"]
+    words = [
+        *options({**binaries.settings, **with_defaults(chosen)}),
+        "--log_error_verbosity=2",
+        "--validate-config",
+    ]
     answer = subprocess.run(
         [binaries.folder / "mysqld", *words], capture_output=True, text=True, timeout=_TIMEOUT_S
     )

@@ -11,7 +11,7 @@ from db_instance.engines.engine import EngineError, Place
 from db_instance.engines.mysql.accounts import PASSWORD_NOTE, first_statements
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.sandbox import MysqlSandbox
-from db_instance.engines.mysql.settings import DEFAULTS, options
+from db_instance.engines.mysql.settings import options, with_defaults
 from db_instance.engines.paths import LOCAL
 
 _MADE: Final = f"{LOCAL}/new"
@@ -37,7 +37,7 @@ async def create_database(place: Place, sandbox: MysqlSandbox, chosen: Mapping[s
     replica_password = secrets.token_hex(16)  # MySQL takes up to 32 characters for replication
     statements = "".join(f"{each};\n" for each in first_statements(place.password, replica_password))
     script = sandbox.folder.write("new.sql", (statements + await _time_zones(sandbox.binaries)).encode())
-    shaping = {name: value for name, value in {**DEFAULTS, **chosen}.items() if name in _FOR_EVER}
+    shaping = {name: value for name, value in with_defaults(chosen).items() if name in _FOR_EVER}
     server = [
         "mysqld",
         *options({**sandbox.binaries.settings, **shaping, **_SETTINGS}),

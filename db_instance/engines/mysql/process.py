@@ -13,7 +13,7 @@ from db_instance.engines.engine import Ended, EngineError, Place, buffer_mib
 from db_instance.engines.listening import until_free
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
-from db_instance.engines.mysql.settings import DEFAULTS, FILES, FIXED, GATE, PLACES, options
+from db_instance.engines.mysql.settings import FILES, FIXED, GATE, PLACES, options, with_defaults
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.process import EngineProcess
 from runtime.clock import Clock
@@ -47,9 +47,11 @@ class Mysqld:
         os.mkfifo(self._gate, 0o600)
         os.chown(self._gate, *place.owner)
         settings = {
-            **DEFAULTS,
             "innodb_buffer_pool_size": f"{buffer_mib(usable_bytes())}M",
-            **{name: folder.copy(name, value) if name in FILES else value for name, value in chosen.items()},
+            **{
+                name: folder.copy(name, value) if name in FILES else value
+                for name, value in with_defaults(chosen).items()
+            },
             **self._sandbox.binaries.settings,
             **FIXED,
             **PLACES,

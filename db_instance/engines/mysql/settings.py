@@ -16,7 +16,6 @@ GATE: Final = "run/gate"
 
 DEFAULTS: Final[Mapping[str, str]] = {
     "character_set_server": "utf8mb4",
-    "collation_server": "utf8mb4_0900_ai_ci",
     "local_infile": "ON",
     "max_connections": "500",
     # Tables of these engines lose acknowledged rows in a crash, and differ between a writer and its readers.
@@ -116,6 +115,14 @@ _PREFIX: Final = re.compile(r"(loose|maximum|skip|disable|enable)_")
 
 def normal(name: str) -> str:
     return name.strip().lstrip("-").lower().replace("-", "_")
+
+
+def with_defaults(chosen: Mapping[str, str]) -> dict[str, str]:
+    """A chosen character set brings its own collation. Builds of MySQL differ in theirs for utf8mb4, so that one is named."""
+    settings = {**DEFAULTS, **chosen}
+    if settings["character_set_server"].lower() == "utf8mb4":
+        settings.setdefault("collation_server", "utf8mb4_0900_ai_ci")
+    return settings
 
 
 def refused(name: str, value: str) -> str | None:
