@@ -15,7 +15,7 @@ def backends(instance: int) -> list[int]:
 
 def mysqld(instance: int) -> list[int]:
     """The process id of MySQL's server; empty if it does not run now."""
-    return [pid for pid in _below(instance) if _program(pid).endswith("/bin/mysqld")]
+    return [pid for pid in _below(instance) if Path(_program(pid)).name == "mysqld"]
 
 
 def _program(pid: int) -> str:

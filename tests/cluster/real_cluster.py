@@ -65,19 +65,14 @@ class Cluster:
 
     def configure(self, *options: str, control: tuple[str, ...] = ()) -> None:
         """Before the first `up`: more words for the command lines of the db instance and the control plane."""
-        spec = cluster_spec(self.port, _SEGMENT_BYTES, **self._engine_if_chosen)
+        spec = cluster_spec(self.port, _SEGMENT_BYTES, self.engine)
         by_role = {"instance": options, "control": control}
         processes = (replace(each, options=by_role.get(each.role, ())) for each in spec.processes)
         self.folder.make()
         self.folder.save(replace(spec, processes=tuple(processes)))
 
-    @property
-    def _engine_if_chosen(self) -> dict[str, EngineName]:
-        return {} if self.engine is EngineName.POSTGRES else {"engine": self.engine}
-
     def up(self, *options: str) -> None:
-        engine = ("--engine", self.engine) if self._engine_if_chosen else ()
-        self.must("up", "--detach", "--base-port", str(self.port), *engine, *options)
+        self.must("up", "--detach", "--base-port", str(self.port), "--engine", self.engine, *options)
 
     def down(self) -> None:
         self.run("down")
