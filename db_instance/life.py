@@ -106,6 +106,7 @@ class Life(ABC):
             password=config.password,
             locale=config.locale,
             device=served.mount.device,
+            abort_mount=served.mount.abort,
         )
         self.engine = around.kind.new(place, around.programs, config.settings, around.clock)
         return self.engine

@@ -99,6 +99,8 @@ class Place:
     """How a new database sorts text; empty for the engine's default."""
     device: int = -1
     """The open /dev/fuse of the volume's mount; -1 if the volume is a folder on disk."""
+    abort_mount: Callable[[], None] = lambda: None
+    """Let all requests that wait for the mount fail, as soon as the kernel has killed the engine."""
 
 
 def buffer_mib(memory_bytes: int) -> int:

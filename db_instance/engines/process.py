@@ -17,6 +17,8 @@ class EngineProcess:
         self.ended: asyncio.Future[int] = asyncio.ensure_future(self._wait(running))
         """Done once every process inside the namespace has ended. The program's exit status, or -9 if the watchdog was
         killed."""
+        self.watchdog_ended: asyncio.Future[int] = asyncio.ensure_future(watchdog.wait())
+        """The kernel then kills the namespace. A thread that waits for the mount ends only with the mount's answer."""
 
     @classmethod
     async def start(cls, launch: Launch, log: Path) -> "EngineProcess":

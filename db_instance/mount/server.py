@@ -64,14 +64,14 @@ class Mount:
         """Unmount. Kill the programs that use the files first: their waiting requests end with an error."""
         unmounting = asyncio.ensure_future(asyncio.to_thread(mounting.unmount, self.folder))
         await asyncio.wait([unmounting], timeout=_UNMOUNT_S)
-        self._stop()
+        self.abort()
         for task in self._tasks:
             task.cancel()
         failed, *_ = await asyncio.gather(unmounting, *self._tasks, return_exceptions=True)
         if failed is not None:
             _log.warning("mount.left_behind", folder=str(self.folder), reason=str(failed))
 
-    def _stop(self) -> None:
+    def abort(self) -> None:
         """Close the device. Then the kernel gives up every request that still waits."""
         if self.device >= 0:
             asyncio.get_running_loop().remove_reader(self.device)
@@ -99,7 +99,7 @@ class Mount:
             except FileNotFoundError:
                 continue  # the program that asked was killed
             except OSError as error:
-                self._stop()
+                self.abort()
                 if error.errno != errno.ENODEV:
                     _log.error("mount.failed", folder=str(self.folder), reason=str(error))
                 return

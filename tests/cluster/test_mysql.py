@@ -154,6 +154,21 @@ def test_a_reader_goes_on_with_the_next_writer(mysql) -> None:
 
 
 @pytest.mark.long
+def test_clients_of_a_writer_that_is_cut_off_lose_their_connections(mysql) -> None:
+    others = [pid for id, pid in mysql.pids().items() if not id.startswith("db")]
+    with mysql.connect() as session:
+        try:
+            for pid in others:
+                os.kill(pid, signal.SIGSTOP)
+            with pytest.raises(pymysql.OperationalError, match="2013"):
+                session.execute("CREATE TABLE never_answered (id int)")
+        finally:
+            for pid in others:
+                os.kill(pid, signal.SIGCONT)
+    mysql.until(mysql.answers)
+
+
+@pytest.mark.long
 def test_a_cluster_starts_without_its_first_names(mysql) -> None:
     """This one comes last: it leaves the cluster without them."""
     mysql.must(

@@ -53,6 +53,7 @@ class SimulatedMount:
     device: int = -1
     refuses_growth: bool = False
 
+    def abort(self) -> None: ...
     async def close(self) -> None: ...
 
 

@@ -71,6 +71,7 @@ class Mysqld:
         limiting = asyncio.create_task(self._sandbox.limit_log(self._clock))
         self._process.ended.add_done_callback(lambda _: limiting.cancel())
         self._process.ended.add_done_callback(self._on_ended)
+        self._process.watchdog_ended.add_done_callback(self._on_watchdog_ended)
 
     async def open(self, statements: Iterable[str]) -> None:
         """Let the server run these statements with all rights, and then admit clients. Returns when it has recovered or ended."""
@@ -118,6 +119,11 @@ class Mysqld:
             self._process.kill()
         elif not self.ended.done():
             self.ended.set_result(Ended(0, "it was not started"))
+
+    def _on_watchdog_ended(self, watchdog: asyncio.Future[int]) -> None:
+        """The server's threads share all sockets. While one of them waits for storage, no client would notice the end."""
+        if not watchdog.cancelled() and watchdog.result() == -signal.SIGKILL:
+            self._place.abort_mount()
 
     def _on_ended(self, process: asyncio.Future[int]) -> None:
         self.session.close()

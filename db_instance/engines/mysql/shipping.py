@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import aiomysql
 
+from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
 from db_instance.engines.mysql.data import MysqlData
@@ -139,7 +140,8 @@ class BinlogShipping:
                         )
                         self._samples.append((float(row["now_s"]), gtids.text_of(row["gtids"])))
                 if self._complete_s > noted_s + _NOTE_S:
-                    await self._data.write_note(_COMPLETE, str(noted_s := self._complete_s))
+                    with suppress(EngineError):  # the server is ending
+                        await self._data.write_note(_COMPLETE, str(noted_s := self._complete_s))
                 await self._clock.sleep(until_tick(_ASK_S))
         finally:
             primary.close()
