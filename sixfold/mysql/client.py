@@ -20,6 +20,7 @@ OTHER_LOCALE: Final = (
     " sixfold sql 'ALTER DATABASE main COLLATE utf8mb4_sv_0900_ai_ci'"
 )
 
+_FULL_UNICODE: Final = "--default-character-set=utf8mb4"
 _OPTION_FILES: Final = ("~/.my.cnf", "~/.mylogin.cnf")
 _NO_OPTION_FILES: Final = ("--no-defaults", "--no-login-paths")
 """A password in those files is meant for another server, and an account without a password refuses it."""
@@ -32,6 +33,8 @@ def setting_name(written: str) -> str:
 def typed_command(address: str, login: Login, bindir: str) -> str:
     has_files = any(os.path.exists(os.path.expanduser(file)) for file in _OPTION_FILES)
     words = [*(_NO_OPTION_FILES if has_files else ()), *_where(address, login)]
+    if sys.flags.utf8_mode:  # the shell has no working locale, and mysql would take latin1 or three-byte utf8
+        words.append(_FULL_UNICODE)
     return f"{typed_program(MYSQL, 'mysql', bindir)} {shlex.join(words)}"
 
 
@@ -63,7 +66,7 @@ def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
 
 def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
     words = [client_program(MYSQL, "mysql", bindir), *_NO_OPTION_FILES, "--protocol=TCP", "--local-infile"]
-    words += ["--default-character-set=utf8mb4", "--max-allowed-packet=1G"]
+    words += [_FULL_UNICODE, "--max-allowed-packet=1G"]
     words += _where(address, _present_login(words, address, login))
     if read_only:
         words.append("--init-command=SET SESSION TRANSACTION READ ONLY")

@@ -71,7 +71,7 @@ def test_the_printed_command_ignores_a_password_for_another_server(tmp_path: Pat
     monkeypatch.setenv("HOME", str(tmp_path))
     folder = ClusterFolder(tmp_path)
     command, url, *_ = what_next(prepare(folder, _MYSQL), folder, Login())
-    assert command.endswith("mysql -h 127.0.0.1 -P 3340 -u sixfold main")
+    assert "mysql -h 127.0.0.1 -P 3340 -u sixfold main" in command
     assert url == "  mysql://sixfold@127.0.0.1:3340/main"
     assert parse_region("", url).sql == parse_region("", "mysql://127.0.0.1").sql == "127.0.0.1:3340"
     (tmp_path / ".my.cnf").write_text("[client]\npassword=other\n")
