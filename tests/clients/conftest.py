@@ -44,7 +44,8 @@ def mysql_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySqlData
 
 @pytest.fixture
 def mysql(mysql_server: MySqlDatabase) -> Iterator[MySqlDatabase]:
+    [(_, create)] = mysql_server.ask("SHOW CREATE DATABASE main")  # the next test gets the same character set
     yield mysql_server
     with pymysql.connect(**mysql_server.where) as session:
         session.query("DROP DATABASE main")
-        session.query("CREATE DATABASE main")
+        session.query(create)

@@ -16,11 +16,12 @@ def _must(done):
 
 def test_the_printed_command_works(mysql) -> None:
     [command] = [line for line in mysql.printed.splitlines() if " -u sixfold" in line]
-    query = b"SELECT database(), @@max_connections"
-    done = subprocess.run(
-        command, shell=True, input=query, capture_output=True, cwd=mysql.cluster.folder.path.parent
+    query, folder = (
+        "SELECT database(), @@max_connections, char_length('🐬')",
+        mysql.cluster.folder.path.parent,
     )
-    assert _must(done).endswith(b"main\t77\n")
+    done = subprocess.run(command, shell=True, input=query.encode(), capture_output=True, cwd=folder)
+    assert _must(done).endswith(b"main\t77\t1\n")
     assert f"mysql://sixfold@127.0.0.1:{mysql.cluster.port}/main" in mysql.printed
 
 
@@ -51,6 +52,16 @@ def test_a_dump_without_gtids_needs_only_mysql(mysql) -> None:
     dump = _must(mysql.run("mysqldump", "--single-transaction", "--set-gtid-purged=OFF", "main"))
     mysql.ask("DROP TABLE t")
     _must(mysql.run("mysql", "main", stdin=dump))
+    assert mysql.ask_reader("TABLE t") == [(7,)]
+
+
+def test_a_dump_of_all_databases_comes_back(mysql) -> None:
+    mysql.ask("CREATE TABLE t (n int PRIMARY KEY) SELECT 7 AS n")
+    dump = _must(mysql.run("mysqldump", "--all-databases", "--routines", "--events"))
+    mysql.ask("DROP DATABASE main")
+    done = mysql.sixfold_sql(stdin=dump)
+    _must(done)
+    assert b"schema `mysql` is left out" in done.stderr
     assert mysql.ask_reader("TABLE t") == [(7,)]
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 import typer
 
+from deploy.container.settings import CannotStart, up_command
 from launcher.local_cluster import ClusterFolder
 from proto.status_pb2 import ClusterStatus
 from sixfold.console import console
@@ -76,6 +77,12 @@ def test_the_printed_command_ignores_a_password_for_another_server(tmp_path: Pat
     assert parse_region("", url).sql == parse_region("", "mysql://127.0.0.1").sql == "127.0.0.1:3340"
     (tmp_path / ".my.cnf").write_text("[client]\npassword=other\n")
     assert "mysql --no-defaults " in what_next(folder.load(), folder, Login())[0]
+
+
+def test_the_container_refuses_mysql() -> None:
+    for words in (["--engine", "mysql"], ["--engine=mysql"]):
+        with pytest.raises(CannotStart, match="only PostgreSQL"):
+            up_command(words)
 
 
 def test_status_uses_the_words_of_mysql() -> None:

@@ -17,7 +17,7 @@ from sixfold.layout import cluster_spec, next_storage
 from sixfold.ready import last_lines, readiness_problem
 from sixfold.settings import Settings, check_engines, prepare
 from sixfold.up import what_next
-from volume.database import Login
+from volume.database import EngineName, Login
 
 
 def test_a_new_cluster_has_the_defaults(tmp_path: Path) -> None:
@@ -37,9 +37,11 @@ def test_an_old_one_keeps_its_own_and_wants_everything_again(tmp_path: Path) -> 
     [
         (Settings(engine_settings=("work_memm = 1MB",)), "unrecognized configuration parameter"),
         (Settings(postgres="/nowhere"), "--postgres /nowhere"),
+        (Settings(mysql="/nowhere"), "--mysql /nowhere"),
+        (Settings(engine=EngineName.MYSQL, engine_settings=("work_mem=1",)), "unknown variable"),
     ],
 )
-def test_what_postgres_would_not_take_is_not_remembered(
+def test_what_the_engine_would_not_take_is_not_remembered(
     tmp_path: Path, settings: Settings, message: str
 ) -> None:
     with pytest.raises(CommandFailed, match=message):
