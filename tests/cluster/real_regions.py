@@ -38,9 +38,11 @@ class Rows:
     def above(self, number: int) -> set[int]:
         return {n for (n,) in self._connection.execute("SELECT n FROM numbers WHERE n > %s", [number])}
 
-    def waiting_commits(self) -> int:
+    def waiting_commits(self, engine: EngineName) -> int:
         return self._connection.execute(
-            "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+            "SELECT 1 FROM performance_schema.processlist WHERE state LIKE 'Waiting for semi-sync ACK%'"
+            if engine is EngineName.MYSQL
+            else "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
         ).rowcount
 
     def kept_logs(self) -> int:

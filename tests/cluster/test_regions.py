@@ -9,6 +9,9 @@ from urllib.request import urlopen
 import pytest
 
 from tests.cluster.real_regions import cut, global_database
+from volume.database import EngineName
+
+each_engine = pytest.mark.parametrize("engine", EngineName)
 
 
 @pytest.mark.timeout(300)
@@ -30,8 +33,9 @@ def test_switchover_promotion_and_the_way_back(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_a_third_region_follows_each_primary(tmp_path: Path) -> None:
-    with global_database(tmp_path, 3) as (one, two, three):
+@each_engine
+def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
+    with global_database(tmp_path, 3, engine=engine) as (one, two, three):
         assert "name one of its followers (region2, region3)" in one.run("switchover").stderr
         three.must("switchover", "--to", "region2")
         three.add(1)
@@ -62,8 +66,9 @@ def test_a_third_region_follows_each_primary(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_failovers_copies_a_limit_and_leaving(tmp_path: Path) -> None:
-    with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, readers=1) as (one, two):
+@each_engine
+def test_failovers_copies_a_limit_and_leaving(tmp_path: Path, engine) -> None:
+    with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, readers=1, engine=engine) as (one, two):
         for number, region in enumerate((one, two), 1):
             region.kill("db1")
             region.until(
@@ -91,7 +96,7 @@ def test_failovers_copies_a_limit_and_leaving(tmp_path: Path) -> None:
         one.until(lambda: one.regions()["members"][0]["holds_commits"])
         held = pool.submit(one.add, 4)
         with one.writing() as rows:
-            one.until(lambda: rows.waiting_commits() > 0)
+            one.until(lambda: rows.waiting_commits(engine) > 0)
         assert "Commits wait" in one.must("status") and not held.done()
         cut([one, two], is_cut=False)
         held.result()
@@ -102,8 +107,8 @@ def test_failovers_copies_a_limit_and_leaving(tmp_path: Path) -> None:
         for number, region in ((5, one), (6, two)):
             region.add(number)
             region.until_it_has({1, 2, 3, 4, number})
-            with region.writing() as rows:
-                region.until(lambda: rows.kept_logs() == 0)
+            with region.writing() as rows:  # MySQL keeps its logs by their age alone
+                region.until(lambda: engine is EngineName.MYSQL or rows.kept_logs() == 0)
             region.must("backtrack", "1 second ago")
 
 
