@@ -6,10 +6,8 @@ own checker looks at every table and index: MySQL's after each round, PostgreSQL
 """
 
 import argparse
-import os
 import random
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -53,8 +51,7 @@ def play_round(cluster: Cluster, ledger: Ledger, dice: random.Random, kind: str 
     cluster.until(under_load)
     victims = _victims(cluster, kind, dice)
     time.sleep(dice.uniform(*_LOAD_S))
-    for pid in victims():
-        os.kill(pid, signal.SIGKILL)
+    cluster.kill_at_once(victims())
     for client in clients:
         client.wait_until_cut_off()
     start(cluster)

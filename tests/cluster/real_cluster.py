@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from launcher.local_cluster import ClusterFolder, ClusterSpec
+from launcher.pids import has_ended
 from runtime.addresses import host_and_port
 from sixfold.layout import cluster_spec
 from sixfold.status import status_object, status_of
@@ -91,8 +92,13 @@ class Cluster:
 
     def kill_everything(self, pids: dict[str, int] | None = None) -> None:
         """kill -9, all at once. `pids`: as they were found before, when there is no time to ask."""
-        for pid in (pids or self.pids()).values():
+        self.kill_at_once(list((pids or self.pids()).values()))
+
+    def kill_at_once(self, pids: list[int]) -> None:
+        """kill -9. Returns when all have ended: on a busy machine that takes a while."""
+        for pid in pids:
             os.kill(pid, signal.SIGKILL)
+        self.until(lambda: all(map(has_ended, pids)))
 
     # Looking
 
