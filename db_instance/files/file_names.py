@@ -9,9 +9,8 @@ class Purpose(Enum):
     OTHER = auto()
     LOG = auto()
     """Transactions wait for writes to such a file. So these writes never wait for other files."""
-    AFTER_LOG = auto()
-    """A second log, such as MySQL's binary log. What was written to it becomes durable only with or after all that was
-    written to the LOG files before. So its sync covers both logs, and a transaction waits only once."""
+    SECOND_LOG = auto()
+    """Another such file: MySQL's binary log."""
     TABLE = auto()
     """When room is short, only such a file may not grow. Then a statement fails; with any other file the engine stops."""
 
@@ -23,3 +22,8 @@ class FileNames(NamedTuple):
     """Of a file or folder, from the purpose of its parent and its own name."""
     is_temporary: Callable[[bytes], bool]
     """The engine never syncs a file of this name, and deletes it at the next start."""
+    order: tuple[Purpose, ...] = ()
+    """What is written to a file of one of these purposes is committed only with or after all earlier writes to the files of
+    the purposes before it. So one sync covers them all."""
+    ends_whole: Callable[[int, bytes], bool] = lambda offset, data: False
+    """Is this write certainly complete, although it ends inside a block?"""

@@ -14,7 +14,7 @@ What always holds:
 
 import errno
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from db_instance.files.file import NO_BLOCK, RegularFile
@@ -33,7 +33,7 @@ class FileSystem:
     def __init__(
         self, pages: Pages, now_ns: Callable[[], int], durable: Callable[[], Lsn], file_names: FileNames
     ) -> None:
-        self._purpose = file_names.purpose
+        self._file_names = file_names
         self.space: Final = FreeSpace(pages, durable)
         self._inodes = Inodes(pages, self.space, file_names.block_bytes // PAGE)
         self.names: Final = Names(self.space, self._inodes, now_ns, file_names.is_temporary)
@@ -41,8 +41,10 @@ class FileSystem:
         self._now_ns = now_ns
         self._written: dict[int, Inode] = {}
         """Files that may have something to commit."""
-        self._logs: Final[dict[int, Inode]] = {}
-        """Those of `_written` with the purpose LOG."""
+        self._goes_first: Final[dict[Purpose, dict[int, Inode]]] = {
+            each: {} for each in file_names.order[:-1]
+        }
+        """Those of `_written` that other files must not overtake (`FileNames.order`), by purpose."""
 
     @property
     def dirty_bytes(self) -> int:
@@ -58,7 +60,7 @@ class FileSystem:
 
     def note_name(self, parent: int, name: bytes, ino: int) -> None:
         """A program uses this name, which tells the inode's purpose."""
-        self._inodes.inode(ino).purpose = self._purpose(self.purpose_of(parent), name)
+        self._inodes.inode(ino).purpose = self._file_names.purpose(self.purpose_of(parent), name)
 
     def purpose_of(self, ino: int) -> Purpose:
         inode = self._inodes.known(ino)
@@ -77,7 +79,9 @@ class FileSystem:
         inode = self._inodes.inode(ino)
         file = self._file(inode)
         if data:
-            file.write(offset, bytes(data))
+            file.write(offset, data := bytes(data))
+            if file.half_block != NO_BLOCK and self._file_names.ends_whole(offset, data):
+                file.half_block = NO_BLOCK
             self._after_write(inode)
 
     def write_ended(self, ino: int) -> None:
@@ -130,12 +134,24 @@ class FileSystem:
             inode.content.freeze()
         if inode is not None and not data_only:
             self._inodes.change_touched(inode)
-        if inode is None or inode.purpose is not Purpose.AFTER_LOG:
+        order = self._file_names.order
+        if inode is None or inode.purpose not in order:
             return Sync(self._inodes, self.space, inode)
-        for log in map(self._file, self._logs.values()):
-            log.half_block = NO_BLOCK  # a log has checksums, so half a write does no harm
-            log.freeze()
-        return Sync(self._inodes, self.space, inode, self._logs.values())
+        earlier = [self._frozen(each) for each in order[: order.index(inode.purpose)]]
+        return Sync(self._inodes, self.space, inode, earlier)
+
+    def _frozen(self, purpose: Purpose) -> Iterable[Inode]:
+        """Set aside what was written to the files of this purpose. Returns a live view of them."""
+        written = self._goes_first[purpose]
+        for inode in list(written.values()):
+            file = self._file(inode)
+            if not file.has_changes or not self._inodes.holds(inode):
+                del written[inode.ino]
+                continue
+            if purpose is Purpose.LOG:
+                file.half_block = NO_BLOCK  # a log has checksums, so half a write does no harm
+            file.freeze()
+        return written.values()
 
     def dirty_inodes(self) -> list[int]:
         """The files with something to commit, for the background flush."""
@@ -144,8 +160,6 @@ class FileSystem:
             for ino, inode in self._written.items()
             if self._inodes.holds(inode) and self._file(inode).has_changes
         }
-        for ino in self._logs.keys() - self._written.keys():
-            del self._logs[ino]
         return list(self._written)
 
     def metadata(self) -> Sync:
@@ -164,5 +178,5 @@ class FileSystem:
         inode.mtime_ns = inode.ctime_ns = self._now_ns()
         self._inodes.touch(inode)
         self._written[inode.ino] = inode
-        if inode.purpose is Purpose.LOG:
-            self._logs[inode.ino] = inode
+        if self._goes_first and inode.purpose in self._goes_first:
+            self._goes_first[inode.purpose][inode.ino] = inode

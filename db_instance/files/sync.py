@@ -9,22 +9,24 @@ file, may take pages.
 """
 
 from collections.abc import Iterable
+from itertools import chain
 
 from db_instance.files.file import RegularFile
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.inode import Inode
 from db_instance.files.inodes import Inodes, NextCommit
+from db_instance.files.new_blocks import PORTION_PAGES
 from volume.ids import LSN_ZERO, Lsn, PageNumber
 
 
 class Sync:
-    __slots__ = ("_commit", "_file", "_inode", "_inodes", "_logs", "_space", "_taken")
+    __slots__ = ("_commit", "_earlier", "_file", "_inode", "_inodes", "_space", "_taken")
 
     def __init__(
-        self, inodes: Inodes, space: FreeSpace, inode: Inode | None, logs: Iterable[Inode] = ()
+        self, inodes: Inodes, space: FreeSpace, inode: Inode | None, earlier: Iterable[Iterable[Inode]] = ()
     ) -> None:
-        """`logs`: a live view of the files whose frozen content must be committed first (Purpose.AFTER_LOG)."""
-        self._logs = logs
+        """`earlier`: live views of the files whose frozen content must be committed first, in this order."""
+        self._earlier = earlier
         self._taken: list[RegularFile] = []
         self._inodes = inodes
         self._space = space
@@ -61,11 +63,12 @@ class Sync:
 
     def _take_data(self) -> dict[PageNumber, bytes]:
         data: dict[PageNumber, bytes] = {}
-        for log in self._logs:
-            if isinstance(log.content, RegularFile) and log.content.has_frozen and self._inodes.holds(log):
-                data.update(self._take_portion(log, log.content))
-                self._taken.append(log.content)
-                if log.content.has_frozen:
+        for inode in chain(*self._earlier) if self._earlier else ():
+            file = inode.content
+            if isinstance(file, RegularFile) and file.has_frozen and self._inodes.holds(inode):
+                data.update(self._take_portion(inode, file))
+                self._taken.append(file)
+                if len(data) >= PORTION_PAGES:  # else this file has no more
                     return data
         if self._inode is not None and self._file is not None and self._inodes.holds(self._inode):
             data.update(self._take_portion(self._inode, self._file))

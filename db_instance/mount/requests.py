@@ -42,7 +42,7 @@ class Requests:
         return protocol.initialised(body)
 
     def is_log(self, node: int) -> bool:
-        return self._files.purpose_of(node) in (Purpose.LOG, Purpose.AFTER_LOG)
+        return self._files.purpose_of(node) in (Purpose.LOG, Purpose.SECOND_LOG)
 
     def thread_goes_on(self, header: Header) -> None:
         """A thread that sends another request has ended its last write(). Only reads may come in between: for page faults."""

@@ -5,6 +5,7 @@ from typing import Final
 
 from db_instance.files.file_names import FileNames, Purpose
 
+_PAGE_BYTES: Final = 16384
 _BINARY_LOG: Final = re.compile(rb"binlog\.\d+")
 
 
@@ -12,9 +13,23 @@ def _purpose(parent: Purpose, name: bytes) -> Purpose:
     if name == b"#innodb_redo" or parent is Purpose.LOG:
         return Purpose.LOG
     if _BINARY_LOG.fullmatch(name):
-        return Purpose.AFTER_LOG
+        return Purpose.SECOND_LOG
     # mysql.ibd holds the data dictionary and the GTIDs: MySQL stops if it cannot write them.
     return Purpose.TABLE if name.endswith(b".ibd") and name != b"mysql.ibd" else Purpose.OTHER
 
 
-FILE_NAMES: Final = FileNames(block_bytes=16384, purpose=_purpose, is_temporary=lambda name: False)
+def _is_compressed(offset: int, data: bytes) -> bool:
+    """Is this a write of whole pages of a compressed table? They are smaller. Bytes 4 to 7 of a page hold its number."""
+    number = int.from_bytes(data[4:8], "big")
+    return any(number * size == offset > 0 and len(data) % size == 0 for size in (1024, 2048, 4096, 8192))
+
+
+FILE_NAMES: Final = FileNames(
+    _PAGE_BYTES,
+    _purpose,
+    is_temporary=lambda name: False,
+    # InnoDB builds an index without redo, and without doublewrite it does not sync the index before it commits. A binary
+    # log that is ahead of the redo would give readers a transaction that the next writer lacks.
+    order=(Purpose.TABLE, Purpose.LOG, Purpose.SECOND_LOG),
+    ends_whole=_is_compressed,
+)

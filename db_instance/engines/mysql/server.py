@@ -85,6 +85,7 @@ class Mysql:
 
     async def start_follower(self, primary: Upstream, region: str) -> None:
         await self.shipping.forget_final_position()
+        await self.shipping.recall_last_commit()
         replication = await self._start_replica(primary, {**FOLLOWER, **FOLLOWING})
         watching = asyncio.create_task(self.shipping.watch_primary(replication))
         self.ended.add_done_callback(lambda _: watching.cancel())

@@ -53,7 +53,7 @@ FIXED: Final[Mapping[str, str]] = {
     "log_bin": "binlog",
     "gtid_mode": "ON",
     "enforce_gtid_consistency": "ON",
-    # The sync of the binary log also commits the redo (Purpose.AFTER_LOG), so a transaction waits once. Readers get a
+    # The sync of the binary log also commits the redo (file_names.py), so a transaction waits once. Readers get a
     # transaction only after that sync. No user has the right to change these two, or to write without the binary log.
     "sync_binlog": "1",
     "innodb_flush_log_at_trx_commit": "2",

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import aiomysql
 
-from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
 from db_instance.engines.mysql.data import MysqlData
@@ -28,10 +27,7 @@ from volume.regions import Progress
 _MARK: Final = "region"
 _FINAL: Final = "final"
 """A file on the volume: the GTIDs at the end of the last server, if it has handed them all to its followers."""
-_COMPLETE: Final = "complete"
-"""A file on the volume: a recent `Progress.complete_s`, for a follower that starts while the primary is away."""
 
-_NOTE_S: Final = 60.0
 _ASK_S: Final = 0.5
 _ANSWER_S: Final = 3.0
 _SAMPLES_MAX: Final = 1000
@@ -127,10 +123,13 @@ class BinlogShipping:
             lag_s=state.lag_s if follows else max(0.0, self._clock.now() - self._complete_s),
         )
 
+    async def recall_last_commit(self) -> None:
+        """Of a follower, before its server starts: the primary may be away. A time of 0 would forbid a promotion."""
+        self._complete_s = max(1, await self._data.last_commit_s())
+
     async def watch_primary(self, replication: Replication) -> None:
         """Of a follower, until cancelled. The log has times only in transactions, so an idle primary is asked for its time."""
         self._replication, primary = replication, _session_with(replication)
-        self._complete_s = noted_s = float(await self._data.note(_COMPLETE) or 0)
         try:
             while True:
                 with suppress(SqlError, TimeoutError):
@@ -139,9 +138,6 @@ class BinlogShipping:
                             "SELECT unix_timestamp(now(6)) AS now_s, @@gtid_executed AS gtids"
                         )
                         self._samples.append((float(row["now_s"]), gtids.text_of(row["gtids"])))
-                if self._complete_s > noted_s + _NOTE_S:
-                    with suppress(EngineError):  # the server is ending
-                        await self._data.write_note(_COMPLETE, str(noted_s := self._complete_s))
                 await self._clock.sleep(until_tick(_ASK_S))
         finally:
             primary.close()

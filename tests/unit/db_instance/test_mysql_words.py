@@ -1,11 +1,13 @@
 """MySQL's settings, file names and sets of GTIDs."""
 
+import struct
 from functools import reduce
 
 import pytest
 
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql import gtids
+from db_instance.engines.mysql.data import last_commit_in
 from db_instance.engines.mysql.file_names import FILE_NAMES
 from db_instance.engines.mysql.settings import normal, refused
 from db_instance.files.file_names import Purpose
@@ -37,7 +39,7 @@ def test_settings_that_would_lose_commits_are_refused(setting, is_refused) -> No
     ("path", "purpose"),
     [
         (b"data/#innodb_redo/#ib_redo7", Purpose.LOG),
-        (b"data/binlog.000012", Purpose.AFTER_LOG),
+        (b"data/binlog.000012", Purpose.SECOND_LOG),
         (b"data/binlog.index", Purpose.OTHER),
         (b"data/main/t.ibd", Purpose.TABLE),
         (b"data/mysql.ibd", Purpose.OTHER),
@@ -61,6 +63,14 @@ def test_the_path_tells_the_purpose(path, purpose) -> None:
 )
 def test_one_set_within_another(some, others, is_within) -> None:
     assert gtids.is_within(gtids.text_of(some), gtids.text_of(others)) is is_within
+
+
+def test_the_last_commit_of_a_binary_log_is_a_whole_one() -> None:
+    events = [
+        struct.pack("<IBIIIH8x", time_s, kind, 1, 27, 0, 0) for time_s, kind in ((5, 16), (6, 4), (7, 16))
+    ]
+    log = b"\xfebin" + b"".join(events)
+    assert [last_commit_in(each) for each in (log, log[:-1], log[:20], log[:4] + bytes(50))] == [7, 5, 0, 0]
 
 
 def test_a_position_of_another_engine_is_refused() -> None:

@@ -1,7 +1,8 @@
-"""MySQL's binary log is never committed ahead of its redo, and no commit has a part of a page of 16 KiB."""
+"""MySQL's binary log is never committed ahead of its redo, neither log ahead of the tables, and no commit has a part of a page of 16 KiB."""
 
 import stat
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -88,6 +89,32 @@ def test_one_commit_serves_both_logs_and_a_sync_of_the_redo_waits_for_it() -> No
     of_redo = data.files.sync(data.redo[0], own=True, data_only=True)
     assert (of_redo.take(), of_redo.lsn) == (None, data.volume.lsn)
     assert data.after_crash().read(data.redo[0], 0, KIB) == b"y" * 512
+
+
+@pytest.mark.parametrize("log", ["redo", "binlog"])
+def test_an_index_that_nobody_syncs_is_durable_before_its_transaction(log) -> None:
+    data = Data()
+    ino = data.redo[0] if log == "redo" else data.binlog
+    data.append(data.table, 3 * KIB * KIB)
+    data.append(ino, 512)
+
+    def check() -> None:
+        files = data.after_crash()
+        assert not files.attributes(ino).size or files.attributes(data.table).size == 3 * KIB * KIB
+
+    data.volume.after_commit = check
+    data.volume.commit_all(data.files.sync(ino, own=True))
+    assert data.after_crash().attributes(ino).size == 512
+
+
+@pytest.mark.parametrize(
+    ("number", "is_committed"), [(2, False), (4, True)], ids=["half a page", "compressed page"]
+)
+def test_the_logs_take_only_whole_pages_along(number, is_committed) -> None:
+    data, written = Data(), (bytes(4) + number.to_bytes(4, "big")).ljust(8 * KIB, b"y")
+    data.do(data.files.write, data.table, 32 * KIB, written)
+    data.volume.commit_all(data.files.sync(data.binlog, own=True))
+    assert data.after_crash().read(data.table, 32 * KIB, 8 * KIB) == (written if is_committed else b"")
 
 
 def test_portions_of_a_large_sync_end_between_pages() -> None:
