@@ -1,6 +1,7 @@
 """Waits until a new process or a new writer can be used. If that fails, shows why."""
 
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -9,11 +10,13 @@ from proto import status_pb2 as pb
 from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
+from sixfold.hints import command
 from sixfold.region_status import is_halted
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
 READY_S_MAX: Final = 60.0
+OTHERS_S_MAX: Final = 30.0
 LOOK_EVERY_S: Final = 0.25
 SILENCE_S_MAX: Final = 10.0
 """How long a control plane that has answered before may be silent: it may be restarting."""
@@ -51,6 +54,27 @@ def wait_until_ready(
             if time.monotonic() > give_up_at:
                 raise did_not_start(folder, id, problem)
             control.until_news()
+
+
+def until_others_serve(folder: ClusterFolder, control: ControlClient) -> None:
+    """Wait for the writers of the folder's further clusters. A broken one is named, and stops nothing."""
+    give_up_at = time.monotonic() + OTHERS_S_MAX
+    for cluster in sorted({each.cluster for each in folder.load().instances} - {MAIN_VOLUME}):
+        while not any(
+            each.report.serves and each.report.role == "writer" for each in _instances(control, cluster)
+        ):
+            if time.monotonic() > give_up_at:
+                how = command("status", dir=folder.path, cluster=cluster)
+                console.out(f"{cluster} does not answer yet: `{how}` says why")
+                break
+            control.until_news()
+
+
+def _instances(control: ControlClient, cluster: str) -> Sequence[pb.Instance]:
+    try:
+        return control.status(cluster).instances
+    except VolumeError:
+        return []
 
 
 def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:

@@ -24,7 +24,7 @@ from sixfold.hints import command
 from sixfold.layout import BASE_PORT_MAX, BASE_PORTS, parse_size
 from sixfold.locales import parse_locale
 from sixfold.options import DEFAULT_DIR, Dir
-from sixfold.ready import did_not_start, problem_of
+from sixfold.ready import did_not_start, problem_of, until_others_serve
 from sixfold.region_status import follows
 from sixfold.settings import Settings, changes, check_engines, check_ports, engine_for, prepare
 from sixfold.status import status_of, warnings
@@ -266,6 +266,9 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                 problems = {spec.instances[0].id: _sql_problem(spec)}
             waits_for = [f"{id} {problem}" for id, problem in problems.items() if problem]
             if not waits_for:
+                if control is not None:
+                    spinner.update("waiting for further clusters")
+                    until_others_serve(folder, client)
                 return
             spinner.update(f"waiting for {', '.join(waits_for)}")
             if time.monotonic() >= give_up_at:
