@@ -10,7 +10,7 @@ from tests.chaos.clients import Client
 from tests.chaos.cluster import INSTANCES, ZONES, Cluster, ailments
 from tests.chaos.faults import scrub
 from tests.chaos.history import History
-from tests.chaos.workloads import BALLAST_ROWS, ballast, counts, look_at_all
+from tests.chaos.workloads import BALLAST_ROWS, SchemaClient, ballast, counts, look_at_all
 from tests.checkers import list_append, register
 from tests.cluster.dialects import ERRORS, Connection, damage, unequal_readers
 from tests.cluster.ledger import ACCOUNTS, Ledger
@@ -94,6 +94,10 @@ def judge_answers(
     findings = [_clients_finding(clients)]
     with cluster.connect() as connection:
         look_at_all(connection, history)
+        builder = SchemaClient.builder
+        findings.append(
+            Finding("built tables", builder.wrong_tables(connection), f"{builder.built} were built")
+        )
     verdict = ledger.judge()
     problems = [f"lost: {verdict.lost[:_SHOWN_MAX]}"] if verdict.lost else []
     problems += [f"there, and was refused: {verdict.ghosts[:_SHOWN_MAX]}"] if verdict.ghosts else []

@@ -12,7 +12,7 @@ from tests.chaos.mischief import Story
 from tests.checkers.history import Outcome
 from volume.database import EngineName
 
-WORKLOADS: Final = ("bank", "lists", "registers", "churn", "readers")
+WORKLOADS: Final = ("bank", "lists", "registers", "churn", "schema", "readers")
 _ERRORS_SHOWN: Final = 12
 
 

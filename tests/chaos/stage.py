@@ -26,6 +26,7 @@ from tests.chaos.workloads import (
     ListClient,
     RegisterClient,
     RegisterReader,
+    SchemaClient,
     set_up,
 )
 from tests.cluster.ledger import Ledger
@@ -138,7 +139,7 @@ class Load:
         kinds = (BankClient, ListClient, RegisterClient, RegisterReader, LedgerReader)
         self.clients: Final = [
             kind(cluster, history, gate, self._guard, random.Random(dice.random()))
-            for kind in (*(kind for kind in kinds for _ in range(CLIENTS_EACH)), ChurnClient)
+            for kind in (*(kind for kind in kinds for _ in range(CLIENTS_EACH)), ChurnClient, SchemaClient)
         ]
         for client in self.clients:
             client.start()

@@ -4,6 +4,7 @@ bank        transfers, with the ledger of tests/cluster/ledger.py
 lists       transactions at SERIALIZABLE that append to lists and read them
 registers   single statements that read, write, and compare and set
 churn       rows written over and over, so that storage nodes make layers; each row's text tells its version
+schema      tables and indexes that are built again and again (tests/cluster/builder.py)
 readers     the newest rows of the ledger, on any reader: what it shows may never be taken back
 later       what is written before a backtrack to a moment before it
 ballast     written once, at the beginning: pages that must stay as they are, in more than one group
@@ -22,6 +23,7 @@ from tests.chaos.history import History
 from tests.checkers.history import Outcome
 from tests.checkers.list_append import Append, Read, Transaction
 from tests.checkers.register import Operation
+from tests.cluster.builder import Builder
 from tests.cluster.dialects import Connection, dialect_of
 from tests.cluster.ledger import ACCOUNTS, Ledger
 
@@ -32,6 +34,7 @@ _BALLAST_BATCH: Final = 500
 CHURN_ROWS: Final = 2_000
 _CHURN_BATCH: Final = 50
 _CHURN_PAUSE_S: Final = 0.15
+_BUILD_PAUSE_S: Final = 0.5
 _LOOK_S: Final = 0.1
 _KEYS: Final = 5
 _KEYS_LIVE_S: Final = 3.0
@@ -222,6 +225,19 @@ class ChurnClient(Client):
 
     def settle(self, attempt: Attempt) -> None:
         return  # each row says itself what it must be
+
+
+class SchemaClient(Client):
+    workload = "schema"
+    builder: Final = Builder()
+
+    def transact(self, connection: Connection, attempt: Attempt) -> None:
+        time.sleep(_BUILD_PAUSE_S)
+        attempt.begin, attempt.committing = time.monotonic(), True
+        self.builder.build(connection, self.dice)
+
+    def settle(self, attempt: Attempt) -> None:
+        return  # the builder knows
 
 
 class RegisterReader(RegisterClient):

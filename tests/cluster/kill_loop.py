@@ -1,6 +1,6 @@
 """`python -m tests.cluster.kill_loop --rounds 50`: kill -9 in mid-load, again and again.
 
-There is one cluster, and a line for each round. In a round clients transfer money, processes are killed, the cluster
+There is one cluster, and a line for each round. In a round clients transfer money and build indexes, processes are killed, the cluster
 serves again, and everything is compared with what the clients were told; readers must be equal to the writer. The engine's
 own checker looks at every table and index: MySQL's after each round, PostgreSQL's now and then and after the last round.
 """
@@ -12,11 +12,13 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
 from launcher import pids
 from launcher.local_cluster import command_line
+from tests.cluster.builder import Builder
 from tests.cluster.dialects import DIALECTS, add_engine_option
 from tests.cluster.ledger import Ledger, Verdict, run_clients
 from tests.cluster.real_cluster import Cluster
@@ -98,11 +100,14 @@ def main() -> int:
 def _play(cluster: Cluster, rounds: int, kinds: list[str], dice: random.Random) -> int:
     ledger = Ledger(cluster.connect)
     ledger.set_up()
+    builder, pool = Builder(), ThreadPoolExecutor(1)
     started = time.monotonic()
     lost = half = ghosts = damaged = unequal = 0
     for number in range(1, rounds + 1):
         began, kind = time.monotonic(), kinds[number % len(kinds)]
+        building = pool.submit(builder.until_cut_off, cluster.connect, random.Random(dice.random()))
         verdict = play_round(cluster, ledger, dice, kind)
+        building.result(_DEADLINE_S)
         lost, half, ghosts = lost + len(verdict.lost), half + len(verdict.half), ghosts + len(verdict.ghosts)
         print(
             f"round {number}, {kind}: {verdict.rows} rows, lost={len(verdict.lost)} half={len(verdict.half)}"
@@ -111,11 +116,13 @@ def _play(cluster: Cluster, rounds: int, kinds: list[str], dice: random.Random) 
         )
         if not verdict:
             print(f"  {verdict}")
+        with cluster.connect() as connection:
+            damaged += _count("builder", builder.wrong_tables(connection))
         unequal += _count("readers", cluster.unequal_readers())
         if cluster.dialect.CHECK_IS_QUICK or number % _ROUNDS_WITHOUT_CHECK == 0 or number == rounds:
             damaged += _count(cluster.dialect.CHECKER, cluster.damage())
     print(
-        f"{rounds} rounds: acknowledged={len(ledger.acknowledged)} in doubt={ledger.doubts}"
+        f"{rounds} rounds: acknowledged={len(ledger.acknowledged)} in doubt={ledger.doubts} indexes={builder.built}"
         f" lost={lost} half={half} ghosts={ghosts} damaged={damaged} unequal={unequal}"
         f" {time.monotonic() - started:.0f} s"
     )
