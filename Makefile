@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -110,6 +110,9 @@ sim-bugs: $(VENV)/dev-ready ## put deliberate bugs into the code; the simulation
 
 kill-loop: $(VENV)/dev-ready ## kill -9 in mid-load, fifty times: make kill-loop ARGS="--engine mysql --rounds 5 --kill any"
 	@$(BIN)/python -m tests.cluster.kill_loop $(ARGS)
+
+writers-loop: $(VENV)/dev-ready ## kill, cut off and pause one of three writers, and kill all, twenty times, as root: make writers-loop ARGS="--rounds 2"
+	@$(BIN)/python -m tests.cluster.writers_loop $(ARGS)
 
 region-loop: $(VENV)/dev-ready ## switchover and promotion at 150 ms, twenty times each: make region-loop ARGS="--rounds 3"
 	@$(BIN)/python -m tests.cluster.region_loop $(ARGS)

@@ -1,6 +1,7 @@
 """Asks a db instance. proto/instance.proto says what each request means."""
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Final, NamedTuple
 
 from clients.regions import progress_from
@@ -13,6 +14,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.read_point import ReadPoint
 from volume.regions import Progress
+from volume.writer_group import Founding, GroupOrders, Peer
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 
@@ -57,3 +59,22 @@ async def survey(
 def login_from(told: pb.Login) -> Login:
     """An instance that tells none has the first one."""
     return Login(told.user, told.database) if told.user else Login()
+
+
+def group_message(orders: GroupOrders) -> pb.GroupOrders:
+    founding = orders.founding or Founding("", ())
+    return pb.GroupOrders(
+        identity=orders.identity,
+        generation=orders.generation,
+        volume=orders.volume,
+        peer=[pb.GroupOrders.Peer(**asdict(each)) for each in orders.peers],
+        founds=founding.run,
+        positions=dict(founding.positions),
+        joins=orders.joins,
+    )
+
+
+def group_from(told: pb.GroupOrders) -> GroupOrders:
+    peers = tuple(Peer(each.id, each.sql, each.address) for each in told.peer)
+    founding = Founding(told.founds, tuple(sorted(told.positions.items()))) if told.founds else None
+    return GroupOrders(told.identity, told.generation, told.volume, peers, founding, told.joins)

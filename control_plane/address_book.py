@@ -44,9 +44,9 @@ class AddressBook:
 
     async def endpoints(self) -> list[Endpoint]:
         """The endpoints that need a relay."""
-        found = []
-        for each in await self._metadata.endpoints():
-            if each.name != WRITER_ENDPOINT:
+        found, state = [], await self._metadata.state()
+        for each in state.endpoints:
+            if each.name != WRITER_ENDPOINT or state.has_group(each.cluster):
                 found.append(each)
             elif each.cluster == MAIN_VOLUME and self._primary:
                 found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from archive.envelope import wrap
 from archive.recipes import Recipe
-from clients.instance import INSTANCE
+from clients.instance import INSTANCE, group_message
 from clients.regions import standing_message
 from clients.storage import StorageClient
 from control_plane.decisions.fork_points import Bound, Found
@@ -164,6 +164,10 @@ class Agents:
         reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.TryStartReply, timeout_s)
         return reply.problem
 
+    async def catch_up(self, address: str, volume: VolumeId, timeout_s: float) -> None:
+        request = instance_pb2.CatchUpRequest(volume=volume)
+        await INSTANCE.ask(self._transport, address, request, instance_pb2.CatchUpReply, timeout_s)
+
     async def step_down(self, address: str, writer: str, term: int, timeout_s: float) -> None:
         request = instance_pb2.StepDownRequest(instance=writer, term=term)
         await INSTANCE.ask(self._transport, address, request, instance_pb2.StepDownReply, timeout_s)
@@ -181,6 +185,7 @@ class Agents:
             alone=orders.alone,
             renews=orders.renews,
             writer_serves=orders.writer_serves,
+            group=group_message(orders.group) if orders.group else None,
             known_version=known_version,
             wait_ms=round(1000 * wait_s),
             database=instance_pb2.Database(

@@ -6,7 +6,7 @@ off, the answer does not come in time.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -52,16 +52,23 @@ class Attendance:
 
     def attend(self, instances: Sequence[Instance], orders: ClusterOrders) -> None:
         """From now on, give these orders to these instances, and to no others."""
-        wanted = {instance.id: instance for instance in instances}
+        self.attend_each(dict.fromkeys(instances, orders))
+
+    def attend_each(self, orders: Mapping[Instance, ClusterOrders]) -> None:
+        wanted = {instance.id: instance for instance in orders}
         for id, (instance, told, task) in list(self._tasks.items()):
-            if (instance, told) != (wanted.get(id), orders):
+            if told != orders.get(instance):
                 task.cancel()
                 del self._tasks[id]
             if id not in wanted:
                 self.seen.pop(id, None)
         for id, instance in wanted.items():
             if id not in self._tasks:
-                self._tasks[id] = instance, orders, asyncio.create_task(self._attend(instance, orders))
+                self._tasks[id] = (
+                    instance,
+                    orders[instance],
+                    asyncio.create_task(self._attend(instance, orders[instance])),
+                )
 
     @property
     def wait_s(self) -> float:

@@ -5,7 +5,6 @@ A cluster has the name of its volume. After a backtrack that name belongs to a f
 
 import asyncio
 import math
-import time
 from contextlib import suppress
 from typing import Final
 
@@ -19,7 +18,8 @@ from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment, In
 from control_plane.decisions.restoring import give_name
 from control_plane.decisions.rules import check_free
 from control_plane.failover import Failover
-from control_plane.forks import Forks
+from control_plane.forks import Forks, landed_at
+from control_plane.group_keeper import GroupKeeper
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
@@ -32,6 +32,9 @@ from volume.ids import MAIN_VOLUME
 events = get_logger("control.clusters")
 
 _LOOK_S: Final = 1.0
+_MORE: Final = (
+    "`sixfold up --writers N` adds writers, and `sixfold clone NEW` makes a cluster with one writer"
+)
 
 
 class Clusters:
@@ -51,7 +54,7 @@ class Clusters:
         self._observer = observer
         self._machines = machines
         self._clock = clock
-        self._running: dict[str, tuple[Failover, asyncio.Task[None]]] = {}
+        self._running: dict[str, tuple[Failover | GroupKeeper, asyncio.Task[None]]] = {}
         self._deleting: set[str] = set()
         """Clusters that are being deleted. They get no Failover, which would replace each instance that is removed."""
         self._news = asyncio.Event()
@@ -78,7 +81,19 @@ class Clusters:
             failover.wake()
 
     def failover_of(self, name: str) -> Failover:
-        """Raises InvalidRequest when there is no cluster of that name."""
+        """Raises InvalidRequest when there is no cluster of that name, or when it has several writers."""
+        if isinstance(found := self._keeper_of(name), GroupKeeper):
+            raise InvalidRequest(
+                f"{MAIN_VOLUME} has several writers, so it has neither readers nor a failover. {_MORE}"
+            )
+        return found
+
+    def absence_of(self, volume: str) -> Appointment | None:
+        """Set while the member of a writer group that has this volume answers no clients."""
+        keeper, _ = self._running.get(MAIN_VOLUME, (None, None))
+        return keeper.absent.get(volume) if isinstance(keeper, GroupKeeper) else None
+
+    def _keeper_of(self, name: str) -> Failover | GroupKeeper:
         found = self._running.get(name or MAIN_VOLUME)
         if found is None:
             raise InvalidRequest(
@@ -91,21 +106,15 @@ class Clusters:
         return self._running[name][0].trouble if name in self._running else ""
 
     async def _follow(self) -> None:
-        """Run a Failover for every cluster, and for no others."""
-        wanted = {MAIN_VOLUME, *(each.cluster for each in await self._metadata.instances())}
+        """Run a Failover or a GroupKeeper for every cluster, and for no others."""
+        state = await self._metadata.state()
+        wanted = {MAIN_VOLUME, *(each.cluster for each in state.instances)}
         for name in self._running.keys() - wanted:
             await self._end(name)
         for name in wanted - self._running.keys() - self._deleting:
-            failover = Failover(
-                self._agents,
-                self._metadata,
-                self._observer,
-                self._machines,
-                self._clock,
-                self.directory,
-                name,
-            )
-            self._running[name] = failover, asyncio.create_task(failover.run())
+            parts = self._agents, self._metadata, self._observer, self._machines, self._clock, self.directory
+            keeper = GroupKeeper(*parts, self.forks) if state.has_group(name) else Failover(*parts, name)
+            self._running[name] = keeper, asyncio.create_task(keeper.run())
         for _, task in self._running.values():
             if task.done():
                 task.result()  # only a bug ends it: raise its error
@@ -154,7 +163,7 @@ class Clusters:
         if (await self._metadata.state()).has_volume(name + RESTORING):
             await self._metadata.delete_volume(name + RESTORING)
             return
-        if name in ("", MAIN_VOLUME):
+        if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("the first cluster stays; `sixfold down` stops it")
         await self._refuse_if_being_copied(name)
         self._deleting.add(name)
@@ -189,12 +198,14 @@ class Clusters:
 
         Returns where it landed, the writer's appointment, and when the cluster left the old volume (seconds since 1970).
         """
-        failover = self.failover_of(name)
+        keeper = self._keeper_of(name)
         history = await self._metadata.appointments(name)
         if not history:
             raise InvalidRequest(f"backtrack {name}: it has had no writer yet")
         if time_us > 1e6 * self._clock.now():
             raise InvalidRequest(f"backtrack {name}: that time has not come yet")
+        if isinstance(keeper, GroupKeeper):
+            return await keeper.backtrack(Bound(ANY_LSN, time_us))
         until_s = math.ceil(self._clock.now())
         old_name, fork = f"{name}~{until_s}", f"{name}{UNFINISHED}{until_s}"
         landing = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
@@ -203,10 +214,10 @@ class Clusters:
         except VolumeError:
             await self._metadata.delete_volume(fork)
             raise
-        landed = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(landing.commit_us / 1e6))
+        landed = landed_at(landing)
         history = await self._metadata.appointments(name)
-        appointment = await failover.appoint(Appoint(history[0].writer, f"backtrack to {landed}"), history)
-        failover.wake()
+        appointment = await keeper.appoint(Appoint(history[0].writer, f"backtrack to {landed}"), history)
+        keeper.wake()
         events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)
         return landing, appointment, until_s
 

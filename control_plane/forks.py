@@ -6,6 +6,9 @@ every group exist.
 """
 
 import asyncio
+import math
+import time
+from contextlib import suppress
 from typing import Final
 
 from control_plane.agents import Agents
@@ -18,13 +21,14 @@ from control_plane.decisions.fork_points import (
     origin_of,
     volume_at,
 )
+from control_plane.decisions.group_rules import volume_in_use
 from control_plane.decisions.model import Group, PlacedVolume
 from control_plane.metadata.metadata import Metadata
 from control_plane.points import Points
 from control_plane.volumes import Volumes
 from runtime.events import get_logger
 from volume.database import EngineName
-from volume.errors import LsnCollected, QuorumLost, VolumeError
+from volume.errors import LsnCollected, QuorumLost, VolumeBusy, VolumeError
 from volume.ids import Epoch, GroupId
 from volume.limits import SEGMENT_SIZE_BYTES
 from volume.quorum import WRITE_QUORUM
@@ -35,6 +39,7 @@ _MAKING_S: Final = 20.0
 """A fork is deleted if its segments are not made in this time."""
 
 _TRY_AGAIN_S: Final = 0.1
+_CATCH_UP_S: Final = 10.0
 
 
 class Forks:
@@ -80,9 +85,27 @@ class Forks:
 
     async def _volume_at(self, source: str, bound: Bound | None) -> PlacedVolume:
         """The volume that the cluster `source` used at the time of the bound."""
+        state = await self._metadata.state()
         if bound is not None and bound.time_us != ANY_TIME:
-            source = volume_at(source, bound.time_us / 1e6, await self._metadata.past())
-        return await self._metadata.volume(source)
+            source = volume_in_use(state, bound.time_us / 1e6) if state.has_group(source) else source
+            source = volume_at(source, bound.time_us / 1e6, state.past())
+        elif bound is None and state.has_group(source):
+            return await self.caught_up_volume()
+        return state.volume(source)
+
+    async def caught_up_volume(self) -> PlacedVolume:
+        """A volume of the writer group with all that any member has acknowledged so far. Raises VolumeBusy."""
+        state = await self._metadata.state()
+        addresses = {each.id: each.address for each in state.instances}
+        best = volume_in_use(state, math.inf)
+        for member in sorted(state.seated(), key=lambda each: each.volume != best):
+            volume = state.volume(member.volume)
+            with suppress(VolumeError):
+                await self._agents.catch_up(addresses[member.id], volume.id, _CATCH_UP_S)
+                return await self._metadata.volume(member.volume)
+        raise VolumeBusy(
+            "no writer is known to have every commit now; `sixfold status` says why. --at copies an earlier time"
+        )
 
     async def _pin(self, volume: PlacedVolume, holder: str, landing: Landing) -> None:
         """Keep the moment readable at four of six segments of each group, until the fork is recorded in the metadata."""
@@ -118,3 +141,7 @@ class Forks:
         except TimeoutError:
             await self._metadata.delete_volume(forked.name)
             raise reason from None
+
+
+def landed_at(landing: Landing) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(landing.commit_us / 1e6))

@@ -52,12 +52,12 @@ class Lookout:
 
     def writes(self, id: str, term: int) -> bool:
         """Does the instance answer clients as the writer of this term?"""
-        report = self._answer_of(id)
+        report = self.answer_of(id)
         return report is not None and report.serves and (report.role, report.term) == ("writer", term)
 
     def commits(self, id: str, term: int) -> bool:
         """Has the writer said just now that it answers clients and waits for nothing?"""
-        report = self._answer_of(id)
+        report = self.answer_of(id)
         if report is None or report.state != "ok" or not self.writes(id, term):
             return False
         return self._clock.monotonic() - self._attendance.seen[id].answered_s < _ANSWERED_S
@@ -66,12 +66,12 @@ class Lookout:
         """The reader that may now begin again on a new view: one at a time, and only while all instances serve."""
         if not all(self._serves(each.id) for each in instances):
             return ""
-        reports = {each.id: self._answer_of(each.id) for each in instances}
+        reports = {each.id: self.answer_of(each.id) for each in instances}
         return next((id for id, report in reports.items() if report is not None and report.is_large), "")
 
     def may_write(self, id: str, term: int) -> bool:
         """May the instance still answer clients as the writer of an earlier term?"""
-        report = self._answer_of(id)
+        report = self.answer_of(id)
         if report is not None and report.term == term:
             return report.role == "writer"
         if self._machines.engine_lives(id):
@@ -85,13 +85,13 @@ class Lookout:
             return False
         return seen is None or seen.report is None or facts.age_s > self._clock.monotonic() - seen.answered_s
 
-    def _answer_of(self, id: str) -> InstanceReport | None:
+    def answer_of(self, id: str) -> InstanceReport | None:
         """What the instance says of itself; None if it has not answered the last question."""
         seen = self._attendance.seen.get(id)
         return seen.report if seen is not None and not seen.failure else None
 
     def _serves(self, id: str) -> bool:
-        report = self._answer_of(id)
+        report = self.answer_of(id)
         return report is not None and report.serves
 
     def _candidate(self, instance: Instance) -> Candidate:

@@ -74,6 +74,11 @@ class RegionEdge:
 
     async def join(self, request: pb.JoinRequest) -> pb.Standing | None:
         regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
+        if (await self._metadata.state()).writer_group:
+            raise InvalidRequest(
+                "no region can follow a cluster with several writers. `sixfold restore --from` makes a cluster with"
+                " one writer of its backup, and regions can follow that one"
+            )
         writer, volume = await regions.writer(), await self._metadata.volume(MAIN_VOLUME)
         news = await ask_writer(self._transport, writer.address, volume.id)
         if news.refuses_readers:

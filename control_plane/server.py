@@ -15,6 +15,7 @@ from clients.regions import REGIONS
 from control_plane.agents import Agents, member_messages
 from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
+from control_plane.decisions import group_rules
 from control_plane.decisions.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.decisions.status import StatusSources, describe
 from control_plane.machines import Machines, start_instance
@@ -141,6 +142,8 @@ class ControlServer:
                 start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
             )
         elif added.id and added.az and added.address and added.sql:
+            if (await self._metadata.state()).has_group(added.cluster):
+                self._clusters.failover_of(added.cluster)  # raises with the way out
             await self._metadata.put_nodes([], [added])
         else:
             raise InvalidRequest("add an instance: it needs a name, a zone and two addresses")
@@ -162,6 +165,8 @@ class ControlServer:
         return pb.FailoverReply(writer=appointment.writer, term=appointment.term)
 
     async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
+        state, cluster = await self._metadata.state(), request.cluster or MAIN_VOLUME
+        history = group_rules.appointments(state) if state.has_group(cluster) else state.appointments(cluster)
         return pb.GetWritersReply(
             writer=[
                 pb.Writer(
@@ -171,7 +176,7 @@ class ControlServer:
                     lost_at_s=each.lost_at_s,
                     served_at_s=each.served_at_s or 0.0,
                 )
-                for each in await self._metadata.appointments(request.cluster or MAIN_VOLUME)
+                for each in history
             ]
         )
 
@@ -238,7 +243,8 @@ class ControlServer:
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
         await self._observer.look(STATUS_LOOK_S)
         cluster = request.cluster or MAIN_VOLUME
-        instances = await self._metadata.instances()
+        state = await self._metadata.state()
+        instances = state.instances
         others = {each.id for each in instances if each.cluster != cluster}
         processes = [self._own, *self._machines.facts()]
         view = StatusSources(
@@ -254,11 +260,12 @@ class ControlServer:
             volume=cluster,
             short_since_s=self._volumes.windows.short_since_s,
             trouble=self._clusters.trouble_of(cluster),
+            writer_group=state.writer_group if cluster == MAIN_VOLUME else None,
         )
         status = describe(view)
-        status.engine = (await self._metadata.state()).engine_of(cluster)
+        status.engine = state.engine_of(cluster)
         reports = (seen.report for seen in view.node_reports.values())
-        if restore := restore_status(await self._metadata.state(), cluster, reports):
+        if restore := restore_status(state, cluster, reports):
             status.restore.CopyFrom(restore)
         status.endpoint = await self._clusters.directory.writer_address(cluster)
         if self._backup and (backup := await self._backup.status_of(cluster)):

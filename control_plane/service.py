@@ -15,6 +15,7 @@ from control_plane.backup.backups import Backups
 from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
 from control_plane.config import Config, instance_of
+from control_plane.decisions.group_rules import put_members
 from control_plane.decisions.membership import Patience
 from control_plane.decisions.model import Node, NodeId
 from control_plane.forks import Forks
@@ -44,7 +45,7 @@ from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
 from volume.database import EngineName
 from volume.endpoint import READER_ENDPOINT, Endpoint
-from volume.errors import VolumeError
+from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME
 
 log = events.get_logger("control")
@@ -76,7 +77,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     keyring = Keyring(config.dir / "backup")
     backups = Backups(metadata, agents, transport, keyring, clock, dice, configured=lambda: _facts(folder))
     volumes.windows.archived_up_to = backups.floor
-    registry.register(backup := BackupEdge(backups))
+    registry.register(backup := BackupEdge(backups, clusters.absence_of))
     regions = Regions(metadata, clusters, transport, clock)
     region_edge = RegionEdge(regions, metadata, transport, clock)
     await region_edge.start(config.dir)
@@ -153,10 +154,24 @@ async def _record_processes(
                 instances.append(instance_of(each))
         clusters = sorted({each.cluster for each in spec.instances})
         await metadata.put_endpoints([each for cluster in clusters for each in endpoints_of(spec, cluster)])
+        if spec.is_group:
+            await _record_group(folder, metadata)
     if config.reader_endpoint:
         await metadata.put_endpoint(Endpoint(READER_ENDPOINT, config.reader_endpoint))
     await metadata.put_nodes(nodes, instances)
     return name, segment_size, engine
+
+
+async def _record_group(folder: ClusterFolder, metadata: Metadata) -> None:
+    try:
+        await metadata.change(
+            lambda state: put_members(state, folder.load().group_addresses, RealClock().now())
+        )
+    except InvalidRequest:
+        folder.change(
+            lambda spec: replace(spec, is_group=False)
+        )  # so the next start succeeds, with one writer
+        raise
 
 
 def run(config: Config, nursery: Nursery | None) -> int:

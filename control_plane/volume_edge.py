@@ -53,12 +53,14 @@ class VolumeEdge:
         volumes, instances = await self._metadata.volumes(), await self._metadata.instances()
         past = {each.volume: each for each in await self._metadata.past()}
         reports = [each for seen in self._observer.node_reports().values() for each in seen.report.segments]
+        members = {each.volume: each.id for each in (await self._metadata.state()).seated()}
         reply = pb.GetClustersReply()
         for volume in volumes:
             moments = await self._metadata.moments(volume.name)
             names = [each.id for each in instances if each.cluster == volume.name]
             facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, moments), instance=names)
             facts.endpoint = await self._clusters.directory.writer_address(volume.name)
+            facts.member = members.get(volume.name, "")
             if volume.name in past:
                 facts.past_of = past[volume.name].cluster
                 facts.past_until_s = round(past[volume.name].until_s)

@@ -2,6 +2,7 @@
 
     no orders yet ──> writer   writer.py: opens the volume; clients may read and write
                  └──> reader   reader.py: follows the writer; clients may read
+                 └──> member   member.py: one of several writers, each with a volume of its own
 
 A *life* is the time that the instance spends in one role. If new orders ask for another role or another volume, the life
 ends, and the next one begins in the same process.
@@ -16,6 +17,7 @@ from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, Kind
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.life import Life, Surroundings, events
+from db_instance.member import MemberWriter
 from db_instance.mount.mounting import CannotMount
 from db_instance.orders import Orders, Role
 from db_instance.reader import Reader
@@ -84,6 +86,8 @@ class DbInstance:
         life, wanted = self.life, self.orders.database
         if isinstance(life, Writer) and life.database.standing.course != wanted.standing.course:
             return False
+        if isinstance(life, MemberWriter) and life.orders.generation != self.orders.term:
+            return False
         return life is not None and life.serves and life.database.volume == wanted.volume
 
     def take(self, orders: Orders) -> None:
@@ -123,8 +127,7 @@ class DbInstance:
         await self._ordered.wait()
         while True:
             orders = self.orders
-            role = Writer if orders.writer == self.config.id else Reader
-            self.life = life = role(self._around, orders)
+            self.life = life = self._role_in(orders)(self._around, orders)
             self._on_change()
             events.info("instance.role", role=life.role, term=orders.term, writer=orders.writer)
             try:
@@ -134,9 +137,14 @@ class DbInstance:
                     "instance.life_over", role=life.role, reason=f"{type(error).__name__}: {error}"
                 )
 
+    def _role_in(self, orders: Orders) -> type[Writer | Reader]:
+        if orders.group is not None:
+            return MemberWriter
+        return Writer if orders.writer == self.config.id else Reader
+
     async def _until_refused(self, life: Life) -> None:
         """Pass new orders on to the life. Return when they ask for another life."""
-        while life.accept(self.orders):
+        while life.accept(self.orders) and type(life) is self._role_in(self.orders):
             self._ordered.clear()
             await self._ordered.wait()
 

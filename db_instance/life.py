@@ -92,8 +92,13 @@ class Life(ABC):
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
         """A new run of the engine, which will listen on these addresses."""
+        around, place = self.around, self.place(served, addresses)
+        self.engine = around.kind.new(place, around.programs, around.config.settings, around.clock)
+        return self.engine
+
+    def place(self, served: ServedFiles, addresses: Iterable[str]) -> Place:
         around, config = self.around, self.around.config
-        place = Place(
+        return Place(
             volume=served.mount.folder,
             read=served.files.read_file,
             copy_in=served.files.copy_in,
@@ -108,8 +113,6 @@ class Life(ABC):
             device=served.mount.device,
             abort_mount=served.mount.abort,
         )
-        self.engine = around.kind.new(place, around.programs, config.settings, around.clock)
-        return self.engine
 
     async def until_engine_ended(self) -> None:
         """Await this only after the files are unmounted: until then, a process that waits for a file cannot end."""

@@ -5,7 +5,9 @@ from collections.abc import Iterator
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from db_instance.engines.engine import GroupView
 from db_instance.instance import DbInstance
+from db_instance.member import MemberWriter
 from db_instance.reader import Reader
 from db_instance.writer import Writer
 from runtime.metrics import memory_metrics
@@ -35,6 +37,8 @@ class _InstanceCollector:
             )
             yield GaugeMetricFamily("sixfold_lag_bytes", "WAL still to be repeated", value=activity.lag_bytes)
             yield GaugeMetricFamily("sixfold_private_bytes", "Own changes", value=life.private_bytes)
+        if isinstance(life, MemberWriter):
+            yield from _group_metrics(life.view)
         if isinstance(life, Writer) and (volume := life.volume) is not None:
             yield GaugeMetricFamily(
                 "sixfold_stale_indexes",
@@ -42,6 +46,20 @@ class _InstanceCollector:
                 value=len(activity.stale_indexes),
             )
             yield from volume.metrics()
+
+
+def _group_metrics(view: GroupView) -> Iterator[Metric]:
+    yield GaugeMetricFamily(
+        "sixfold_writers_reachable",
+        "Of several writers: those that this one reaches, itself included",
+        value=view.reachable,
+    )
+    yield GaugeMetricFamily(
+        "sixfold_writers_queued", "Transactions of other writers still to be applied", value=view.queued
+    )
+    yield CounterMetricFamily(
+        "sixfold_writers_conflicts", "Commits that have lost against another writer", value=view.conflicts
+    )
 
 
 def _cache_metrics(cache: LocalCache) -> Iterator[Metric]:

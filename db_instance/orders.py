@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from volume.database import NO_DATABASE, Database
+from volume.writer_group import GroupOrders
 
 
 class Role(StrEnum):
@@ -30,3 +31,5 @@ class Orders:
     renews: str = ""
     """The reader whose turn it is to begin again on a new view."""
     database: Database = NO_DATABASE
+    group: GroupOrders | None = None
+    """Set if the instance is one of several writers. Then `writer` is the instance itself."""

@@ -2,10 +2,11 @@
 
 import os
 
-from clients.instance import INSTANCE
+from clients.instance import INSTANCE, group_from
 from clients.regions import standing_from
 from db_instance.engines.engine import EngineError
 from db_instance.instance import DbInstance
+from db_instance.member import MemberWriter
 from db_instance.orders import Orders
 from db_instance.reader import Reader
 from db_instance.writer import Writer
@@ -17,6 +18,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import VolumeId
 from volume.limits import PAGE_SIZE_BYTES
 from volume.regions import Progress
+from volume.writer_group import MemberState
 from volume_client.local.cache import LocalCache
 
 
@@ -50,6 +52,7 @@ class InstanceService:
                 request.alone,
                 request.renews,
                 database,
+                group_from(request.group) if request.HasField("group") else None,
             )
         )
         if request.writer_serves and isinstance(self._instance.life, Reader):
@@ -86,6 +89,12 @@ class InstanceService:
             except EngineError as error:
                 raise VolumeBusy(str(error)) from error
         return regions_pb2.Progress(**progress._asdict())
+
+    async def catch_up(self, request: pb.CatchUpRequest) -> None:
+        life = self._instance.life
+        if not isinstance(life, MemberWriter) or life.database.volume != request.volume:
+            raise VolumeBusy(f"{self._instance.config.id} takes new orders")
+        await life.catch_up()
 
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
         """Write a checkpoint before another instance takes over. That instance then has little WAL to repeat."""
@@ -130,6 +139,8 @@ class InstanceService:
             reply.login.user, reply.login.database = life.activity.login
             for index in life.activity.stale_indexes:
                 reply.stale_indexes.add(**index._asdict())
+        if isinstance(life, MemberWriter):
+            reply.member.CopyFrom(_member_status(life))
         if isinstance(life, Reader):
             reply.stands_by = life.stands_by
             reply.fell_behind = life.fell_behind
@@ -148,6 +159,23 @@ class InstanceService:
             for node in volume.nodes_seen():
                 reply.node.add(node=node.node, read_us=node.read_us, lost_log=node.lost_log)
         return reply
+
+
+def _member_status(life: MemberWriter) -> pb.MemberStatus:
+    position, transactions = life.position if life.view.state is MemberState.WAITING else ("", 0)
+    return pb.MemberStatus(
+        state=life.view.state,
+        generation=life.orders.generation,
+        volume=life.database.volume,
+        run=life.run_id,
+        position=position,
+        transactions=transactions,
+        sees=life.view.sees,
+        outdated=life.outdated,
+        left_because=life.left_because,
+        queued=life.view.queued,
+        conflicts=life.view.conflicts,
+    )
 
 
 def _cache_status(cache: LocalCache) -> pb.LocalCacheStatus:

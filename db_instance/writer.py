@@ -53,6 +53,7 @@ class Writer(Life):
 
     def __init__(self, around: Surroundings, orders: Orders) -> None:
         super().__init__(around, orders, "opening: waiting for the control plane")
+        self.volume_name = around.config.volume
         self.volume: Volume | None = None
         self.files: VolumeFiles | None = None
         self.region: Final = RegionDuties(orders.database.standing, around.clock)
@@ -85,7 +86,7 @@ class Writer(Life):
         return self.phase
 
     async def run(self) -> None:
-        self.volume = volume = await self._open(self.around.config.volume)
+        self.volume = volume = await self._open(self.volume_name)
         async with ending_in_order() as stack:
             stack.push_async_callback(volume.close)
             if volume.id != self.database.volume:
@@ -168,13 +169,15 @@ class Writer(Life):
             served.mount.refuses_growth = not follows  # an error would end the replay
             await self.ask_activity(engine)
             events.info("instance.ready", epoch=volume.epoch, sql=config.sql)
-            self.phase = "ok"
             emptying = start(stack, empty_free_pages(volume, served.files, self.around.clock))
             steps_down = start(stack, self._steps_down.wait())
-            limiting = start(stack, self.region.limit_lag(engine))
-            await self.watch(
-                engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, limiting)
-            )
+            duty = start(stack, self.on_duty(engine))
+            await self.watch(engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, duty))
+
+    async def on_duty(self, engine: Engine) -> None:
+        """Runs once the engine is ready. If it returns, the engine starts again."""
+        self.phase = "ok"
+        await self.region.limit_lag(engine)
 
     async def _start(self, engine: Engine, volume: Volume) -> None:
         standing, left = self.region.standing, partial(self._until_left, volume)

@@ -9,16 +9,17 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
     """The instances to try, best first: readers with the fewest connections, then the writer.
 
     While the writer serves, instances that do not serve are left out: such a reader may answer with old data. During a
-    failover they come last, because one of them may serve before its next report.
+    failover they come last, because one of them may serve before its next report. A writer group has no failover.
 
     An endpoint that names its instances leads to the writer only if it names the writer.
     """
     of_cluster = [each for each in targets if each.cluster == endpoint.cluster]
-    writer_serves = any(each.writes and each.serves for each in of_cluster)
+    writers = [each for each in of_cluster if each.writes]
+    fails_over = len(writers) <= 1 and not any(each.serves for each in writers)
     chosen = [
         each
         for each in of_cluster
-        if (each.serves or not writer_serves)
+        if (each.serves or fails_over)
         and each.id not in endpoint.besides
         and (not endpoint.only or each.id in endpoint.only)
     ]

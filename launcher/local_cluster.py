@@ -87,6 +87,8 @@ class ClusterSpec:
     """Of the first cluster. `settings` and `locale` are only for instances of this engine."""
     mysql: str = ""
     """The folder of MySQL's binaries; empty: those that Sixfold fetches."""
+    is_group: bool = False
+    """All instances of the first cluster write."""
 
     def process(self, id: str) -> ProcessSpec:
         return next(process for process in self.processes if process.id == id)
@@ -109,6 +111,12 @@ class ClusterSpec:
     @property
     def awaits_restore(self) -> bool:
         return AWAITS_RESTORE in self.control.options
+
+    @property
+    def group_addresses(self) -> dict[str, str]:
+        """By member of the writer group: where the other members' engines reach it. MySQL accepts only 127.0.0.1."""
+        members = self.instances_of(MAIN_VOLUME) if self.is_group else ()
+        return {each.id: f"127.0.0.1:{self.base_port + 21 + at}" for at, each in enumerate(members)}
 
     def cluster_called(self, name: str) -> str:
         """The first cluster is `main`, and also has the name that its restore gave it."""
@@ -179,6 +187,7 @@ class ClusterSpec:
                 None if (mib := found.get("local_cache_mib")) is None else int(mib),
                 EngineName(found.get("engine", EngineName.POSTGRES)),
                 str(found.get("mysql", "")),
+                bool(found.get("is_group", False)),
             )
         except (KeyError, TypeError, ValueError) as error:
             raise LocalClusterError(f"cluster.json is damaged: {type(error).__name__}: {error}") from error

@@ -399,12 +399,15 @@ class ClusterFacts(_message.Message):
     PAST_OF_FIELD_NUMBER: _builtins.int
     PAST_UNTIL_S_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
     past_of: _builtins.str
     """the cluster that used the volume before a backtrack"""
     past_until_s: _builtins.int
     """when that cluster left it, in seconds since 1970"""
     endpoint: _builtins.str
     """where clients reach the writer"""
+    member: _builtins.str
+    """the member of the first cluster's writer group whose volume this is"""
     @_builtins.property
     def volume(self) -> Global___VolumeFacts: ...
     @_builtins.property
@@ -419,10 +422,11 @@ class ClusterFacts(_message.Message):
         past_of: _builtins.str = ...,
         past_until_s: _builtins.int = ...,
         endpoint: _builtins.str = ...,
+        member: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "instance", b"instance", "past_of", b"past_of", "past_until_s", b"past_until_s", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "instance", b"instance", "member", b"member", "past_of", b"past_of", "past_until_s", b"past_until_s", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

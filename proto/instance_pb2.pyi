@@ -53,6 +53,7 @@ class AttendRequest(_message.Message):
     DATABASE_FIELD_NUMBER: _builtins.int
     INSTANCE_FIELD_NUMBER: _builtins.int
     WRITER_SERVES_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """grows with each new writer: orders of an older term are ignored"""
     writer: _builtins.str
@@ -74,6 +75,10 @@ class AttendRequest(_message.Message):
     """the writer answers clients, so readers must receive its changes"""
     @_builtins.property
     def database(self) -> Global___Database: ...
+    @_builtins.property
+    def group(self) -> Global___GroupOrders:
+        """only for a member of a writer group: then `writer` is the instance itself"""
+
     def __init__(
         self,
         *,
@@ -88,14 +93,139 @@ class AttendRequest(_message.Message):
         database: Global___Database | None = ...,
         instance: _builtins.str = ...,
         writer_serves: _builtins.bool = ...,
+        group: Global___GroupOrders | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["database", b"database"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "group", b"group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "database", b"database", "instance", b"instance", "known_version", b"known_version", "renews", b"renews", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "renews", b"renews", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AttendRequest: _TypeAlias = AttendRequest  # noqa: Y015
+
+@_typing.final
+class GroupOrders(_message.Message):
+    """volume/writer_group.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Peer(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        ID_FIELD_NUMBER: _builtins.int
+        SQL_FIELD_NUMBER: _builtins.int
+        ADDRESS_FIELD_NUMBER: _builtins.int
+        id: _builtins.str
+        sql: _builtins.str
+        address: _builtins.str
+        def __init__(
+            self,
+            *,
+            id: _builtins.str = ...,
+            sql: _builtins.str = ...,
+            address: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "id", b"id", "sql", b"sql"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class PositionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    GENERATION_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    PEER_FIELD_NUMBER: _builtins.int
+    FOUNDS_FIELD_NUMBER: _builtins.int
+    POSITIONS_FIELD_NUMBER: _builtins.int
+    JOINS_FIELD_NUMBER: _builtins.int
+    IDENTITY_FIELD_NUMBER: _builtins.int
+    generation: _builtins.int
+    volume: _builtins.str
+    founds: _builtins.str
+    """a run"""
+    joins: _builtins.str
+    """a run"""
+    identity: _builtins.str
+    @_builtins.property
+    def peer(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupOrders.Peer]: ...
+    @_builtins.property
+    def positions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """by member"""
+
+    def __init__(
+        self,
+        *,
+        generation: _builtins.int = ...,
+        volume: _builtins.str = ...,
+        peer: _abc.Iterable[Global___GroupOrders.Peer] | None = ...,
+        founds: _builtins.str = ...,
+        positions: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        joins: _builtins.str = ...,
+        identity: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["founds", b"founds", "generation", b"generation", "identity", b"identity", "joins", b"joins", "peer", b"peer", "positions", b"positions", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupOrders: _TypeAlias = GroupOrders  # noqa: Y015
+
+@_typing.final
+class CatchUpRequest(_message.Message):
+    """Answer once this volume has every transaction that any member had acknowledged before the request."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CatchUpRequest: _TypeAlias = CatchUpRequest  # noqa: Y015
+
+@_typing.final
+class CatchUpReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CatchUpReply: _TypeAlias = CatchUpReply  # noqa: Y015
 
 @_typing.final
 class Database(_message.Message):
@@ -507,6 +637,7 @@ class StatusReply(_message.Message):
     FELL_BEHIND_FIELD_NUMBER: _builtins.int
     LOCAL_CACHE_FIELD_NUMBER: _builtins.int
     FOLLOWS_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first orders"""
@@ -558,6 +689,10 @@ class StatusReply(_message.Message):
 
     @_builtins.property
     def local_cache(self) -> Global___LocalCacheStatus: ...
+    @_builtins.property
+    def member(self) -> Global___MemberStatus:
+        """only in a writer group"""
+
     def __init__(
         self,
         *,
@@ -589,14 +724,76 @@ class StatusReply(_message.Message):
         fell_behind: _builtins.str = ...,
         local_cache: Global___LocalCacheStatus | None = ...,
         follows: _builtins.bool = ...,
+        member: Global___MemberStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["local_cache", b"local_cache", "login", b"login"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "node", b"node", "private_bytes", b"private_bytes", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "node", b"node", "private_bytes", b"private_bytes", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class MemberStatus(_message.Message):
+    """An instance as a member of a writer group (volume/writer_group.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    TRANSACTIONS_FIELD_NUMBER: _builtins.int
+    SEES_FIELD_NUMBER: _builtins.int
+    OUTDATED_FIELD_NUMBER: _builtins.int
+    LEFT_BECAUSE_FIELD_NUMBER: _builtins.int
+    QUEUED_FIELD_NUMBER: _builtins.int
+    CONFLICTS_FIELD_NUMBER: _builtins.int
+    state: _builtins.str
+    """"waiting", "founding", "joining", "online", "cut off" or "unknown" """
+    generation: _builtins.int
+    volume: _builtins.int
+    run: _builtins.str
+    position: _builtins.str
+    """while it waits: the transactions that it has"""
+    transactions: _builtins.int
+    """their number"""
+    outdated: _builtins.bool
+    """it could not fetch what it had missed"""
+    left_because: _builtins.str
+    """why it last ceased to answer clients"""
+    queued: _builtins.int
+    """transactions of other members that it has not applied yet"""
+    conflicts: _builtins.int
+    """transactions that have lost a conflict here, in this run"""
+    @_builtins.property
+    def sees(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the members of its group, even those that do not answer"""
+
+    def __init__(
+        self,
+        *,
+        state: _builtins.str = ...,
+        generation: _builtins.int = ...,
+        volume: _builtins.int = ...,
+        run: _builtins.str = ...,
+        position: _builtins.str = ...,
+        transactions: _builtins.int = ...,
+        sees: _abc.Iterable[_builtins.str] | None = ...,
+        outdated: _builtins.bool = ...,
+        left_because: _builtins.str = ...,
+        queued: _builtins.int = ...,
+        conflicts: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "generation", b"generation", "left_because", b"left_because", "outdated", b"outdated", "position", b"position", "queued", b"queued", "run", b"run", "sees", b"sees", "state", b"state", "transactions", b"transactions", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MemberStatus: _TypeAlias = MemberStatus  # noqa: Y015
 
 @_typing.final
 class LocalCacheStatus(_message.Message):

@@ -28,6 +28,7 @@ class ClusterStatus(_message.Message):
     CLUSTER_FIELD_NUMBER: _builtins.int
     ENGINE_FIELD_NUMBER: _builtins.int
     WRITER_FIELD_NUMBER: _builtins.int
+    WRITER_GROUP_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     VDL_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
@@ -47,6 +48,7 @@ class ClusterStatus(_message.Message):
     engine: _builtins.str
     """"postgres" or "mysql" """
     writer: _builtins.str
+    """not set in a writer group"""
     epoch: _builtins.int
     vdl: _builtins.int
     trouble: _builtins.str
@@ -55,6 +57,10 @@ class ClusterStatus(_message.Message):
     """"running"; "down" if the command line had to do without it"""
     endpoint: _builtins.str
     """where clients reach the writer"""
+    @_builtins.property
+    def writer_group(self) -> Global___WriterGroupStatus:
+        """only with several writers"""
+
     @_builtins.property
     def volume(self) -> Global___VolumeSize: ...
     @_builtins.property
@@ -87,6 +93,7 @@ class ClusterStatus(_message.Message):
         cluster: _builtins.str = ...,
         engine: _builtins.str = ...,
         writer: _builtins.str | None = ...,
+        writer_group: Global___WriterGroupStatus | None = ...,
         epoch: _builtins.int | None = ...,
         vdl: _builtins.int | None = ...,
         volume: Global___VolumeSize | None = ...,
@@ -103,9 +110,9 @@ class ClusterStatus(_message.Message):
         endpoint: _builtins.str = ...,
         backup: _archive_pb2.BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
@@ -121,6 +128,36 @@ class ClusterStatus(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__writer) -> _WhichOneofReturnType__writer | None: ...
 
 Global___ClusterStatus: _TypeAlias = ClusterStatus  # noqa: Y015
+
+@_typing.final
+class WriterGroupStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GENERATION_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    WRITING_FIELD_NUMBER: _builtins.int
+    generation: _builtins.int
+    """grows each time that the group begins anew"""
+    @_builtins.property
+    def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def writing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the members that answer clients"""
+
+    def __init__(
+        self,
+        *,
+        generation: _builtins.int = ...,
+        members: _abc.Iterable[_builtins.str] | None = ...,
+        writing: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "members", b"members", "writing", b"writing"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WriterGroupStatus: _TypeAlias = WriterGroupStatus  # noqa: Y015
 
 @_typing.final
 class VolumeSize(_message.Message):

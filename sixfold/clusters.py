@@ -236,6 +236,8 @@ def _explaining_early_times(client: ControlClient, source: str) -> Iterator[None
 
 
 def _kind(facts: ClusterFacts) -> str:
+    if facts.member:
+        return f"volume of {facts.member}"
     if facts.past_of:
         return f"{facts.past_of} until {_to_second(facts.past_until_s)}"
     return "snapshot" if facts.volume.ready else "not ready"

@@ -14,7 +14,7 @@ from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.region_status import follows
-from volume.endpoint import READER_ENDPOINT, Endpoint
+from volume.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.ids import MAIN_VOLUME
 
 ADDED_PORTS: Final = range(2, 10)
@@ -38,8 +38,8 @@ def endpoints(
 ) -> None:
     """Show which address leads to which instance.
 
-    The cluster endpoint leads to the writer. The reader endpoint spreads
-    connections over the readers, or leads to the writer while there are none.
+    The cluster endpoint leads to the writer, or spreads connections over several
+    writers. The reader endpoint spreads them over the readers, if there are any.
     --add makes another one like it, for the instances named with --only, or for
     all but those of --except. Only the first cluster can have more endpoints.
     """
@@ -80,11 +80,13 @@ def _table(cluster: str, client: ControlClient) -> Table:
         raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
     writer = next((each.id for each in here if each.writes), "no writer")
     found = client.status(cluster)
+    if found.HasField("writer_group"):
+        writer = ", ".join(found.writer_group.writing) or "nobody"
     table.add_row(
         "cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer
     )
     for endpoint in endpoints:
-        if endpoint.cluster == cluster:
+        if endpoint.cluster == cluster and endpoint.name != WRITER_ENDPOINT:
             readers = readers_or_writer(in_order(endpoint, here, {}))
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
     for target in here:

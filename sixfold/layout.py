@@ -5,6 +5,7 @@
 127.0.0.1   base + 2..9      endpoints that users add                5442..5449
 127.0.0.1   base + 10        control plane                           5450
 127.0.0.1   base + 11..16    storage nodes s1..s6                    5451..5456
+127.0.0.1   base + 21..29    several writers, among themselves       5461..5469
 127.0.0.1   base + 30..36    metrics: 20 above the address           5470..5476
 127.0.0.1   base + 41 on     storage nodes that were added: the next two free ports after all others
 
@@ -107,6 +108,9 @@ def listeners(spec: ClusterSpec) -> list[tuple[str, str, str]]:
     """Every address that the cluster listens on: (address, process, purpose)."""
     first = {process.cluster: process.id for process in reversed(spec.instances)}
     found = [(spec.endpoint_of(cluster), id, "cluster endpoint") for cluster, id in first.items()]
+    if spec.is_group:
+        found[list(first).index(MAIN_VOLUME)] = (spec.endpoint, "endpoints", "endpoint of all writers")
+        found += [(address, id, "writer group") for id, address in spec.group_addresses.items()]
     for process in spec.processes:
         found.append((process.sql, process.id, "SQL"))
         found.append((process.address, process.id, process.role))

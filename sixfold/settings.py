@@ -16,6 +16,7 @@ from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.layout import BASE_PORTS, cluster_spec, listeners, moved, with_readers
 from sixfold.stop import running
+from sixfold.writers import check_writers, writers_of
 from volume.database import EngineName
 from volume.limits import SEGMENT_SIZE_BYTES
 
@@ -37,6 +38,7 @@ class Settings:
     engine: EngineName | None = None
     mysql: str | None = None
     """The folder of MySQL's binaries."""
+    writers: int | None = None
 
     def bindir(self, engine: EngineName) -> str | None:
         return self.mysql if engine is EngineName.MYSQL else self.postgres
@@ -45,7 +47,7 @@ class Settings:
 def engine_for(folder: ClusterFolder, settings: Settings) -> EngineName:
     """The engine of the folder's first cluster. Raises CommandFailed if the settings ask for another one."""
     if not folder.exists():
-        only_mysql = settings.mysql and not settings.postgres
+        only_mysql = (settings.mysql or (settings.writers or 1) > 1) and not settings.postgres
         return settings.engine or (EngineName.MYSQL if only_mysql else EngineName.POSTGRES)
     engine = folder.load().engine
     if settings.engine not in (None, engine):
@@ -62,6 +64,9 @@ def check_engines(folder: ClusterFolder, settings: Settings) -> None:
     First fetches the engines that the folder's clusters need.
     """
     first = engine_for(folder, settings)
+    check_writers(
+        folder.load() if folder.exists() else new_spec(first, settings), settings.writers, settings.readers
+    )
     if settings.locale is not None and first is EngineName.MYSQL:
         raise CommandFailed(CLIENTS[first].OTHER_LOCALE)
     needed = {first, *(each.engine for each in (folder.load().instances if folder.exists() else ()))}
@@ -114,9 +119,13 @@ def changes(spec: ClusterSpec, settings: Settings) -> bool:
 
 def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
     """The same processes, all of them wanted, with the new settings."""
-    here = with_readers(moved(before, settings.base_port or before.base_port), settings.readers)
+    writers = settings.writers or writers_of(before)
+    here = with_readers(
+        moved(before, settings.base_port or before.base_port), max(settings.readers, writers - 1)
+    )
     return replace(
         here,
+        is_group=writers > 1,
         processes=tuple(replace(process, wanted=Wanted.RUNNING) for process in here.processes),
         postgres=before.postgres if settings.postgres is None else settings.postgres,
         mysql=before.mysql if settings.mysql is None else settings.mysql,

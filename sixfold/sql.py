@@ -73,7 +73,7 @@ def _server(
             if each.report.state == "ok" and each.report.role == "reader":
                 return engine, each.report.sql_address, login
         for each in instances:
-            if each.report.state == "ok" and each.report.follows:
+            if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
                 return engine, each.report.sql_address, login
         raise CommandFailed("no reader answers: `sixfold add-reader` starts one")
     if instance is None:

@@ -24,6 +24,7 @@ from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from sixfold.region_status import region_notes, regions_table
+from sixfold.writers import members_table, who_writes
 from volume.database import EngineName, engine_called
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
@@ -84,9 +85,11 @@ def status_of(
     processes = [_process(process, alive.get(process.id)) for process in spec.processes]
     found = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")
     found.engine = spec.engine_of(cluster)
-    if writer := next(
-        (each for each in ask_instances(folder, cluster) if each.report.role == "writer"), None
-    ):
+    writers = [each for each in ask_instances(folder, cluster) if each.report.role == "writer"]
+    if spec.is_group and cluster == MAIN_VOLUME:
+        found.writer_group.members.extend(spec.group_addresses)
+        found.writer_group.writing.extend(each.id for each in writers if each.report.serves)
+    elif writer := next(iter(writers), None):
         found.writer, found.epoch, found.vdl = writer.id, writer.report.epoch, writer.report.vdl
     return found
 
@@ -122,7 +125,7 @@ def draw(found: pb.ClusterStatus) -> None:
     parts = [
         f"cluster [bold]{found.cluster}[/]",
         engine_called(found.engine).label,
-        f"writer {found.writer or 'none'}",
+        who_writes(found),
     ]
     parts += [f"epoch {found.epoch}", f"vdl {found.vdl}"] if found.HasField("epoch") else []
     console.print("   ".join(parts))
@@ -136,7 +139,9 @@ def draw(found: pb.ClusterStatus) -> None:
     for warning in warnings(found):
         console.print(warning, soft_wrap=True)
     console.print(processes_table(found.processes, found.nodes))
-    if found.instances:
+    if found.instances and found.HasField("writer_group"):
+        console.print(members_table(found.instances))
+    elif found.instances:
         console.print(instances_table(found.instances, engine_called(found.engine)))
     if found.HasField("regions"):
         console.print(regions_table(found.regions))

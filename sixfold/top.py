@@ -13,6 +13,7 @@ from proto import status_pb2 as pb
 from sixfold.console import console
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from sixfold.status import instances_table, processes_table, size_text, status_of, warnings
+from sixfold.writers import who_writes
 from volume.database import engine_called
 from volume.ids import MAIN_VOLUME
 
@@ -37,7 +38,7 @@ def top(dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control
 
 
 def picture(found: pb.ClusterStatus, changes_per_s: float) -> Group:
-    parts = [f"writer {found.writer or 'none'}", f"{changes_per_s:.0f} page changes/s"]
+    parts = [who_writes(found), f"{changes_per_s:.0f} page changes/s"]
     for az in sorted({process.az for process in found.processes if process.az}):
         runs = [process.state == "running" for process in found.processes if process.az == az]
         parts.append(f"{az} {sum(runs)}/{len(runs)}")

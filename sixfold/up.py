@@ -29,9 +29,11 @@ from sixfold.region_status import follows
 from sixfold.settings import Settings, changes, check_engines, check_ports, engine_for, prepare
 from sixfold.status import status_of, warnings
 from sixfold.stop import kill_moved, running, stop
+from sixfold.writers import writers_of
 from volume.database import EngineName, Login
 from volume.errors import VolumeError
 from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
+from volume.writer_group import MEMBERS_MAX
 
 READY_S_MAX: Final = 180.0
 SQL_CONNECT_S_MAX: Final = 2
@@ -104,6 +106,14 @@ def up(
     dir: Dir = DEFAULT_DIR,
     engine: EngineOption = None,
     readers: Annotated[int, typer.Option(min=0, max=15, help="Have at least this many readers.")] = 0,
+    writers: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=MEMBERS_MAX,
+            help="MySQL only: let 3 or more instances write, each on a volume of its own. It is remembered.",
+        ),
+    ] = None,
     detach: Annotated[bool, typer.Option("--detach", help="Return once the cluster runs.")] = False,
     segment_size: Annotated[
         int | None,
@@ -144,6 +154,7 @@ def up(
         segment_size=segment_size,
         base_port=base_port,
         readers=readers,
+        writers=writers,
         locale=locale and parse_locale(locale),
         local_cache_mib=local_cache,
     )
@@ -190,7 +201,8 @@ def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool
 def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
     engine_for(folder, settings)  # `sixfold down` would not help with another engine
     if _already_runs(folder):
-        if settings != Settings(readers=settings.readers, engine=settings.engine):
+        writers = settings.writers and writers_of(folder.load())
+        if settings != Settings(readers=settings.readers, engine=settings.engine, writers=writers):
             raise CommandFailed(
                 "the cluster runs already: `sixfold down` first, then `up` with other settings"
             )

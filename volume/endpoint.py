@@ -7,7 +7,7 @@ from volume.ids import MAIN_VOLUME
 
 READER_ENDPOINT: Final = "reader"
 WRITER_ENDPOINT: Final = "~writer"
-"""The name of the cluster endpoint. The writer listens there itself, so the endpoints' process never hears of it."""
+"""The name of the cluster endpoint. The writer listens there itself. Only a writer group needs a relay there."""
 
 PRIMARY_REGION: Final = "~primary"
 """In a following region the cluster endpoint is a relay. It leads to a cluster of this name."""

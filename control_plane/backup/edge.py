@@ -1,6 +1,6 @@
 """Answers `sixfold backup`, and describes backups for `status` and for Prometheus."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -9,6 +9,7 @@ from archive.recipes import earliest_us
 from control_plane.backup.backups import Backups
 from control_plane.backup.uploader import Uploader
 from control_plane.decisions.backups import backup_of
+from control_plane.decisions.model import Appointment
 from proto import archive_pb2 as pb
 from runtime.object_access import Access
 from runtime.uninterrupted import uninterrupted
@@ -18,7 +19,11 @@ from volume.limits import MIB
 
 
 class BackupEdge:
-    def __init__(self, backups: Backups) -> None:
+    def __init__(
+        self, backups: Backups, absence_of: Callable[[str], Appointment | None] = lambda _: None
+    ) -> None:
+        """`absence_of`: as in Clusters."""
+        self._absence_of = absence_of
         self.backups: Final = backups
 
     async def set_backup(self, request: pb.SetBackupRequest) -> None:
@@ -43,7 +48,13 @@ class BackupEdge:
 
     def _describe(self, cluster: str) -> pb.BackupStatus:
         if uploader := self.backups.uploaders.get(cluster):
-            return _status_of(uploader, self.backups.parts.clock.now())
+            status = _status_of(uploader, now_s := self.backups.parts.clock.now())
+            if absence := self._absence_of(cluster):
+                status.held_by = (
+                    f"it copies the volume of {absence.writer}, which is not among the writers now"
+                )
+                status.behind_s = max(status.behind_s, now_s - absence.lost_at_s)
+            return status
         return pb.BackupStatus(held_by=self.backups.unopened.get(cluster, ""))
 
     def collect(self) -> Iterator[Metric]:

@@ -65,11 +65,12 @@ def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
 
 def snapshots_to_archive(state: State, cluster: str, index: ArchiveIndex) -> list[PlacedVolume]:
     """The snapshots of the cluster's present and earlier volumes that its archive has never had."""
-    names = {cluster, *(each.volume for each in state.past() if each.cluster == cluster)}
+    present = state.volume_names(cluster)
+    names = {*present, *(each.volume for each in state.past() if each.cluster in present)}
     sources = {each.id for each in state.volumes() if each.name in names} | {
         span.volume for span in index.spans
     }
-    in_use = {cluster, *(each.cluster for each in state.instances), *(each.volume for each in state.past())}
+    in_use = {*present, *(each.cluster for each in state.instances), *(each.volume for each in state.past())}
     found = []
     for volume in state.volumes():
         is_snapshot = not (volume.writer or volume.name in in_use or UNFINISHED in volume.name)

@@ -17,6 +17,7 @@ from volume.limits import MIB, TIER_USUAL
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
+from volume.writer_group import Founding, GroupOrders
 
 NodeId = NewType("NodeId", str)
 """The name of a storage node, as in `s1`."""
@@ -229,6 +230,32 @@ class Appointment:
 
 
 @dataclass(frozen=True, slots=True)
+class GroupMember:
+    """An instance that writes a volume of its own, as one of several writers."""
+
+    id: str
+    volume: str
+    """The name of that volume. It is missing until the member has got its first copy."""
+    address: str = ""
+    """As in Peer."""
+    counts: bool = False
+    """It may have acknowledged transactions that no other member that counts has."""
+    copied_at_s: float = 0.0
+    """When its volume was last replaced because it could not catch up."""
+
+
+@dataclass(frozen=True, slots=True)
+class WriterGroup:
+    """volume/writer_group.py explains the words."""
+
+    members: tuple[GroupMember, ...]
+    begun_s: float
+    """When the group was made, or last backtracked."""
+    generation: int
+    founding: Founding | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterOrders:
     """What every instance is told: who writes the volume."""
 
@@ -240,6 +267,7 @@ class ClusterOrders:
     """The reader whose turn it is to begin again on a new view."""
     database: Database
     writer_serves: bool = False
+    group: GroupOrders | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -144,12 +144,12 @@ def begin_cluster(
     """Make a cluster of a fork: give it its name, its first instance and its endpoints."""
     origin = state.volume(fork).origin
     check_free(state, name, f"copy {state.records[origin.source].volume.name}" if origin else "create")
-    return put_endpoints(put_nodes(_rename(state, fork, name), (), [instance]), endpoints)
+    return put_endpoints(put_nodes(rename(state, fork, name), (), [instance]), endpoints)
 
 
 def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: float) -> State:
     """Give the fork the name, the writers and the history numbers of a cluster's volume, and the volume another name."""
-    state = _rename(_rename(state, name, old_name), fork, name)
+    state = rename(rename(state, name, old_name), fork, name)
     old, new = state.record(old_name), state.record(name)
     new = replace(new, appointments=old.appointments, owner=old.owner, before=old.volume.id)
     new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNHEARD)
@@ -171,7 +171,9 @@ def delete_volume(state: State, name: str) -> State:
 
 
 def set_window(state: State, name: str, window_s: int) -> State:
-    return _with_volume(state, replace(state.volume(name), window_s=window_s))
+    for each in state.volume_names(name):
+        state = _with_volume(state, replace(state.volume(each), window_s=window_s))
+    return state
 
 
 def note_moment(state: State, name: str, moment: Moment, needed_since_s: float) -> State:
@@ -191,7 +193,7 @@ def check_free(state: State, name: str, action: str) -> None:
         raise InvalidRequest(f"{action}: {name!r} is already the name of a cluster or snapshot")
 
 
-def _rename(state: State, old: str, new: str) -> State:
+def rename(state: State, old: str, new: str) -> State:
     check_free(state, new, f"rename {old}")
     return _with_volume(state, replace(state.volume(old), name=new))
 
@@ -221,6 +223,11 @@ def appoint(state: State, name: str, appointment: Appointment) -> State:
         raise StaleEpoch(
             f"make {appointment.writer} the writer of {name} in term {term}: term {newest} has begun already"
         )
+    return add_appointment(state, name, appointment)
+
+
+def add_appointment(state: State, name: str, appointment: Appointment) -> State:
+    record = state.record(name)
     return _with(state, replace(record, appointments=(appointment, *record.appointments)[:APPOINTMENTS_KEPT]))
 
 

@@ -4,7 +4,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from control_plane.decisions.kept_history import Moment
-from control_plane.decisions.model import Appointment, Backup, Instance, Node, Past, PlacedVolume
+from control_plane.decisions.model import (
+    Appointment,
+    Backup,
+    GroupMember,
+    Instance,
+    Node,
+    Past,
+    PlacedVolume,
+    WriterGroup,
+)
 from volume.database import Database, EngineName
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
@@ -42,6 +51,8 @@ class State:
     backups: tuple[Backup, ...] = ()
     standing: Standing = NO_STANDING
     """Of the first cluster, among the regions of a global database."""
+    writer_group: WriterGroup | None = None
+    """Of the first cluster, if it has several writers."""
 
     def record(self, name: str) -> VolumeRecord:
         for each in self.records.values():
@@ -60,6 +71,18 @@ class State:
         if self.has_volume(cluster):
             return self.volume(cluster).engine
         return next((each.engine for each in self.instances if each.cluster == cluster), EngineName.POSTGRES)
+
+    def has_group(self, cluster: str) -> bool:
+        return cluster == MAIN_VOLUME and self.writer_group is not None
+
+    def seated(self) -> tuple[GroupMember, ...]:
+        """The members of the writer group that have a volume."""
+        members = self.writer_group.members if self.writer_group else ()
+        return tuple(each for each in members if self.has_volume(each.volume))
+
+    def volume_names(self, cluster: str) -> list[str]:
+        """The volumes that the cluster uses now."""
+        return [each.volume for each in self.seated()] if self.has_group(cluster) else [cluster]
 
     def volumes(self) -> tuple[PlacedVolume, ...]:
         return tuple(each.volume for each in self.records.values() if not each.deleted)

@@ -24,6 +24,7 @@ from control_plane.decisions.model import (
     PlacedVolume,
     SegmentReport,
     SlotHolder,
+    WriterGroup,
     segments_by_node,
 )
 from control_plane.decisions.placement import replacement_for
@@ -63,13 +64,15 @@ class StatusSources:
     """Why no instance writes, while nothing can be done about it."""
     short_since_s: Mapping[VolumeId, float] = field(default_factory=dict)
     """Volumes whose history is shorter than their window: when it begins."""
+    writer_group: WriterGroup | None = None
 
 
 def describe(view: StatusSources) -> pb.ClusterStatus:
     main = next((volume for volume in view.volumes if volume.name == view.volume), None)
     return pb.ClusterStatus(
         cluster=view.cluster,
-        writer=main.writer or None if main else None,
+        writer=main.writer or None if main and not view.writer_group else None,
+        writer_group=_writer_group(view, view.writer_group) if view.writer_group else None,
         epoch=main.epoch if main else 0,
         vdl=_vdl(view, main),
         volume=_volume(view, main) if main else None,
@@ -84,6 +87,12 @@ def describe(view: StatusSources) -> pb.ClusterStatus:
     )
 
 
+def _writer_group(view: StatusSources, group: WriterGroup) -> pb.WriterGroupStatus:
+    ids = [each.id for each in group.members]
+    writing = [id for id in ids if _is_reachable(view, id) and view.instance_reports[id].report.serves]
+    return pb.WriterGroupStatus(generation=group.generation, members=ids, writing=writing)
+
+
 def _fields(report: object | None, *names: str) -> dict[str, Any]:
     """These fields of a report. Without a report, all of them are None."""
     return {name: getattr(report, name) if report is not None else None for name in names}
@@ -91,7 +100,8 @@ def _fields(report: object | None, *names: str) -> dict[str, Any]:
 
 def _volume(view: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
     writer = view.instance_reports.get(volume.writer)
-    copies = _reports_of(view, volume.id).values()
+    names = [each.volume for each in view.writer_group.members] if view.writer_group else [volume.name]
+    copies = [it for each in view.volumes if each.name in names for it in _reports_of(view, each.id).values()]
     return pb.VolumeSize(
         name=volume.name,
         segment_size=volume.segment_size,

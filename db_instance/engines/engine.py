@@ -13,6 +13,7 @@ from runtime.clock import Clock
 from volume.database import Login, StaleIndex
 from volume.limits import GIB, MIB
 from volume.regions import Progress
+from volume.writer_group import GroupOrders, MemberState
 
 Programs = TypeVar("Programs")
 Alone = Callable[[], Awaitable[None]]
@@ -200,6 +201,42 @@ class Engine(Protocol):
         """Kill every process of the server. Returns at once; `ended` is done when they have ended."""
 
 
+class GroupView(NamedTuple):
+    """A writer group, as one member's engine sees it."""
+
+    state: MemberState
+    sees: tuple[str, ...] = ()
+    """The members that are in the group now, even if they do not answer."""
+    reachable: int = 0
+    """How many of them answer."""
+    queued: int = 0
+    """Transactions of other members that are not applied yet."""
+    conflicts: int = 0
+    """Commits of this run that have lost against another member."""
+
+
+class MemberEngine(Engine, Protocol):
+    """One of several writers (volume/writer_group.py). It starts read-only. All methods may raise EngineError."""
+
+    async def position(self) -> tuple[str, int]:
+        """The transactions that the volume has, and their number."""
+
+    async def found(self, positions: Mapping[str, str]) -> None:
+        """Fetch these transactions from the members that have them, and then begin the group."""
+
+    async def join(self) -> None:
+        """Enter the group. The engine then fetches what it has missed."""
+
+    async def view(self) -> GroupView:
+        """Raises EngineError once the engine is out of the group."""
+
+    async def allow_writes(self, allowed: bool) -> None:
+        """Only for an engine that is online."""
+
+    async def catch_up(self) -> None:
+        """Return once all that any member has acknowledged so far is durable here."""
+
+
 class Kind(NamedTuple, Generic[Programs]):
     """A kind of engine. The functions get the user's settings as a mapping, and raise EngineError."""
 
@@ -211,3 +248,7 @@ class Kind(NamedTuple, Generic[Programs]):
     try_start: Callable[[Programs, Mapping[str, str], Mapping[str, bytes], Path], Awaitable[None]] | None
     """Prove in a local folder that a writer would start with these `start_files`. None if there are no such files."""
     new: Callable[[Place, Programs, Mapping[str, str], Clock], Engine]
+    new_member: (
+        Callable[[Place, Programs, Mapping[str, str], Clock, GroupOrders, str], MemberEngine] | None
+    ) = None
+    """The last argument is the member's name. None if the engine has only one writer."""

@@ -14,7 +14,7 @@ def kind_of(engine: EngineName) -> Kind[Any]:
     if engine is EngineName.POSTGRES:
         return Kind(engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres)
     # Imported only here: clusters of PostgreSQL need not load MySQL's driver.
-    from db_instance.engines.mysql import binaries, file_names, server
+    from db_instance.engines.mysql import binaries, file_names, group, server
 
     return Kind(
         engine.label,
@@ -23,4 +23,5 @@ def kind_of(engine: EngineName) -> Kind[Any]:
         binaries.check_settings,
         None,
         server.Mysql,
+        group.MysqlMember,
     )

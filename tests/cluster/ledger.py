@@ -190,8 +190,9 @@ def run_clients(ledger: Ledger, dice: random.Random, clients: int, rest_s: float
 class Load:
     """Clients that connect again when their server is lost."""
 
-    def __init__(self, ledger: Ledger, dice: random.Random) -> None:
+    def __init__(self, ledger: Ledger, dice: random.Random, rest_s: float = 0.0) -> None:
         self._ledger = ledger
+        self._rest_s = rest_s
         self._stopping = threading.Event()
         self._threads = [
             threading.Thread(target=self._run, args=(random.Random(dice.random()),), daemon=True)
@@ -211,7 +212,7 @@ class Load:
 
     def _run(self, dice: random.Random) -> None:
         while not self._stopping.is_set():
-            client = Client(self._ledger, dice)
+            client = Client(self._ledger, dice, self._rest_s)
             while client.is_alive() and not self._stopping.wait(0.1):
                 pass
             try:

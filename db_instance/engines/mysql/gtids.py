@@ -23,6 +23,10 @@ def without(gtids: str, uuid: str) -> str:
     return text_of(",".join(each for each in gtids.split(",") if not each.startswith(uuid)))
 
 
+def count(gtids: str) -> int:
+    return sum(last - first + 1 for _, first, last in _ranges(gtids))
+
+
 def is_within(gtids: str, others: str) -> bool:
     """Raises EngineError if a text is no set of GTIDs. MySQL joins neighbouring ranges, so one range must hold each."""
     wider = _ranges(others)

@@ -138,6 +138,7 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
             "fell_behind",
         ),
         "local_cache",
+        "member",
     }
     assert answering["login"] == {"user": "sixfold", "database": "main"}
 

@@ -1,0 +1,103 @@
+"""How the record of the writer group may change, and what it tells about the past. Pure.
+
+Each member's volume has appointments, as a cluster's has: one for each time that the member had to come back. Their terms
+count through the whole group.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from control_plane.decisions import rules
+from control_plane.decisions.model import Appointment, GroupMember, WriterGroup
+from control_plane.decisions.state import State
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+from volume.regions import Standing
+from volume.writer_group import Founding
+
+
+def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> State:
+    """Make the first cluster a group of these instances, or add some. Its volume stays with the instance that wrote it."""
+    if state.standing.others:
+        raise InvalidRequest(
+            "a region of a global database has only one writer: `sixfold up`, then `sixfold leave`"
+        )
+    if (group := state.writer_group) is None:
+        past = state.appointments(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else ()
+        first = past[0].writer if past and past[0].writer in addresses else next(iter(addresses))
+        # Instances compare a generation with the terms that they knew before.
+        group = WriterGroup(
+            (GroupMember(first, MAIN_VOLUME, counts=True),), now_s, 1 + (past[0].term if past else 0)
+        )
+    known = {each.id: each for each in group.members}
+    members = (
+        replace(known.get(id) or GroupMember(id, f"{MAIN_VOLUME}@{id}"), address=address)
+        for id, address in addresses.items()
+    )
+    standing = Standing(serial=state.standing.serial)  # it may have had other regions before
+    return replace(state, standing=standing, writer_group=replace(group, members=tuple(members)))
+
+
+def next_generation(state: State) -> State:
+    return _changed(state, generation=group_in(state).generation + 1, founding=None)
+
+
+def note_founding(state: State, founding: Founding) -> State:
+    assert group_in(state).founding is None
+    return _changed(state, founding=founding)
+
+
+def change_member(state: State, id: str, **fields: Any) -> State:
+    members = (replace(each, **fields) if each.id == id else each for each in group_in(state).members)
+    return _changed(state, members=tuple(members))
+
+
+def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s: float) -> State:
+    """The member goes on with the fork. An earlier volume stays for the window, as after a backtrack."""
+    if state.has_volume(member.volume):
+        state = rules.replace_volume(state, member.volume, fork, f"{member.volume}~{now_s:.0f}", now_s)
+    else:
+        state = rules.rename(state, fork, member.volume)
+    return note_absence(state, member, reason, now_s)
+
+
+def go_back(state: State, forks: Iterable[tuple[GroupMember, str]], reason: str, now_s: float) -> State:
+    """All members go on with forks of one moment, in a new generation."""
+    for member, fork in forks:
+        state = give_volume(state, member, fork, reason, now_s)
+    return next_generation(_changed(state, begun_s=now_s))
+
+
+def note_absence(state: State, member: GroupMember, reason: str, since_s: float) -> State:
+    term = 1 + max((each.term for each in appointments(state)), default=0)
+    return rules.add_appointment(state, member.volume, Appointment(term, member.id, reason, since_s))
+
+
+def appointments(state: State) -> list[Appointment]:
+    """Of all members, the newest first."""
+    found = (each for member in state.seated() for each in state.appointments(member.volume))
+    return sorted(found, key=lambda each: -each.term)
+
+
+def volume_in_use(state: State, time_s: float) -> str:
+    """The volume of a member that answered clients at that time, or else of the last one that did before."""
+
+    def served_until(member: GroupMember) -> float:
+        until_s = time_s
+        for each in state.appointments(member.volume):
+            if each.served_at_s is not None and each.served_at_s <= time_s:
+                return until_s
+            until_s = min(until_s, each.lost_at_s)
+        return 0.0
+
+    return max(state.seated(), key=lambda each: (served_until(each), each.volume == MAIN_VOLUME)).volume
+
+
+def group_in(state: State) -> WriterGroup:
+    assert state.writer_group is not None
+    return state.writer_group
+
+
+def _changed(state: State, **fields: Any) -> State:
+    return replace(state, writer_group=replace(group_in(state), **fields))

@@ -1,0 +1,248 @@
+"""Keeps the writer group together. It takes the place of the first cluster's Failover.
+
+One loop gives the members their orders and tells the endpoints who answers. The other one takes the steps of
+decisions/writer_group.py, which may last seconds.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from control_plane.address_book import AddressBook
+from control_plane.agents import Agents
+from control_plane.attendance import Attendance
+from control_plane.decisions import group_rules
+from control_plane.decisions.choosing_writer import Candidate, Sight
+from control_plane.decisions.fork_points import Bound, Landing
+from control_plane.decisions.model import UNFINISHED, Appointment, ClusterOrders, GroupMember, Instance
+from control_plane.decisions.state import State
+from control_plane.decisions.writer_group import Admit, Copy, Excuse, Heard, NextGeneration, Wait, next_step
+from control_plane.forks import Forks, landed_at
+from control_plane.lookout import Lookout
+from control_plane.machines import Machines
+from control_plane.metadata.metadata import Metadata
+from control_plane.observer import Observer
+from launcher.local_cluster import LocalClusterError
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from volume.errors import VolumeBusy, VolumeError
+from volume.ids import MAIN_VOLUME
+from volume.writer_group import Founding, GroupOrders, MemberState, Peer, majority_of
+
+events = get_logger("control.writers")
+
+
+class GroupKeeper:
+    def __init__(
+        self,
+        agents: Agents,
+        metadata: Metadata,
+        observer: Observer,
+        machines: Machines,
+        clock: Clock,
+        directory: AddressBook,
+        forks: Forks,
+    ) -> None:
+        self.trouble = ""
+        """Why no member answers clients, while nothing can be done about it."""
+        self.absent: dict[str, Appointment] = {}
+        """By volume: since when its member does not answer clients."""
+        self._metadata = metadata
+        self._machines = machines
+        self._clock = clock
+        self._directory = directory
+        self._forks = forks
+        self._joins: dict[int, str] = {}
+        """The run that may join, by the only generation for which that holds."""
+        self._to_tell, self._to_steer = asyncio.Event(), asyncio.Event()
+        self._turn = asyncio.Lock()
+        self._attendance = Attendance(agents, observer, clock, self.wake)
+        self._lookout = Lookout(self._attendance, machines, clock)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._repeat(self._tell, self._to_tell))
+                tasks.create_task(self._repeat(self._steer, self._to_steer))
+        finally:
+            await self._attendance.close()
+
+    def wake(self) -> None:
+        self._to_tell.set()
+        self._to_steer.set()
+
+    async def backtrack(self, bound: Bound) -> tuple[Landing, Appointment, int]:
+        """As Clusters.backtrack. The appointment is that of the last member to come back."""
+        async with self._turn:
+            state = await self._metadata.state()
+            if away := [each.member.id for each in self._heard(state) if each.state is MemberState.UNKNOWN]:
+                raise VolumeBusy(
+                    f"backtrack: all writers must answer, but {away[0]} does not; {_start(away)}"
+                )
+            forks = [(each, each.volume + UNFINISHED) for each in state.seated()]
+            try:
+                landing = await self._forks.fork(MAIN_VOLUME, forks[0][1], bound)
+                for _, fork in forks[1:]:
+                    await self._forks.fork(forks[0][1], fork)
+                until_s = math.ceil(self._clock.now())
+                reason = f"backtrack to {landed_at(landing)}"
+                state = await self._change(lambda now: group_rules.go_back(now, forks, reason, until_s))
+            finally:
+                await self._delete_unused([fork for _, fork in reversed(forks)])
+        return landing, group_rules.appointments(state)[0], until_s
+
+    async def _repeat(self, act: Callable[[], Awaitable[None]], news: asyncio.Event) -> None:
+        while True:
+            news.clear()
+            try:
+                if not self._machines.ending and (await self._metadata.state()).seated():
+                    self._lookout.look()
+                    await act()
+            except (VolumeError, OSError, LocalClusterError) as error:
+                events.warning("writers.round_failed", reason=f"{type(error).__name__}: {error}")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(until_tick(self._attendance.wait_s)):
+                    await news.wait()
+
+    async def _tell(self) -> None:
+        for member in (await self._metadata.state()).seated():
+            await self._note_service(member)
+        state = await self._metadata.state()
+        instances = {each.id: each for each in state.instances}
+        seated = {instances[each.id]: each for each in state.seated()}
+        self._attendance.attend_each({it: self._orders(state, it, member) for it, member in seated.items()})
+        members = [instances[each.id] for each in group_rules.group_in(state).members]
+        targets = [replace(each, writes=True) for each in self._lookout.targets(members, "")]
+        self._directory.update(MAIN_VOLUME, targets)
+
+    def _orders(self, state: State, instance: Instance, member: GroupMember) -> ClusterOrders:
+        group, sql = group_rules.group_in(state), {each.id: each.sql for each in state.instances}
+        peers = tuple(Peer(each.id, sql[each.id], each.address) for each in group.members)
+        joins = self._joins.get(group.generation, "")
+        orders = GroupOrders(
+            str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
+        )
+        # It is alone: no other instance ever opens its volume.
+        return ClusterOrders(
+            group.generation, instance, True, "", state.database(member.volume), group=orders
+        )
+
+    async def _note_service(self, member: GroupMember) -> None:
+        """Record when the member begins and ceases to answer clients."""
+        state, now_s = await self._metadata.state(), self._clock.now()
+        history, seen = state.appointments(member.volume), self._candidate(state, member)
+        serves = self._lookout.writes(member.id, group_rules.group_in(state).generation)
+        if not history or history[0].writer != member.id:
+            await self._change(
+                partial(group_rules.note_absence, member=member, reason="the first writer", since_s=now_s)
+            )
+        elif history[0].served_at_s is None and serves:
+            await self._metadata.note_served(member.volume, history[0].term, now_s)
+            events.info("writer.serves", writer=member.id, after_s=round(now_s - history[0].lost_at_s, 2))
+        elif history[0].served_at_s is not None and not serves and seen.sight is not Sight.UNKNOWN:
+            report = self._lookout.answer_of(member.id)
+            why = f"{member.id}: {(report.member.left_because or 'it has started again') if report else seen.why}"
+            await self._change(
+                partial(group_rules.note_absence, member=member, reason=why, since_s=now_s - seen.lost_s)
+            )
+            events.warning("writer.left", writer=member.id, reason=why)
+        newest = (await self._metadata.appointments(member.volume))[0]
+        self.absent.pop(member.volume, None)
+        if newest.served_at_s is None:
+            self.absent[member.volume] = newest
+
+    async def _steer(self) -> None:
+        async with self._turn:
+            state = await self._metadata.state()
+            group, heard = group_rules.group_in(state), self._heard(state)
+            step = next_step(group, heard, self._clock.now())
+            self.trouble = self._trouble(state, step.members if isinstance(step, Wait) else ())
+            match step:
+                case NextGeneration():
+                    await self._change(group_rules.next_generation)
+                    events.info("writers.gather", generation=group.generation + 1)
+                case Founding(run):
+                    await self._change(partial(group_rules.note_founding, founding=step))
+                    founder = next(each.member.id for each in heard if each.run == run)
+                    events.info("writers.founding", generation=group.generation, founder=founder)
+                case Copy(id):
+                    await self._copy(state, next(each for each in group.members if each.id == id))
+                case Excuse(id):
+                    await self._forks.caught_up_volume()
+                    await self._change(partial(group_rules.change_member, id=id, counts=False))
+                    events.info("writer.excused", writer=id)
+                case Admit(id, run) if run != self._joins.get(group.generation):
+                    await self._change(partial(group_rules.change_member, id=id, counts=True))
+                    self._joins = {group.generation: run}
+
+    async def _copy(self, state: State, member: GroupMember) -> None:
+        is_new, fork = not state.has_volume(member.volume), member.volume + UNFINISHED
+        reason = "a new writer" if is_new else f"{member.id}: it could not catch up, and began as a copy"
+
+        def adopt(now: State) -> State:
+            now = group_rules.give_volume(now, member, fork, reason, self._clock.now())
+            return now if is_new else group_rules.change_member(now, member.id, copied_at_s=self._clock.now())
+
+        try:
+            await self._forks.fork(MAIN_VOLUME, fork)
+            await self._change(adopt)
+        finally:
+            await self._delete_unused([fork])
+        events.info("writer.copied", writer=member.id)
+
+    async def _delete_unused(self, forks: list[str]) -> None:
+        for fork in forks:
+            if (await self._metadata.state()).has_volume(fork):
+                await self._metadata.delete_volume(fork)
+
+    async def _change(self, rule: Callable[[State], State]) -> State:
+        state = await self._metadata.change(rule)
+        self.wake()
+        return state
+
+    def _heard(self, state: State) -> list[Heard]:
+        group, found = group_rules.group_in(state), []
+        for member in group.members:
+            report, has_volume = self._lookout.answer_of(member.id), state.has_volume(member.volume)
+            if report is None:
+                is_lost = self._candidate(state, member).sight is Sight.LOST
+                found.append(
+                    Heard(member, has_volume, is_dead=is_lost and not self._machines.engine_lives(member.id))
+                )
+            elif (own := report.member).generation != group.generation or own.volume != state.volume(
+                member.volume
+            ).id:
+                found.append(Heard(member))
+            else:
+                said = (
+                    MemberState(own.state),
+                    own.run,
+                    own.position,
+                    own.transactions,
+                    tuple(own.sees),
+                    own.outdated,
+                )
+                found.append(Heard(member, True, *said))
+        return found
+
+    def _candidate(self, state: State, member: GroupMember) -> Candidate:
+        return self._lookout.candidates([each for each in state.instances if each.id == member.id])[0]
+
+    def _trouble(self, state: State, awaited: tuple[str, ...]) -> str:
+        members = group_rules.group_in(state).members
+        lost = [
+            each.id for each in members if self._candidate(state, each).sight in (Sight.LOST, Sight.SILENT)
+        ]
+        if needed := [id for id in lost if id in awaited]:
+            return f"the writers wait for {' and '.join(needed)}, which may have the last commits; {_start(needed)}"
+        if len(members) - len(lost) < (majority := majority_of(len(members))):
+            return f"{majority} of {len(members)} writers are needed; {_start(lost)}"
+        return ""
+
+
+def _start(ids: list[str]) -> str:
+    return f"`sixfold start {ids[0]}` brings {ids[0]} back"

@@ -1,0 +1,186 @@
+"""MySQL as a member of a writer group: group replication with several primaries.
+
+The plugin is loaded by the command line, so a copy of a member's volume is an ordinary database.
+"""
+
+import uuid
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from typing import Final
+
+from db_instance.engines.engine import Alone, EngineError, GroupView, Place
+from db_instance.engines.mysql import gtids
+from db_instance.engines.mysql.accounts import REPLICA
+from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
+from db_instance.engines.mysql.server import Mysql
+from db_instance.engines.mysql.sessions import SqlError, root_session
+from runtime.clock import Clock
+from runtime.events import get_logger
+from volume.writer_group import MEMBERS_MAX, GroupOrders, MemberState, majority_of
+
+events = get_logger("instance")
+
+_OF_PLUGIN: Final = {
+    "single_primary_mode": "OFF",
+    "enforce_update_everywhere_checks": "ON",
+    "ip_allowlist": "127.0.0.0/8",
+    "recovery_use_ssl": "ON",
+    # Only the instance lets a server enter the group. A server that falls out stays read-only until it is killed.
+    "start_on_boot": "OFF",
+    "autorejoin_tries": "0",
+    "exit_state_action": "READ_ONLY",
+    "unreachable_majority_timeout": "10",
+    # A member is suspected after 5 s of silence. Commits are slow until it is expelled.
+    "member_expel_timeout": "0",
+    # Writers slow down when a member is so many transactions behind. Otherwise a member that comes back under full load
+    # would never catch up.
+    "flow_control_applier_threshold": "100",
+    "recovery_retry_count": "3",
+    "recovery_reconnect_interval": "1",
+    "message_cache_size": "128M",
+}
+
+_OF_SERVER: Final = {
+    "super_read_only": "ON",
+    # After a long pause, a start would delete the log with commits that only this member has.
+    "binlog_expire_logs_auto_purge": "OFF",
+    "auto_increment_increment": str(MEMBERS_MAX),
+}
+
+_POLL_S: Final = 0.02
+_CHANNELS: Final = ("group_replication_applier", "group_replication_recovery")
+
+_VIEW: Final = """
+SELECT member_id = @@server_uuid AS own, concat(member_host, ':', member_port) AS address, member_state AS state,
+       count_transactions_remote_in_applier_queue AS queued, count_transactions_local_rollback AS conflicts
+  FROM performance_schema.replication_group_members
+  LEFT JOIN performance_schema.replication_group_member_stats USING (member_id)
+"""
+
+_FIRST_ERROR: Final = """(SELECT data FROM performance_schema.error_log
+  WHERE prio = 'Error' AND subsystem = 'Repl' AND logged >= %s ORDER BY logged LIMIT 1)"""
+
+
+def member_settings(orders: GroupOrders, id: str) -> dict[str, str]:
+    ids = [each.id for each in orders.peers]
+    of_plugin = {
+        **_OF_PLUGIN,
+        "group_name": str(uuid.uuid5(uuid.NAMESPACE_OID, orders.identity)),
+        "local_address": orders.peers[ids.index(id)].address,
+    }
+    named = {f"group_replication_{name}": value for name, value in of_plugin.items()}
+    return {**_OF_SERVER, "auto_increment_offset": str(1 + ids.index(id)), **named}
+
+
+class MysqlMember(Mysql):
+    """`engine.MemberEngine` describes the methods."""
+
+    def __init__(
+        self,
+        place: Place,
+        binaries: MysqlBinaries,
+        settings: Mapping[str, str],
+        clock: Clock,
+        orders: GroupOrders,
+        id: str,
+    ) -> None:
+        super().__init__(place, binaries, settings, clock)
+        self._peers = orders.peers
+        self._id = id
+        self._fixed = member_settings(orders, id)
+        self._session = root_session(self._sandbox.folder)
+        """Its statements may take long, so `activity` has another one."""
+        self._entered_at: object = None
+        self.ended.add_done_callback(lambda _: self._session.close())
+
+    async def start(self, alone: Alone) -> None:
+        plugins = ";".join(filter(None, ("group_replication.so", self._settings.get("plugin_load_add"))))
+        await self._server.start(self._settings, {"plugin_load_add": plugins, **self._fixed})
+        await alone()
+        await self._server.open([FORGET_SOURCE])
+
+    async def position(self) -> tuple[str, int]:
+        executed = gtids.text_of(await self._session.value("@@gtid_executed"))
+        return executed, gtids.count(executed)
+
+    async def found(self, positions: Mapping[str, str]) -> None:
+        for peer in self._peers:
+            if not gtids.is_within(positions.get(peer.id, gtids.NONE), (await self.position())[0]):
+                await self._fetch(peer.id, peer.sql, positions[peer.id])
+        await self._session.ask("SET GLOBAL group_replication_bootstrap_group = ON")
+        # The plugin lets a group of one accept writes. The lock holds them up until they are refused again.
+        with closing(root_session(self._sandbox.folder)) as locking:
+            await locking.ask("FLUSH TABLES WITH READ LOCK")
+            await self.join()
+            while await self._session.value("@@read_only"):
+                await self.view()
+                await self._clock.sleep(_POLL_S)
+            await self._session.ask(
+                "SET GLOBAL super_read_only = ON, GLOBAL group_replication_bootstrap_group = OFF"
+            )
+
+    async def _fetch(self, id: str, address: str, position: str) -> None:
+        """The group has certified all these transactions, so they do not conflict with those that are here."""
+        replication = Replication(self._session, self._clock, address, await self._data.replica_password())
+        for statement in replication.first_statements:
+            await self._session.ask(statement)
+        while await self._session.value("wait_for_executed_gtid_set(%s, 1)", position):
+            if (state := await replication.state()).has_stopped:
+                raise EngineError(f"it cannot fetch the last commits of {id}: {state.error}")
+        await self._session.ask(f"STOP REPLICA; {FORGET_SOURCE}")
+        events.info("member.fetched", source=id)
+
+    async def join(self) -> None:
+        for channel in _CHANNELS:
+            with suppress(SqlError):  # the volume has never been in a group
+                await self._session.ask(f"{FORGET_SOURCE} FOR CHANNEL %s", channel)
+        seeds = ",".join(each.address for each in self._peers if each.id != self._id)
+        await self._session.ask("SET GLOBAL group_replication_group_seeds = %s", seeds)
+        self._entered_at = await self._session.value("now(6)")
+        try:
+            password = await self._data.replica_password()
+            await self._session.ask("START GROUP_REPLICATION USER = %s, PASSWORD = %s", REPLICA, password)
+        except SqlError as error:
+            raise EngineError(f"it cannot join the other writers: {await self._first_error()}") from error
+
+    async def view(self) -> GroupView:
+        rows = await self._session.ask(_VIEW)
+        own = next((row for row in rows if row["own"]), None)
+        if own is None or own["state"] not in ("ONLINE", "RECOVERING"):
+            raise EngineError(f"it fell out of the group: {await self._first_error()}")
+        reachable = sum(row["state"] in ("ONLINE", "RECOVERING") for row in rows)
+        state = MemberState.ONLINE if own["state"] == "ONLINE" else MemberState.JOINING
+        return GroupView(
+            state if reachable >= majority_of(len(rows)) else MemberState.CUT_OFF,
+            tuple(each.id for each in self._peers if any(row["address"] == each.sql for row in rows)),
+            reachable,
+            own["queued"] or 0,
+            own["conflicts"] or 0,
+        )
+
+    async def _first_error(self) -> str:
+        found = await self._session.value(_FIRST_ERROR, self._entered_at)
+        text = str(found or "see mysql.log").removeprefix("Plugin group_replication reported: ")
+        return text.strip("'").partition(". ")[0]
+
+    async def allow_writes(self, allowed: bool) -> None:
+        """The plugin also changes `read_only`."""
+        (now,) = await self._session.ask(
+            "SELECT @@read_only AS refuses, @@binlog_expire_logs_auto_purge AS purges"
+        )
+        if allowed and (now["refuses"] or not now["purges"]):
+            await self._session.ask("SET GLOBAL read_only = OFF, GLOBAL binlog_expire_logs_auto_purge = ON")
+        elif not allowed and not now["refuses"]:
+            await self._session.ask("SET GLOBAL super_read_only = ON")
+
+    async def stop(self, *, within_s: float) -> None:
+        self._session.close()  # the server would wait two seconds for it
+        await super().stop(within_s=within_s)
+
+    async def catch_up(self) -> None:
+        """With BEFORE, a transaction begins only when the group's earlier ones are committed here."""
+        with closing(root_session(self._sandbox.folder)) as session:
+            await session.ask("SET group_replication_consistency = 'BEFORE'")
+            await session.ask("SELECT 1 FROM mysql.user LIMIT 1")
+            await self.view()  # outside the group nothing waits

@@ -1,0 +1,158 @@
+"""The life of an instance that is one of several writers (volume/writer_group.py).
+
+It owns its volume as any writer does. But each run of its engine begins read-only and waits for orders to found the group
+or to join it. If the run falls out of the group, the engine is killed and starts again.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
+from db_instance.life import Surroundings, events
+from db_instance.orders import Orders
+from db_instance.served_files import ServedFiles
+from db_instance.writer import Writer
+from runtime.clock import until_tick
+from volume.errors import VolumeBusy
+from volume.writer_group import MemberState, majority_of
+
+_LOOK_S: Final = 1.0
+_LOOK_SOON_S: Final = 0.05
+"""How often a member that does not serve yet asks its engine about the group."""
+
+_ANSWER_S: Final = 3.0
+
+_OUTSIDE: Final = GroupView(MemberState.UNKNOWN)
+_PHASES: Final = {
+    MemberState.UNKNOWN: "the engine does not answer",
+    MemberState.WAITING: "waiting for the other writers",
+    MemberState.FOUNDING: "fetching the last commits of the other writers",
+    MemberState.JOINING: "joining the other writers",
+    MemberState.ONLINE: "waiting for a majority of the writers",
+    MemberState.CUT_OFF: "cut off from the other writers",
+}
+
+
+class MemberWriter(Writer):
+    def __init__(self, around: Surroundings, orders: Orders) -> None:
+        assert orders.group is not None
+        self.orders = orders.group
+        self.view = _OUTSIDE
+        self.run_id = ""
+        self.position = "", 0
+        """As of the start of this run."""
+        self.outdated = False
+        """In this generation, a run could not fetch what the volume has missed."""
+        self.left_because = ""
+        self._member: MemberEngine | None = None
+        self._has_entered = False
+        self._ordered = asyncio.Event()
+        super().__init__(around, orders)
+        self.volume_name = orders.group.volume
+
+    def accept(self, orders: Orders) -> bool:
+        if not super().accept(orders) or orders.group is None:
+            return False
+        is_next = orders.group.generation != self.orders.generation
+        if (is_next and self._has_entered) or orders.group.seats != self.orders.seats:
+            self._left = True
+            return False
+        self.outdated &= not is_next
+        self.orders = orders.group
+        self._ordered.set()
+        if is_next:
+            self.around.on_change()
+        return True
+
+    def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
+        """The cluster endpoint belongs to the relay that leads to all members."""
+        around, config = self.around, self.around.config
+        if around.kind.new_member is None:
+            raise EngineError(f"{around.kind.name} has only one writer")
+        place, seat = self.place(served, [config.sql]), (self.orders, config.id)
+        self._has_entered = False
+        self.engine = self._member = around.kind.new_member(
+            place, around.programs, config.settings, around.clock, *seat
+        )
+        return self.engine
+
+    async def catch_up(self) -> None:
+        """Return once this volume has all that any member has acknowledged so far. Raises VolumeBusy."""
+        if self._member is None or self.view.state is not MemberState.ONLINE:
+            raise VolumeBusy(f"{self.around.config.id} is not among the writers now")
+        try:
+            await self._member.catch_up()
+        except EngineError as error:
+            raise VolumeBusy(str(error)) from error
+
+    async def on_duty(self, engine: Engine) -> None:
+        assert self._member is engine
+        try:
+            await self._enter(self._member)
+            await self._stay(self._member)
+        except EngineError as error:
+            self.left_because = str(error)
+            events.warning("member.left", reason=str(error))
+            engine.kill()
+        finally:
+            if engine.ended.done():
+                self.left_because = f"its engine ended with status {engine.ended.result().status}"
+            self.view, self.run_id = _OUTSIDE, ""
+            self.phase = "leaving the other writers"
+
+    async def _enter(self, engine: MemberEngine) -> None:
+        self.position = await engine.position()
+        self.run_id = f"{self.around.dice.getrandbits(64):016x}"
+        self._show(GroupView(MemberState.WAITING))
+        while self.run_id not in (self.orders.joins, self.orders.founding and self.orders.founding.run):
+            self._ordered.clear()
+            await self._ordered.wait()
+        self._has_entered = True
+        if (founding := self.orders.founding) and founding.run == self.run_id:
+            self._show(GroupView(MemberState.FOUNDING))
+            await engine.found(dict(founding.positions))
+        else:
+            self._show(GroupView(MemberState.JOINING))
+            await engine.join()
+
+    async def _stay(self, engine: MemberEngine) -> None:
+        """Raises EngineError once the engine is out of the group."""
+        while True:
+            view = self.view._replace(state=MemberState.UNKNOWN)
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_ANSWER_S):
+                        view = await self._look(engine)
+            except EngineError:
+                self.outdated = self.view.state is MemberState.JOINING and not engine.ended.done()
+                raise
+            if self.view.state is not MemberState.FOUNDING or view.state is not MemberState.JOINING:
+                self._show(view)
+            await self.around.clock.sleep(until_tick(_LOOK_S) if self.serves else _LOOK_SOON_S)
+
+    async def _look(self, engine: MemberEngine) -> GroupView:
+        view = await engine.view()
+        if view.state is MemberState.ONLINE:
+            if self.view.state is MemberState.UNKNOWN:
+                await (
+                    engine.catch_up()
+                )  # an engine that was paused learns only seconds later that it is expelled
+            await engine.allow_writes(self._has_majority(view))
+        return view
+
+    def _has_majority(self, view: GroupView) -> bool:
+        """The engine itself counts only the members that are in the group now."""
+        return view.state is MemberState.ONLINE and view.reachable >= majority_of(len(self.orders.peers))
+
+    def _show(self, view: GroupView) -> None:
+        before, served, self.view = self.view, self.serves, view
+        self.phase = "ok" if self._has_majority(view) else _PHASES[view.state]
+        if served and not self.serves:
+            self.left_because = self.phase
+        if (view.state, view.sees) != (before.state, before.sees):
+            events.info(
+                "member.state", state=view.state, sees=" ".join(view.sees), generation=self.orders.generation
+            )
+            self.around.on_change()

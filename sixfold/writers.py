@@ -1,0 +1,70 @@
+"""Several writers on the command line: what `up --writers` accepts, and their lines in `status`."""
+
+from collections.abc import Sequence
+
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from launcher.local_cluster import ClusterSpec
+from proto import status_pb2 as pb
+from sixfold.errors import CommandFailed
+from volume.database import EngineName
+from volume.ids import MAIN_VOLUME
+from volume.writer_group import MEMBERS_MAX, MEMBERS_MIN, MemberState
+
+
+def writers_of(spec: ClusterSpec) -> int:
+    return len(spec.group_addresses) or 1
+
+
+def check_writers(spec: ClusterSpec, writers: int | None, readers: int) -> None:
+    """Raise CommandFailed unless the first cluster can have so many. None keeps the present number of writers."""
+    before, instances = writers_of(spec), len(spec.instances_of(MAIN_VOLUME))
+    if (writers := writers or before) < before:
+        raise CommandFailed(
+            f"this cluster has {before} writers, and cannot have fewer. `sixfold clone NEW` makes a copy with one writer"
+        )
+    if writers == 1:
+        return
+    if spec.engine is not EngineName.MYSQL:
+        raise CommandFailed(
+            f"{spec.engine.label} has only one writer; a new cluster with --engine mysql can have several"
+        )
+    if writers < MEMBERS_MIN:
+        raise CommandFailed(
+            f"two writers have no majority when one fails: choose from {MEMBERS_MIN} to {MEMBERS_MAX}"
+        )
+    if readers >= writers:
+        raise CommandFailed(
+            "with several writers every instance also reads: leave out --readers, or raise --writers"
+        )
+    if instances > writers:
+        raise CommandFailed(
+            f"each of the {instances} instances would become a writer: raise --writers, or `sixfold remove-reader` first"
+        )
+
+
+def who_writes(found: pb.ClusterStatus) -> str:
+    if found.HasField("writer_group"):
+        return f"writers {' '.join(found.writer_group.writing) or 'none'}"
+    return f"writer {found.writer or 'none'}"
+
+
+def members_table(instances: Sequence[pb.Instance]) -> Table:
+    table = Table(
+        "writer", "state", "SQL", "connections", "to apply", "conflicts", "left last", box=box.SIMPLE_HEAD
+    )
+    for each in instances:
+        if not each.report.HasField("member"):
+            table.add_row(each.id, Text(each.state, style="yellow"))
+            continue
+        member = each.report.member
+        table.add_row(
+            each.id,
+            Text(member.state, style="green" if member.state == MemberState.ONLINE else "yellow"),
+            each.report.sql_address,
+            *map(str, (each.report.connections, member.queued, member.conflicts)),
+            Text(member.left_because or "-"),
+        )
+    return table

@@ -1,0 +1,206 @@
+"""Three writers, as docs/writers.md describes them. The tests share one cluster, and leave it whole."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pymysql
+import pytest
+
+from tests.cluster.real_group import MEMBERS, Group
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+_ROOT = Path(__file__).parents[2]
+_WAITING = "waiting for the other writers"
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    made = Group(tmp_path_factory.mktemp("writers"))
+    try:
+        made.set_up()
+        yield made
+    finally:
+        made.down()
+
+
+@pytest.fixture
+def group(shared):
+    yield shared
+    shared.until_whole()
+    assert not shared.problems()
+
+
+def _notes(connection):
+    with connection:
+        return {text for (text,) in connection.execute("SELECT text FROM note").fetchall()}
+
+
+def _holding_up(group, id, tables):
+    """While this session lasts, the member cannot apply the others' changes to these tables."""
+    connection = group.fresh(id)
+    connection.execute(f"LOCK TABLES {', '.join(f'{table} READ' for table in tables)}")
+    return connection
+
+
+def _events(group):
+    return group.logs()["control"]
+
+
+def test_the_endpoint_spreads_and_status_tells_all(group):
+    with ExitStack() as stack:
+        sessions = [stack.enter_context(group.connect()) for _ in MEMBERS]
+        assert len({each.execute("SELECT @@server_uuid").fetchone() for each in sessions}) == 3
+    found = json.loads(group.must("status", "--json"))
+    assert (found["writer"], found["writer_group"]["writing"]) == (None, list(MEMBERS))
+    assert "writers db1 db2 db3" in group.must("status")
+    assert "db1, db2, db3" in group.must("endpoints")
+    assert "volume of db2" in group.must("clusters")
+    with urllib.request.urlopen(f"http://{group.spec().process('db2').metrics}/metrics") as page:
+        assert b"sixfold_writers_reachable 3.0" in page.read()
+
+
+def test_what_needs_one_writer_is_refused(group):
+    for command in (["failover"], ["add-reader"], ["remove-reader", "db2"]):
+        assert "`sixfold clone NEW` makes" in " ".join(group.run(*command).stderr.split())
+    assert "the first cluster stays" in group.run("delete", "main@db2").stderr
+    with group.fresh("db1") as connection:
+        connection.execute("CREATE TABLE keyless (a int)")
+        with pytest.raises(pymysql.Error, match="3098"):
+            connection.execute("INSERT INTO keyless VALUES (1)")
+        with pytest.raises(pymysql.Error, match="1227"):
+            connection.execute("STOP GROUP_REPLICATION")
+
+
+def test_the_retry_loop_of_the_page_counts_each_transaction_once(group):
+    page = {}
+    exec(re.search(r"```python\n(.*?)```", (_ROOT / "docs/writers.md").read_text(), re.DOTALL)[1], page)
+    group.fresh("db1").execute("CREATE TABLE counter (id int PRIMARY KEY, n int)")
+    group.fresh("db1").execute("INSERT INTO counter VALUES (1, 0)")
+    tries, rare = [], [(1213, ""), (3101, ""), (1180, "Got error 149 - 'Lock deadlock' during COMMIT")]
+
+    def work(cursor):
+        tries.append(cursor.execute("UPDATE counter SET n = n + 1"))
+        if cursor.connection.host.endswith("11") and rare:  # a run may not meet all three by itself
+            raise pymysql.OperationalError(*rare.pop())
+
+    def count(id):
+        with group.fresh(id) as connection:
+            for _ in range(50):
+                page["run_transaction"](connection, work)
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(count, MEMBERS))
+    assert group.fresh("db3").execute("SELECT n FROM counter").fetchone() == (150,)
+    assert len(tries) > 153
+
+
+def test_a_clone_has_the_commits_that_the_first_member_has_not_applied(group):
+    with _holding_up(group, "db1", ["note"]):
+        group.write("db2", "cloned")
+        group.must("clone", "dev")
+    group.must("add-reader", "--cluster", "dev")
+    group.must("sql", "--cluster", "dev", "CREATE TABLE plain AS SELECT 1 AS no_key")
+    assert "cloned" in _notes(group.writer_of("dev")())
+    assert not group.unequal_readers("dev")
+    group.must("delete", "dev")
+
+
+def test_a_backtrack_takes_all_members_back_and_forward(group):
+    group.write("db1", "before")
+    moment = str(datetime.now(UTC))
+    group.write("db1", "after")
+    back = re.search(r"backtrack '(.*)'", group.must("backtrack", moment))[1]
+    group.write("db3", "another history")
+    assert all(_notes(group.fresh(id)) & {"before", "after"} == {"before"} for id in MEMBERS)
+    group.must("backtrack", back)
+    assert all(_notes(group.fresh(id)) & {"after", "another history"} == {"after"} for id in MEMBERS)
+
+
+def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_goes_on(group, tmp_path):
+    group.must("backup", str(tmp_path / "backup"), "--wait")
+    group.kill("db1")
+    group.until(lambda: "volume of db1" in group.status()["backup"]["held_by"])
+    group.write("db2", "purged")
+    for id in ("db2", "db3"):
+        assert "purged" in _notes(group.fresh(id))
+        socket = group.folder.data_dir(id) / "mysql/run/mysql.sock"
+        with pymysql.connect(unix_socket=str(socket), user="root") as root, root.cursor() as cursor:
+            cursor.execute("FLUSH LOCAL BINARY LOGS")
+            cursor.execute("SHOW BINARY LOG STATUS")
+            cursor.execute("PURGE BINARY LOGS TO %s", cursor.fetchone()[:1])
+    group.start("db1")
+    group.until_whole()
+    assert "began as a copy" in group.must("events")
+    group.must("backup", "--wait")
+    group.must("restore", "--from", str(tmp_path / "backup"), "again")
+    assert "purged" in _notes(group.writer_of("again")())
+    group.must("delete", "again")
+    group.must("backup", "off")
+
+
+def test_the_group_waits_only_for_members_that_may_have_the_last_commit(group):
+    excused = _events(group).count("writer.excused")
+    group.kill("db3")
+    group.until(lambda: _events(group).count("writer.excused") > excused)
+    group.write("db2", "only two")
+    group.kill("db2")
+    group.until(lambda: "`sixfold start db2`" in group.status()["trouble"])
+    group.start("db3")  # a majority, but not the right one
+    group.until(lambda: [each["state"] for each in group.status()["instances"]][::2] == [_WAITING] * 2)
+    assert "may have the last commits" in group.status()["trouble"]
+    assert group.refuses_writes("db1") and not group.writing()
+    group.kill("db3")
+    group.start("db2")
+    group.until(lambda: group.writing() == {"db1", "db2"})
+    group.start("db3")
+    group.until_whole()
+    assert "only two" in _notes(group.fresh("db3"))
+
+
+def test_commits_are_merged_when_no_member_has_all_even_from_expired_logs(group):
+    tables = {id: f"of_{id}" for id in MEMBERS}
+    for table in tables.values():
+        group.fresh("db1").execute(f"CREATE TABLE {table} (id int PRIMARY KEY)")
+    others = {id: [table for table in tables.values() if table != tables[id]] for id in MEMBERS}
+    with ExitStack() as stack:
+        for id in MEMBERS:
+            stack.enter_context(_holding_up(group, id, others[id]))
+        for id in MEMBERS:
+            group.at(id).execute(f"INSERT INTO {tables[id]} VALUES (1)")
+        group.kill_everything()
+    group.up("--set", "binlog_expire_logs_seconds=1")
+    for id in MEMBERS:
+        assert group.fresh(id).execute(f"SELECT * FROM {', '.join(tables.values())}").fetchall() == [
+            (1, 1, 1)
+        ]
+
+
+def test_a_cluster_with_data_and_a_reader_becomes_a_group(tmp_path):
+    group = Group(tmp_path)
+    try:
+        group.up("--readers", "1", "--set", group.dialect.LITTLE_MEMORY)
+        group.must("failover")
+        group.ledger.set_up()
+        assert "`sixfold down` first" in group.run("up", "--writers", "3").stderr
+        group.down()
+        group.up("--writers", "3")
+        assert group.writing() == set(MEMBERS)
+        assert not group.problems()
+    finally:
+        group.down()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it needs a network namespace")
+def test_one_round_of_the_loop():
+    subprocess.run(
+        [sys.executable, "-m", "tests.cluster.writers_loop", "--rounds", "1"], cwd=_ROOT, check=True
+    )

@@ -1,0 +1,133 @@
+"""`python -m tests.cluster.writers_loop --rounds 20`: three writers under load, and their faults. Needs root.
+
+In each round one member is killed, one is cut off, one is paused, and then every process is killed at once. The others
+must go on, and each member must come back by itself. After each fault all members are compared with each other, and with
+what the clients were told.
+"""
+
+import argparse
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import contextmanager
+from functools import partial
+from itertools import product
+from pathlib import Path
+
+from tests.cluster.ledger import until_acknowledged
+from tests.cluster.real_group import MEMBERS, Group
+
+
+@contextmanager
+def killed(group, id, dice):
+    """Its engine, its instance, or for as long as the others need to do without it."""
+    how = dice.choice(["mysqld", "instance", "for long"])
+    if how == "for long":
+        group.kill(id)
+        yield
+        group.start(id)
+    else:
+        os.kill(group.mysqld(id) if how == "mysqld" else group.pids()[id], signal.SIGKILL)
+        yield
+
+
+@contextmanager
+def cut_off(group, id, dice):
+    with group.cut_off(id):
+        yield
+        group.until(lambda: group.refuses_writes(id))
+
+
+@contextmanager
+def paused(group, id, dice):
+    if dice.random() < 0.5:
+        with group.engine_paused(id):
+            yield
+    else:
+        group.pause(id)
+        yield
+        group.resume(id)
+
+
+def lose_one(fault, group, dice):
+    victim = dice.choice(MEMBERS)
+    with fault(group, victim, dice):
+        group.until(lambda: victim not in group.writing())
+        group.until_expelled(victim)
+        until_acknowledged(group.ledger, 20)
+    group.until_whole()
+
+
+def lose_all(group, dice):
+    group.kill_everything()
+    group.up()
+
+
+FAULTS = {
+    "killed": partial(lose_one, killed),
+    "cut off": partial(lose_one, cut_off),
+    "paused": partial(lose_one, paused),
+    "all killed": lose_all,
+}
+
+
+def play(group, rounds, rest_s, dice):
+    group.set_up()
+    ledger, started = group.ledger, time.monotonic()
+    for number, (name, fault) in product(range(1, rounds + 1), FAULTS.items()):
+        # At full speed some commits are at only one member when all die.
+        with group.loaded(dice, 0.0 if fault is lose_all else rest_s):
+            began = time.monotonic()
+            fault(group, dice)
+            for id in MEMBERS:
+                group.write(id)
+            took_s = time.monotonic() - began
+        problems = group.problems()
+        print(
+            f"round {number}, {name}: all write after {took_s:.1f} s; {len(ledger.acknowledged)} rows, {problems or 'ok'}",
+            flush=True,
+        )
+        if problems:
+            return 1
+    merges = sum(log.count("member.fetched") for log in group.logs().values())
+    print(
+        f"{rounds} rounds: acknowledged={len(ledger.acknowledged)} conflicts={ledger.conflicts} in doubt={ledger.doubts}"
+        f" merges={merges} lost=0 ghosts=0 unequal=0 damaged=0 {time.monotonic() - started:.0f} s"
+    )
+    return 0
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.cluster.writers_loop", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument(
+        "--rest", type=float, default=0.1, help="seconds between transfers while one member fails"
+    )
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
+    found = parser.parse_args()
+    if not found.inside:  # the packet filter must not touch the machine's own loopback
+        again = [sys.executable, "-m", "tests.cluster.writers_loop", "--inside", *sys.argv[1:]]
+        os.execvp("unshare", ["unshare", "--net", *again])
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    print(f"seed {found.seed}", flush=True)
+    folder = Path(tempfile.mkdtemp(prefix="sixfold-writers-"))
+    group, status = Group(folder), 1
+    try:
+        status = play(group, found.rounds, found.rest, random.Random(found.seed))
+    finally:
+        group.down()
+        if status == 0:
+            shutil.rmtree(folder)
+        else:
+            print(f"logs are in {folder}")
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

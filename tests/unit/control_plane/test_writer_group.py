@@ -1,0 +1,122 @@
+"""The decisions about several writers: who founds the group, who joins, and whose volume stands for a time."""
+
+from dataclasses import replace
+
+import pytest
+
+from control_plane.decisions import group_rules, rules
+from control_plane.decisions.model import Appointment, GroupMember, WriterGroup
+from control_plane.decisions.state import State
+from control_plane.decisions.writer_group import (
+    COPY_PAUSE_S,
+    Admit,
+    Copy,
+    Excuse,
+    Heard,
+    NextGeneration,
+    Wait,
+    next_step,
+)
+from control_plane.metadata.encoding import decode, encode_changes
+from volume.writer_group import Founding, MemberState
+
+_NOW_S = 10 * COPY_PAUSE_S
+_FOUNDED = Founding("run a", ())
+_ADDRESSES = {"db1": "h:1", "db2": "h:2", "db3": "h:3"}
+
+
+def _heard(id, state="unknown", counts=True, copied_at_s=0.0, **fields):
+    member = GroupMember(id, id, counts=counts, copied_at_s=copied_at_s)
+    said = {} if state == "unknown" else {"run": f"run {id}", "position": f"has {id}"}
+    return Heard(member, state=MemberState(state), **said | fields)
+
+
+def _step(founding, *members):
+    return next_step(WriterGroup(tuple(each.member for each in members), 0.0, 1, founding), members, _NOW_S)
+
+
+def test_the_member_with_most_founds_and_fetches_from_all_that_count():
+    step = _step(
+        None, _heard("a", "waiting"), _heard("b", "waiting", transactions=9), _heard("c", counts=False)
+    )
+    assert step == Founding("run b", (("a", "has a"), ("b", "has b")))
+
+
+@pytest.mark.parametrize("state", ["unknown", "joining", "cut off"])
+def test_a_majority_does_not_found_without_a_member_that_may_have_the_last_commit(state):
+    assert _step(None, _heard("a", "waiting"), _heard("b", "waiting"), _heard("c", state)) == Wait(("c",))
+
+
+@pytest.mark.parametrize(
+    ("founder", "other", "expected"),
+    [
+        (_heard("a", "waiting"), "waiting", Wait()),
+        (_heard("a", "founding"), "waiting", Wait()),
+        (_heard("a", "waiting", run="another"), "waiting", NextGeneration()),
+        (_heard("a", "cut off"), "joining", NextGeneration()),
+        (_heard("a", "cut off"), "unknown", Wait(("b",))),
+        (_heard("a"), "waiting", Wait(("a",))),
+    ],
+)
+def test_a_generation_is_founded_only_once(founder, other, expected):
+    assert _step(_FOUNDED, founder, _heard("b", other)) == expected
+
+
+@pytest.mark.parametrize(
+    ("b", "c", "expected"),
+    [
+        (_heard("b", "waiting"), _heard("c", "waiting"), Admit("b", "run b")),
+        (_heard("b", "waiting"), _heard("c", "joining"), Wait()),
+        (_heard("b", has_volume=False, counts=False), _heard("c", "waiting"), Copy("b")),
+        (_heard("b", "waiting", outdated=True), _heard("c"), Copy("b")),
+        (_heard("b", "waiting", outdated=True, copied_at_s=_NOW_S - 1), _heard("c"), Wait()),
+        (_heard("b", is_dead=True), _heard("c"), Excuse("b")),
+        (_heard("b", is_dead=True, counts=False), _heard("c", "waiting"), Admit("c", "run c")),
+    ],
+)
+def test_a_living_group_is_completed(b, c, expected):
+    assert _step(_FOUNDED, _heard("a", "online", sees=("a",)), b, c) == expected
+
+
+def test_nothing_happens_to_a_member_until_the_group_has_expelled_it():
+    online = _heard("a", "online", sees=("a", "b", "c"))
+    assert _step(_FOUNDED, online, _heard("b", "waiting"), _heard("c", is_dead=True)) == Wait()
+
+
+def _group():
+    state = rules.create_volume(State(), "main", 1 << 20)
+    state = rules.appoint(state, "main", Appointment(1, "db2", "the first writer", 0.0, 1.0))
+    state = group_rules.put_members(state, _ADDRESSES, 2.0)
+    for member in state.writer_group.members[::2]:
+        state = group_rules.give_volume(
+            rules.create_volume(state, "fork", 1 << 20), member, "fork", "new", 2.0
+        )
+    return state
+
+
+def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
+    state = group_rules.note_founding(_group(), Founding("run", (("db2", "text"),)))
+    found = [(each.volume, each.counts) for each in state.seated()]
+    assert found == [("main@db1", False), ("main", True), ("main@db3", False)]
+    assert state.writer_group.generation > 1  # instances ignore orders of an older term
+    assert group_rules.put_members(decode(encode_changes(State(), state)), _ADDRESSES, 9.0) == state
+    assert {each.window_s for each in rules.set_window(state, "main", 7).volumes()} == {7}
+
+
+def test_a_time_means_the_volume_of_a_member_that_answered_then():
+    state = rules.note_served(_group(), "main@db3", 3, 5.0)
+    _, db2, db3 = state.seated()
+    state = group_rules.note_absence(state, db2, "killed", 10.0)
+    state = group_rules.note_absence(state, db3, "killed", 20.0)
+    state = rules.note_served(state, "main", 4, 30.0)
+    found = [group_rules.volume_in_use(state, time_s) for time_s in (3, 7, 15, 25, 35)]
+    assert found == ["main", "main", "main@db3", "main@db3", "main"]
+
+
+def test_a_backtrack_replaces_every_volume_and_begins_a_generation():
+    state = before = group_rules.note_founding(_group(), _FOUNDED)
+    for member in state.seated():
+        state = rules.create_volume(state, f"fork {member.id}", 1 << 20)
+    state = group_rules.go_back(state, [(each, f"fork {each.id}") for each in state.seated()], "back", 50)
+    assert [each.cluster for each in state.past()] == ["main", "main@db1", "main@db3"]
+    assert state.writer_group == replace(before.writer_group, begun_s=50, generation=3, founding=None)

@@ -1,0 +1,36 @@
+"""What `up --writers` accepts."""
+
+from dataclasses import replace
+
+import pytest
+
+from sixfold.errors import CommandFailed
+from sixfold.layout import cluster_spec, listeners, with_readers
+from sixfold.writers import check_writers
+from volume.database import EngineName
+
+_ONE = cluster_spec(engine=EngineName.MYSQL)
+_THREE = replace(with_readers(_ONE, 2), is_group=True)
+
+
+@pytest.mark.parametrize(
+    ("spec", "writers", "readers", "advice"),
+    [
+        (cluster_spec(), 3, 0, "--engine mysql"),
+        (_ONE, 2, 0, "from 3 to 9"),
+        (with_readers(_ONE, 3), 3, 0, "remove-reader"),
+        (_THREE, 1, 0, "sixfold clone"),
+        (_THREE, None, 3, "leave out --readers"),
+    ],
+)
+def test_a_refusal_names_the_way_out(spec, writers, readers, advice):
+    with pytest.raises(CommandFailed, match=advice):
+        check_writers(spec, writers, readers)
+
+
+def test_a_group_may_grow_and_has_ports_of_its_own():
+    check_writers(_THREE, 9, 1)
+    addresses = [address for address, _, _ in listeners(with_readers(_THREE, 8))]
+    ports = [address.rpartition(":")[2] for address in addresses]
+    own = [address.rpartition(":")[2] for address in with_readers(_THREE, 8).group_addresses.values()]
+    assert [ports.count(port) for port in own] == [1] * 9  # MySQL opens them on all addresses
