@@ -44,7 +44,7 @@ class MemberWriter(Writer):
         self.position = "", 0
         """As of the start of this run."""
         self.outdated = False
-        """In this generation, a run could not fetch what the volume has missed."""
+        """In this generation, the last run could not fetch what the volume has missed."""
         self.left_because = ""
         self._member: MemberEngine | None = None
         self._has_entered = False
@@ -149,6 +149,7 @@ class MemberWriter(Writer):
     def _show(self, view: GroupView) -> None:
         before, served, self.view = self.view, self.serves, view
         self.phase = "ok" if self._has_majority(view) else _PHASES[view.state]
+        self.outdated &= view.state is not MemberState.ONLINE
         if served and not self.serves:
             self.left_because = self.phase
         if (view.state, view.sees) != (before.state, before.sees):

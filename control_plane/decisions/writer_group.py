@@ -16,7 +16,7 @@ from control_plane.decisions.model import GroupMember, WriterGroup
 from volume.writer_group import Founding, MemberState
 
 COPY_PAUSE_S: Final = 600.0
-"""If a member cannot join even with a new copy, it gets the next one only after this time."""
+"""If a member cannot join even with a new copy, it gets the next one only after this time. Meanwhile it tries again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,11 +99,14 @@ def _complete(members: Sequence[Heard], now_s: float) -> Step:
     seen = {id for each in members if each.state is MemberState.ONLINE for id in each.sees}
     outside = [each for each in members if each.member.id not in seen]
     for each in outside:
-        if not each.has_volume or (each.outdated and now_s - each.member.copied_at_s >= COPY_PAUSE_S):
+        is_stuck = each.outdated and each.state is MemberState.WAITING
+        if not each.has_volume or (is_stuck and now_s - each.member.copied_at_s >= COPY_PAUSE_S):
             return Copy(each.member.id)
         if each.is_dead and each.member.counts:
             return Excuse(each.member.id)
     if any(each.state is MemberState.JOINING for each in outside):
         return Wait()  # the group takes in one member at a time
-    waiting = (each for each in outside if each.state is MemberState.WAITING and not each.outdated)
+    waiting = sorted(
+        (each for each in outside if each.state is MemberState.WAITING), key=lambda it: it.outdated
+    )
     return next((Admit(each.member.id, each.run) for each in waiting), Wait())

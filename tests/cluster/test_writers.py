@@ -15,6 +15,7 @@ import pymysql
 import pytest
 
 from tests.cluster.real_group import MEMBERS, Group
+from tests.harness.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -66,6 +67,15 @@ def test_the_endpoint_spreads_and_status_tells_all(group):
     assert "volume of db2" in group.must("clusters")
     with urllib.request.urlopen(f"http://{group.spec().process('db2').metrics}/metrics") as page:
         assert b"sixfold_writers_reachable 3.0" in page.read()
+
+
+def test_the_group_goes_on_without_the_control_plane(group):
+    before = group.status()["writer_group"]
+    group.kill("control")
+    group.must("sql", "INSERT INTO note (text) VALUES ('no control')")
+    assert group.status()["writer_group"]["writing"] == list(MEMBERS)
+    group.start("control")
+    group.until(lambda: group.status()["writer_group"] == before)
 
 
 def test_what_needs_one_writer_is_refused(group):
@@ -127,6 +137,9 @@ def test_a_backtrack_takes_all_members_back_and_forward(group):
 
 def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_goes_on(group, tmp_path):
     group.must("backup", str(tmp_path / "backup"), "--wait")
+    west = "--dir", str(tmp_path / "west"), "--base-port", str(free_ports(42))
+    refused = group.run("follow", group.spec().endpoint, "--from", str(tmp_path / "backup"), *west)
+    assert "no region can follow" in refused.stderr
     group.kill("db1")
     group.until(lambda: "volume of db1" in group.status()["backup"]["held_by"])
     group.write("db2", "purged")

@@ -106,7 +106,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.cluster.writers_loop", description=__doc__)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument(
-        "--rest", type=float, default=0.1, help="seconds between transfers while one member fails"
+        "--rest", type=float, default=0.2, help="seconds between transfers while one member fails"
     )
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)

@@ -69,7 +69,7 @@ def test_a_generation_is_founded_only_once(founder, other, expected):
         (_heard("b", "waiting"), _heard("c", "joining"), Wait()),
         (_heard("b", has_volume=False, counts=False), _heard("c", "waiting"), Copy("b")),
         (_heard("b", "waiting", outdated=True), _heard("c"), Copy("b")),
-        (_heard("b", "waiting", outdated=True, copied_at_s=_NOW_S - 1), _heard("c"), Wait()),
+        (_heard("b", "waiting", outdated=True, copied_at_s=_NOW_S - 1), _heard("c"), Admit("b", "run b")),
         (_heard("b", is_dead=True), _heard("c"), Excuse("b")),
         (_heard("b", is_dead=True, counts=False), _heard("c", "waiting"), Admit("c", "run c")),
     ],
