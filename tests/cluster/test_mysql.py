@@ -19,7 +19,14 @@ _DENIED = (1044, 1045, 1142, 1227, 1410, 3630, 3879)
 def mysql(tmp_path_factory):
     made = Cluster(tmp_path_factory.mktemp("mysql"), engine=EngineName.MYSQL)
     try:
-        made.up("--readers", "1", "--set", "innodb-buffer-pool-size=64M")
+        made.up(
+            "--readers",
+            "1",
+            "--set",
+            "innodb-buffer-pool-size=64M",
+            "--set",
+            "plugin_load_add=auth_socket.so",
+        )
         yield made
     finally:
         made.down()
@@ -87,6 +94,11 @@ def test_a_new_user_inherits_the_limits_and_internal_accounts_admit_no_client(my
 def test_a_new_database_has_four_byte_text_and_summer_time(mysql) -> None:
     summer = "CONVERT_TZ('2030-07-01 12:00', 'UTC', 'Europe/Berlin')"
     assert _ask(mysql.connect, f"SELECT @@collation_database, hour({summer})") == [("utf8mb4_0900_ai_ci", 14)]
+
+
+def test_a_plugin_of_the_user_is_loaded_beside_ours(mysql) -> None:
+    plugins = {name for name, *_ in _ask(mysql.connect, "SHOW PLUGINS")}
+    assert {"auth_socket", "rpl_semi_sync_source"} <= plugins
 
 
 def test_what_would_lose_rows_is_refused(mysql) -> None:

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.request import urlopen
 
+import pymysql
 import pytest
 
 from tests.cluster.real_regions import cut, global_database
@@ -133,3 +134,15 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
             two.add(10 * number)
         for each in (one, two):
             each.until_it_has({1, 10, 2, 20})
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_a_follower_of_mysql_goes_on_after_its_replication_has_stopped(tmp_path: Path) -> None:
+    with global_database(tmp_path, 2, engine=EngineName.MYSQL) as (one, two):
+        with pymysql.connect(
+            unix_socket=str(two.folder.data_dir("db1") / "mysql/run/mysql.sock"), user="root"
+        ) as root:
+            root.query("STOP REPLICA")
+        one.add(1)
+        two.until_it_has({1})

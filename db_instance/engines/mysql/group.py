@@ -95,8 +95,7 @@ class MysqlMember(Mysql):
         self.ended.add_done_callback(lambda _: self._session.close())
 
     async def start(self, alone: Alone) -> None:
-        plugins = ";".join(filter(None, ("group_replication.so", self._settings.get("plugin_load_add"))))
-        await self._server.start(self._settings, {"plugin_load_add": plugins, **self._fixed})
+        await self._server.start(self._settings, {"plugin_load": "group_replication.so", **self._fixed})
         await alone()
         await self._server.open([FORGET_SOURCE])
 

@@ -6,8 +6,8 @@ import os
 import secrets
 import shlex
 import signal
-from collections.abc import Iterable, Mapping
-from typing import Final
+from collections.abc import Coroutine, Iterable, Mapping
+from typing import Any, Final
 
 from db_instance.engines.engine import Ended, EngineError, Place, buffer_mib
 from db_instance.engines.listening import until_free
@@ -47,6 +47,7 @@ class Mysqld:
         os.mkfifo(self._gate, 0o600)
         os.chown(self._gate, *place.owner)
         settings = {
+            "plugin_load": "",  # first, because it drops the plugins that an earlier `plugin_load_add` has named
             "innodb_buffer_pool_size": f"{buffer_mib(usable_bytes())}M",
             **{
                 name: folder.copy(name, value) if name in FILES else value
@@ -68,10 +69,14 @@ class Mysqld:
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
         )
         self._process = await self._sandbox.launch(script, {})
-        limiting = asyncio.create_task(self._sandbox.limit_log(self._clock))
-        self._process.ended.add_done_callback(lambda _: limiting.cancel())
+        self.meanwhile(self._sandbox.limit_log(self._clock))
         self._process.ended.add_done_callback(self._on_ended)
         self._process.watchdog_ended.add_done_callback(self._on_watchdog_ended)
+
+    def meanwhile(self, chore: Coroutine[Any, Any, None]) -> None:
+        """Run this until the server has ended."""
+        task = asyncio.create_task(chore)
+        self.ended.add_done_callback(lambda _: task.cancel())
 
     async def open(self, statements: Iterable[str]) -> None:
         """Let the server run these statements with all rights, and then admit clients. Returns when it has recovered or ended."""

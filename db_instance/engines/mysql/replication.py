@@ -1,15 +1,18 @@
 """How a reader, or the writer of a following region, repeats another server's binary log."""
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from pymysql.converters import escape_str
 
 from db_instance.engines.mysql.accounts import REPLICA
-from db_instance.engines.mysql.sessions import SqlSession
+from db_instance.engines.mysql.sessions import SqlError, SqlSession
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
 
 FORGET_SOURCE: Final = "RESET REPLICA ALL"
+
+_RETRY_S: Final = 10.0
 
 _STATE: Final = """
 SELECT receiver.service_state AS receiver, applier.service_state AS applier,
@@ -71,6 +74,16 @@ class Replication:
             statements = ["STOP REPLICA IO_THREAD", *following(address, self.password, "IO_THREAD")]
             await self._session.ask("; ".join(statements))
             self.address = address
+
+    async def keep_running(self) -> None:
+        """Until cancelled: start the threads again if an error has stopped them. Its cause may pass."""
+        while True:
+            await self._clock.sleep(_RETRY_S)
+            with suppress(SqlError):
+                if (await self.state()).has_stopped:
+                    await self._session.ask(
+                        "; ".join(["STOP REPLICA", *following(self.address, self.password)])
+                    )
 
     async def until_repeated(self) -> None:
         """Return once all that has been received so far is committed here. Raises SqlError."""

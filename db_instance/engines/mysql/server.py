@@ -87,8 +87,8 @@ class Mysql:
         await self.shipping.forget_final_position()
         await self.shipping.recall_last_commit()
         replication = await self._start_replica(primary, {**FOLLOWER, **FOLLOWING})
-        watching = asyncio.create_task(self.shipping.watch_primary(replication))
-        self.ended.add_done_callback(lambda _: watching.cancel())
+        self._server.meanwhile(self.shipping.watch_primary(replication))
+        self._server.meanwhile(replication.keep_running())
 
     async def _start_replica(self, source: Upstream, role: Mapping[str, str]) -> Replication:
         password = await self._data.replica_password()
