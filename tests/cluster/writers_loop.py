@@ -76,10 +76,10 @@ FAULTS = {
 }
 
 
-def play(group, rounds, rest_s, dice):
+def play(group, rounds, faults, rest_s, dice):
     group.set_up()
     ledger, started = group.ledger, time.monotonic()
-    for number, (name, fault) in product(range(1, rounds + 1), FAULTS.items()):
+    for number, (name, fault) in product(range(1, rounds + 1), faults.items()):
         # At full speed some commits are at only one member when all die.
         with group.loaded(dice, 0.0 if fault is lose_all else rest_s):
             began = time.monotonic()
@@ -108,6 +108,7 @@ def main():
     parser.add_argument(
         "--rest", type=float, default=0.2, help="seconds between transfers while one member fails"
     )
+    parser.add_argument("--only", choices=FAULTS, help="just this fault in each round")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     found = parser.parse_args()
@@ -117,9 +118,10 @@ def main():
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     print(f"seed {found.seed}", flush=True)
     folder = Path(tempfile.mkdtemp(prefix="sixfold-writers-"))
+    faults = {name: fault for name, fault in FAULTS.items() if found.only in (None, name)}
     group, status = Group(folder), 1
     try:
-        status = play(group, found.rounds, found.rest, random.Random(found.seed))
+        status = play(group, found.rounds, faults, found.rest, random.Random(found.seed))
     finally:
         group.down()
         if status == 0:

@@ -33,9 +33,6 @@ _OF_PLUGIN: Final = {
     "unreachable_majority_timeout": "10",
     # A member is suspected after 5 s of silence. Commits are slow until it is expelled.
     "member_expel_timeout": "0",
-    # Writers slow down when a member is so many transactions behind. Otherwise a member that comes back under full load
-    # would never catch up.
-    "flow_control_applier_threshold": "100",
     "recovery_retry_count": "3",
     "recovery_reconnect_interval": "1",
     "message_cache_size": "128M",
@@ -47,6 +44,12 @@ _OF_SERVER: Final = {
     "binlog_expire_logs_auto_purge": "OFF",
     "auto_increment_increment": str(MEMBERS_MAX),
 }
+
+_BEHIND_MAX: Final = 100
+"""Writers slow down while a member has more transactions to apply."""
+
+_BEHIND_MAX_WHILE_JOINING: Final = 5
+"""A member gets online only when it is less than a second behind. Under full load it would never get that near."""
 
 _POLL_S: Final = 0.02
 _CHANNELS: Final = ("group_replication_applier", "group_replication_recovery")
@@ -92,6 +95,7 @@ class MysqlMember(Mysql):
         self._session = root_session(self._sandbox.folder)
         """Its statements may take long, so `activity` has another one."""
         self._entered_at: object = None
+        self._behind_max = 0
         self.ended.add_done_callback(lambda _: self._session.close())
 
     async def start(self, alone: Alone) -> None:
@@ -148,6 +152,7 @@ class MysqlMember(Mysql):
         own = next((row for row in rows if row["own"]), None)
         if own is None or own["state"] not in ("ONLINE", "RECOVERING"):
             raise EngineError(f"it fell out of the group: {await self._first_error()}")
+        await self._pace(any(row["state"] == "RECOVERING" for row in rows))
         reachable = sum(row["state"] in ("ONLINE", "RECOVERING") for row in rows)
         state = MemberState.ONLINE if own["state"] == "ONLINE" else MemberState.JOINING
         return GroupView(
@@ -157,6 +162,13 @@ class MysqlMember(Mysql):
             own["queued"] or 0,
             own["conflicts"] or 0,
         )
+
+    async def _pace(self, one_joins: bool) -> None:
+        if (wanted := _BEHIND_MAX_WHILE_JOINING if one_joins else _BEHIND_MAX) != self._behind_max:
+            await self._session.ask(
+                "SET GLOBAL group_replication_flow_control_applier_threshold = %s", wanted
+            )
+            self._behind_max = wanted
 
     async def _first_error(self) -> str:
         found = await self._session.value(_FIRST_ERROR, self._entered_at)
