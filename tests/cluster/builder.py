@@ -23,7 +23,8 @@ class Builder:
         table = f"built{self.built % _TABLES}"
         self._finished.discard(table)
         connection.execute(f"DROP TABLE IF EXISTS {table}")
-        connection.execute(f"CREATE TABLE {table} (id bigint PRIMARY KEY, tag bigint)")
+        kind = dice.choice(dialect_of(connection).TABLE_KINDS)
+        connection.execute(f"CREATE TABLE {table} (id bigint PRIMARY KEY, tag bigint) {kind}")
         connection.execute(f"INSERT INTO {table} VALUES {', '.join(map(str, _ROWS))}")
         connection.execute(f"CREATE INDEX {table}_tag ON {table} (tag)")
         if dice.random() < 0.3:

@@ -20,6 +20,8 @@ LITTLE_MEMORY: Final = "shared_buffers=32MB"
 BEGIN_SERIALIZABLE: Final = ("BEGIN ISOLATION LEVEL SERIALIZABLE",)
 OR_UPDATE: Final = "ON CONFLICT (id) DO UPDATE SET"
 """After an INSERT. `excluded` names the new row."""
+TABLE_KINDS: Final = ("",)
+"""After a CREATE TABLE."""
 REWRITE: Final = "VACUUM FULL {}"
 IS_READER: Final = "SELECT pg_is_in_recovery()"
 TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public'"
