@@ -116,9 +116,10 @@ def make_history(
         with under_load(ledger, dice):
             began_s = time.time()
             if period == 1:
-                cluster.kill(cluster.status()["writer"])
+                cluster.kill(killed := cluster.status()["writer"])
             until_acknowledged(ledger, 300)
             periods.append((began_s, time.time()))
+    cluster.start(killed)
     assert not (unequal := cluster.unequal_readers()), unequal
     cluster.must("backup", "--wait")
     return periods
