@@ -49,6 +49,7 @@ class Mysqld:
         settings = {
             "plugin_load": "",  # first, because it drops the plugins that an earlier `plugin_load_add` has named
             "innodb_buffer_pool_size": f"{buffer_mib(usable_bytes())}M",
+            "replica_parallel_workers": str(min(max(len(os.sched_getaffinity(0)) // 2, 1), 4)),
             **{
                 name: folder.copy(name, value) if name in FILES else value
                 for name, value in with_defaults(chosen).items()

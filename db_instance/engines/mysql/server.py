@@ -33,6 +33,9 @@ _REDO: Final = """(SELECT variable_value FROM performance_schema.global_status
 _CLIENTS: Final = f"""FROM performance_schema.processlist
   WHERE user NOT IN ('{REPLICA}', 'system user', 'event_scheduler') AND (user, host) <> ('{ROOT}', 'localhost')"""
 
+_OTHER_SESSIONS: Final = f"""SELECT id AS id FROM performance_schema.processlist WHERE id <> connection_id()
+  AND user NOT IN ('system user', 'event_scheduler') AND NOT (user = '{REPLICA}' AND command LIKE 'Binlog Dump%')"""
+
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
        (SELECT user FROM mysql.user WHERE create_user_priv = 'Y' AND host <> 'localhost' AND account_locked = 'N'
@@ -182,11 +185,12 @@ class Mysql:
                 async with asyncio.timeout(within_s / 2):
                     await self._end_sessions()
                     await self.shipping.hand_out_all()
+                    await self._end_sessions()
         await self._server.stop(deadline_s - self._clock.monotonic())
 
     async def _end_sessions(self) -> None:
-        """An open transaction, or a lock of a client, would hold up the end."""
-        for row in await self._server.session.ask(f"SELECT id AS id {_CLIENTS}"):
+        """A client's lock would hold up the end, and the server waits two seconds even for an idle session."""
+        for row in await self._server.session.ask(_OTHER_SESSIONS):
             with suppress(SqlError):  # the session has ended by itself
                 await self._server.session.ask("KILL %s", row["id"])
 

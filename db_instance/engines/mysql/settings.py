@@ -29,6 +29,11 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "innodb_redo_log_capacity": "256M",
     # A transaction writes its redo itself, instead of waking three threads.
     "innodb_log_writer_threads": "OFF",
+    # Each written byte travels to six disks. So redo is padded to one page of the volume, and tables are written lazily.
+    "innodb_log_write_ahead_size": "4096",
+    "innodb_io_capacity": "1000",
+    "innodb_io_capacity_max": "20000",
+    "innodb_idle_flush_pct": "10",
     # The kernel reads ahead only through its page cache.
     "innodb_flush_method": "fsync",
     "innodb_buffer_pool_dump_at_shutdown": "OFF",
