@@ -33,8 +33,8 @@ _REDO: Final = """(SELECT variable_value FROM performance_schema.global_status
 _CLIENTS: Final = f"""FROM performance_schema.processlist
   WHERE user NOT IN ('{REPLICA}', 'system user', 'event_scheduler') AND (user, host) <> ('{ROOT}', 'localhost')"""
 
-_OTHER_SESSIONS: Final = f"""SELECT id AS id FROM performance_schema.processlist WHERE id <> connection_id()
-  AND user NOT IN ('system user', 'event_scheduler') AND NOT (user = '{REPLICA}' AND command LIKE 'Binlog Dump%')"""
+_ALL_OTHERS: Final = """FROM performance_schema.processlist
+  WHERE id <> connection_id() AND user NOT IN ('system user', 'event_scheduler')"""
 
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
@@ -183,14 +183,13 @@ class Mysql:
         if self._server.is_open:
             with suppress(EngineError, TimeoutError):
                 async with asyncio.timeout(within_s / 2):
-                    await self._end_sessions()
+                    await self._end_sessions(_CLIENTS)  # their locks would hold up the next step
                     await self.shipping.hand_out_all()
-                    await self._end_sessions()
+                    await self._end_sessions(_ALL_OTHERS)  # the server would wait 8 s for a replica
         await self._server.stop(deadline_s - self._clock.monotonic())
 
-    async def _end_sessions(self) -> None:
-        """A client's lock would hold up the end, and the server waits two seconds even for an idle session."""
-        for row in await self._server.session.ask(_OTHER_SESSIONS):
+    async def _end_sessions(self, which: str) -> None:
+        for row in await self._server.session.ask(f"SELECT id AS id {which}"):
             with suppress(SqlError):  # the session has ended by itself
                 await self._server.session.ask("KILL %s", row["id"])
 
