@@ -16,11 +16,11 @@ from runtime.object_access import access_from_environment
 from runtime.objects import open_objects
 from sixfold.backup_snapshots import delete_snapshot, list_snapshots
 from sixfold.backup_verify import verify
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.layout import parse_size
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.output import console
 from sixfold.status import backup_line
 from sixfold.times import length_in_words, parse_length
 from volume.ids import MAIN_VOLUME

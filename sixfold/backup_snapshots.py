@@ -11,7 +11,7 @@ from archive.snapshots import without_snapshot
 from archive.store import Archive
 from archive.tidying import delete_unused
 from sixfold.clusters import to_millisecond
-from sixfold.console import console
+from sixfold.output import console
 from sixfold.status import size_text
 
 

@@ -17,11 +17,11 @@ from archive.recipes import recipe_at
 from archive.store import Archive
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters import to_millisecond
-from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address
+from sixfold.output import console, counted
 from sixfold.ready import look
 from sixfold.status import size_text
 from sixfold.testing.temporary import reserved_ports, temporary_folder

@@ -18,12 +18,12 @@ from rich.table import Table
 from launcher.local_cluster import ClusterFolder
 from proto.control_pb2 import ClusterFacts
 from proto.status_pb2 import ClusterStatus
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.engines import fetch_for, how_to_reach, parse_engine
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.output import console
 from sixfold.ready import until_writer_serves, wait_until_ready
 from sixfold.status import size_text
 from sixfold.times import length_in_words, parse_length, parse_time

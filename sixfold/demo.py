@@ -7,10 +7,10 @@ from typing import Annotated, Final
 
 import typer
 
-from sixfold.console import console
 from sixfold.demo_client import Client
 from sixfold.engines import EngineOption, fetch
 from sixfold.errors import CommandFailed
+from sixfold.output import console
 from sixfold.testing import Cluster, temporary_cluster
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS

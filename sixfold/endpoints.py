@@ -9,10 +9,10 @@ from rich.table import Table
 
 from endpoints.choice import in_order, readers_or_writer
 from runtime.addresses import host_and_port
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.output import console
 from sixfold.region_status import follows
 from volume.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.ids import MAIN_VOLUME

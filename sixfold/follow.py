@@ -16,11 +16,11 @@ from launcher.local_cluster import ClusterFolder
 from proto import regions_pb2 as pb
 from runtime.object_access import access_from_environment
 from runtime.objects import open_objects
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.output import console
 from sixfold.region_urls import parse_region
 from sixfold.regions import until_regions
 from sixfold.restore import restore_from

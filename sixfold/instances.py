@@ -6,9 +6,9 @@ from typing import Annotated
 import typer
 
 from launcher.local_cluster import ClusterFolder
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.output import console
 from sixfold.ready import until_writer_serves, wait_until_ready
 from sixfold.region_status import changes_of_primary
 from volume.ids import MAIN_VOLUME

@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.output import console
 from sixfold.status import offer_of_restore, without_read_quorum
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES

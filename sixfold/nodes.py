@@ -9,11 +9,11 @@ from rich.status import Status
 from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
-from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.layout import HOST, next_storage
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.output import console, counted
 from sixfold.ready import look, wait_until_ready
 from sixfold.settings import is_taken
 from sixfold.status import copied, segment_name

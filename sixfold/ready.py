@@ -7,10 +7,10 @@ from typing import Final
 
 from launcher.local_cluster import ClusterFolder
 from proto import status_pb2 as pb
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
+from sixfold.output import console
 from sixfold.region_status import is_halted
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME

@@ -9,10 +9,10 @@ import typer
 
 from clients.as_json import json_object
 from proto import regions_pb2 as pb
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.output import console
 from sixfold.ready import READY_S_MAX, look
 from sixfold.region_status import exact_time, region_notes, regions_table
 from sixfold.times import parse_length

@@ -3,10 +3,10 @@
 import time
 
 from runtime.addresses import host_and_port
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.output import console
 from volume.database import EngineName, StaleIndex
 from volume.ids import MAIN_VOLUME
 

@@ -21,12 +21,12 @@ from proto.status_pb2 import ClusterStatus
 from runtime.object_access import Access, access_from_environment
 from runtime.objects import open_objects
 from sixfold.clusters import At, clone, moment_us, to_millisecond
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.engines import fetch_for, how_to_reach, login_of
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.output import console
 from sixfold.ready import look, problem_of
 from sixfold.settings import Settings, check_engines, new_spec
 from sixfold.status import size_text

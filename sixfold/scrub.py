@@ -8,10 +8,10 @@ import typer
 from rich.progress import BarColumn, Progress, TaskID, TextColumn
 
 from proto.control_pb2 import NodeScrub
-from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.output import console, counted
 from sixfold.status import size_text
 from volume.errors import VolumeError
 

@@ -20,9 +20,9 @@ from launcher.local_cluster import ClusterFolder, ProcessSpec
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from proto.archive_pb2 import BackupStatus
-from sixfold.console import console, counted
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.output import console, counted
 from sixfold.region_status import region_notes, regions_table
 from sixfold.writers import members_table, who_writes
 from volume.database import EngineName, engine_called

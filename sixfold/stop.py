@@ -10,10 +10,10 @@ from typing import Final
 
 from launcher import pids
 from launcher.local_cluster import ClusterFolder, ClusterSpec
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.output import console
 from volume.errors import VolumeError
 
 END_S_MAX: Final = 10.0

@@ -10,8 +10,8 @@ from rich.text import Text
 
 from launcher.local_cluster import ClusterFolder
 from proto import status_pb2 as pb
-from sixfold.console import console
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.output import console
 from sixfold.status import instances_table, processes_table, size_text, status_of, warnings
 from sixfold.writers import who_writes
 from volume.database import engine_called

@@ -16,7 +16,6 @@ from launcher.local_cluster import ClusterFolder, ClusterSpec, command_line
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from sixfold.client_programs import how_to_type
-from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS, EngineOption, how_to_connect, login_of
 from sixfold.errors import CommandFailed
@@ -24,6 +23,7 @@ from sixfold.hints import command
 from sixfold.layout import BASE_PORT_MAX, BASE_PORTS, parse_size
 from sixfold.locales import parse_locale
 from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.output import console
 from sixfold.ready import did_not_start, problem_of, until_others_serve
 from sixfold.region_status import follows
 from sixfold.settings import Settings, changes, check_engines, check_ports, engine_for, prepare

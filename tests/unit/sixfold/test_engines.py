@@ -8,9 +8,9 @@ import typer
 from deploy.container.settings import CannotStart, up_command
 from launcher.local_cluster import ClusterFolder
 from proto.status_pb2 import ClusterStatus
-from sixfold.console import console
 from sixfold.engines import parse_engine
 from sixfold.errors import CommandFailed
+from sixfold.output import console
 from sixfold.region_urls import parse_region
 from sixfold.settings import Settings, check_engines, prepare
 from sixfold.status import draw

@@ -11,8 +11,8 @@ from proto.status_pb2 import ClusterStatus, LostGroup
 from runtime.socket_transport import SocketTransport
 from runtime.transport import Handlers
 from sixfold import control_client, status
-from sixfold.console import console
 from sixfold.errors import OlderCluster
+from sixfold.output import console
 from sixfold.status import draw, size_text, without_read_quorum
 from tests.unit.sixfold.fake_control import FakeControl
 
