@@ -12,6 +12,7 @@ from runtime.transport import Transport
 from volume.database import Database, Login
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
+from volume.options import Admin, Options
 from volume.read_point import ReadPoint
 from volume.regions import Progress
 from volume.writer_group import Founding, GroupOrders, Peer
@@ -59,6 +60,18 @@ async def survey(
 def login_from(told: pb.Login) -> Login:
     """An instance that tells none has the first one."""
     return Login(told.user, told.database) if told.user else Login()
+
+
+def options_message(options: Options) -> pb.Options:
+    admin = pb.Options.Admin(**asdict(options.admin)) if options.admin else None
+    return pb.Options(
+        version=options.version, settings=dict(options.settings), admin=admin, tokens=options.tokens
+    )
+
+
+def options_from(told: pb.Options) -> Options:
+    admin = Admin(told.admin.user, told.admin.database, told.admin.verifier) if told.admin.user else None
+    return Options(told.version, tuple(sorted(told.settings.items())), admin, told.tokens)
 
 
 def group_message(orders: GroupOrders) -> pb.GroupOrders:

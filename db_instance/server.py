@@ -1,11 +1,13 @@
 """The gRPC edge of a db instance: what the control plane and other instances ask of it."""
 
+import asyncio
 import os
 
 from clients.instance import INSTANCE, group_from
 from clients.regions import standing_from
 from db_instance.engines.engine import EngineError
 from db_instance.instance import DbInstance
+from db_instance.log_files import list_logs, read_log
 from db_instance.member import MemberWriter
 from db_instance.orders import Orders
 from db_instance.reader import Reader
@@ -116,6 +118,15 @@ class InstanceService:
         is_meant = (request.instance, request.term) == (instance.config.id, instance.orders.term)
         if is_meant and isinstance(instance.life, Writer):
             await instance.life.step_down()
+
+    async def list_logs(self, request: pb.ListLogsRequest) -> pb.ListLogsReply:
+        files = await asyncio.to_thread(list_logs, self._instance.config.dir)
+        return pb.ListLogsReply(file=[pb.ListLogsReply.File(**each._asdict()) for each in files])
+
+    async def read_log(self, request: pb.ReadLogRequest) -> pb.ReadLogReply:
+        folder, offset = self._instance.config.dir, request.offset if request.HasField("offset") else None
+        portion = await asyncio.to_thread(read_log, folder, request.name, offset, request.lines)
+        return pb.ReadLogReply(**portion._asdict())
 
     def _report(self) -> pb.StatusReply:
         instance = self._instance

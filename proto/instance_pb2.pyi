@@ -54,6 +54,10 @@ class AttendRequest(_message.Message):
     INSTANCE_FIELD_NUMBER: _builtins.int
     WRITER_SERVES_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
+    SIBLING_FIELD_NUMBER: _builtins.int
+    REACHED_AT_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """grows with each new writer: orders of an older term are ignored"""
     writer: _builtins.str
@@ -73,11 +77,23 @@ class AttendRequest(_message.Message):
     """the one that these orders are for: its address may have belonged to another one before"""
     writer_serves: _builtins.bool
     """the writer answers clients, so readers must receive its changes"""
+    restarts: _builtins.int
+    """when this number grows, the instance starts its engine again, in the same role"""
     @_builtins.property
     def database(self) -> Global___Database: ...
     @_builtins.property
     def group(self) -> Global___GroupOrders:
         """only for a member of a writer group: then `writer` is the instance itself"""
+
+    @_builtins.property
+    def options(self) -> Global___Options: ...
+    @_builtins.property
+    def sibling(self) -> _containers.RepeatedCompositeFieldContainer[Global___Sibling]:
+        """all instances of the cluster, this one too"""
+
+    @_builtins.property
+    def reached_at(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """HOST:PORT of each endpoint and instance of the cluster: an IAM token must name one"""
 
     def __init__(
         self,
@@ -94,14 +110,232 @@ class AttendRequest(_message.Message):
         instance: _builtins.str = ...,
         writer_serves: _builtins.bool = ...,
         group: Global___GroupOrders | None = ...,
+        options: Global___Options | None = ...,
+        restarts: _builtins.int = ...,
+        sibling: _abc.Iterable[Global___Sibling] | None = ...,
+        reached_at: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "group", b"group"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "group", b"group", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "renews", b"renews", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AttendRequest: _TypeAlias = AttendRequest  # noqa: Y015
+
+@_typing.final
+class Options(_message.Message):
+    """volume/options.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Admin(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        USER_FIELD_NUMBER: _builtins.int
+        DATABASE_FIELD_NUMBER: _builtins.int
+        VERIFIER_FIELD_NUMBER: _builtins.int
+        user: _builtins.str
+        database: _builtins.str
+        verifier: _builtins.str
+        def __init__(
+            self,
+            *,
+            user: _builtins.str = ...,
+            database: _builtins.str = ...,
+            verifier: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "user", b"user", "verifier", b"verifier"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class SettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    ADMIN_FIELD_NUMBER: _builtins.int
+    TOKENS_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    tokens: _builtins.bool
+    @_builtins.property
+    def settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def admin(self) -> Global___Options.Admin: ...
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        admin: Global___Options.Admin | None = ...,
+        tokens: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["admin", b"admin"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin", b"admin", "settings", b"settings", "tokens", b"tokens", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Options: _TypeAlias = Options  # noqa: Y015
+
+@_typing.final
+class Sibling(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    host: _builtins.str
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        host: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Sibling: _TypeAlias = Sibling  # noqa: Y015
+
+@_typing.final
+class ListLogsRequest(_message.Message):
+    """The engine's log files on this instance."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListLogsRequest: _TypeAlias = ListLogsRequest  # noqa: Y015
+
+@_typing.final
+class ListLogsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class File(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NAME_FIELD_NUMBER: _builtins.int
+        SIZE_BYTES_FIELD_NUMBER: _builtins.int
+        WRITTEN_S_FIELD_NUMBER: _builtins.int
+        name: _builtins.str
+        size_bytes: _builtins.int
+        written_s: _builtins.float
+        """seconds since 1970"""
+        def __init__(
+            self,
+            *,
+            name: _builtins.str = ...,
+            size_bytes: _builtins.int = ...,
+            written_s: _builtins.float = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "size_bytes", b"size_bytes", "written_s", b"written_s"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    FILE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def file(self) -> _containers.RepeatedCompositeFieldContainer[Global___ListLogsReply.File]: ...
+    def __init__(
+        self,
+        *,
+        file: _abc.Iterable[Global___ListLogsReply.File] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file", b"file"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListLogsReply: _TypeAlias = ListLogsReply  # noqa: Y015
+
+@_typing.final
+class ReadLogRequest(_message.Message):
+    """An answer has at most 1 MiB. An unknown name is an InvalidRequest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    LINES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    offset: _builtins.int
+    """in bytes; without it, the last lines"""
+    lines: _builtins.int
+    """at most; 0: as many as fit"""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        offset: _builtins.int | None = ...,
+        lines: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "offset", b"offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "lines", b"lines", "name", b"name", "offset", b"offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
+    _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
+
+Global___ReadLogRequest: _TypeAlias = ReadLogRequest  # noqa: Y015
+
+@_typing.final
+class ReadLogReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TEXT_FIELD_NUMBER: _builtins.int
+    NEXT_OFFSET_FIELD_NUMBER: _builtins.int
+    HAS_MORE_FIELD_NUMBER: _builtins.int
+    text: _builtins.str
+    next_offset: _builtins.int
+    has_more: _builtins.bool
+    def __init__(
+        self,
+        *,
+        text: _builtins.str = ...,
+        next_offset: _builtins.int = ...,
+        has_more: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_more", b"has_more", "next_offset", b"next_offset", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadLogReply: _TypeAlias = ReadLogReply  # noqa: Y015
 
 @_typing.final
 class GroupOrders(_message.Message):
@@ -638,6 +872,10 @@ class StatusReply(_message.Message):
     LOCAL_CACHE_FIELD_NUMBER: _builtins.int
     FOLLOWS_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int
+    OPTIONS_VERSION_FIELD_NUMBER: _builtins.int
+    NEEDS_RESTART_FIELD_NUMBER: _builtins.int
+    OPTIONS_PROBLEM_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first orders"""
@@ -651,7 +889,7 @@ class StatusReply(_message.Message):
     wal_bytes: _builtins.int
     """WAL since the last checkpoint: what a crash would have to replay"""
     version: _builtins.int
-    """grows when `role`, `state` or `serves` changes; other fields change without it"""
+    """grows when `role`, `state`, `serves` or one of the last four fields changes; other fields change without it"""
     serves: _builtins.bool
     """clients are answered"""
     term: _builtins.int
@@ -679,6 +917,12 @@ class StatusReply(_message.Message):
     """of a reader: why it began again the last time that it did not follow"""
     follows: _builtins.bool
     """of a writer: it repeats the log of another region, and answers only reads"""
+    options_version: _builtins.int
+    """clients can rely on these options, but for the next two fields"""
+    options_problem: _builtins.str
+    """what the engine did not take, and why"""
+    restarts: _builtins.int
+    """of the orders under which the engine that serves has started"""
     @_builtins.property
     def node(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeSeen]: ...
     @_builtins.property
@@ -692,6 +936,10 @@ class StatusReply(_message.Message):
     @_builtins.property
     def member(self) -> Global___MemberStatus:
         """only in a writer group"""
+
+    @_builtins.property
+    def needs_restart(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """settings that wait for the next start of the engine"""
 
     def __init__(
         self,
@@ -725,10 +973,14 @@ class StatusReply(_message.Message):
         local_cache: Global___LocalCacheStatus | None = ...,
         follows: _builtins.bool = ...,
         member: Global___MemberStatus | None = ...,
+        options_version: _builtins.int = ...,
+        needs_restart: _abc.Iterable[_builtins.str] | None = ...,
+        options_problem: _builtins.str = ...,
+        restarts: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "node", b"node", "private_bytes", b"private_bytes", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

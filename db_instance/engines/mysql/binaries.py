@@ -15,8 +15,9 @@ from typing import Final
 
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
-from db_instance.engines.mysql.settings import normal, options, refused, with_defaults
+from db_instance.engines.mysql.settings import options, with_defaults
 from db_instance.engines.programs import MYSQL
+from volume.mysql_settings import normal, refused
 
 _OLDEST: Final = (8, 4)
 _TIMEOUT_S: Final = 30.0

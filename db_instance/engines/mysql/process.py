@@ -13,11 +13,12 @@ from db_instance.engines.engine import Ended, EngineError, Place, buffer_mib
 from db_instance.engines.listening import until_free
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
-from db_instance.engines.mysql.settings import FILES, FIXED, GATE, PLACES, options, with_defaults
+from db_instance.engines.mysql.settings import GATE, PLACES, options, with_defaults
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.process import EngineProcess
 from runtime.clock import Clock
 from runtime.memory import usable_bytes
+from volume.mysql_settings import FILES, FIXED
 
 _POLL_S: Final = 0.01
 _REFUSED_S: Final = 10.0

@@ -14,11 +14,12 @@ from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import SqlError, root_session
-from db_instance.engines.mysql.settings import FOLLOWER, OF_COPY, READER, normal
+from db_instance.engines.mysql.settings import FOLLOWER, OF_COPY, READER
 from db_instance.engines.mysql.shipping import FOLLOWING, BinlogShipping, executed_by
 from runtime.clock import Clock
 from volume.database import Login
 from volume.limits import MIB, READER_SILENCE_S
+from volume.mysql_settings import normal
 
 _IDENTITY: Final = "identity"
 """A file on the volume: the numbers of the cluster and of its history under which the server's UUID was chosen."""

@@ -16,8 +16,8 @@ from typing import Final
 
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
-from db_instance.engines.postgres.settings import refused
 from db_instance.engines.programs import POSTGRES
+from volume.postgres_settings import refused
 
 _OLDEST_MAJOR: Final = 15
 _TIMEOUT_S: Final = 30.0

@@ -8,14 +8,9 @@ from typing import Final
 from db_instance.engines.engine import buffer_mib
 from db_instance.engines.local_folder import LocalFolder
 from db_instance.engines.paths import DATA, LOCAL
-from db_instance.engines.postgres.settings import (
-    DEFAULTS,
-    FILES,
-    HOLD_FILE,
-    configuration,
-    options,
-)
+from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, configuration, options
 from runtime.memory import usable_bytes
+from volume.postgres_settings import FILES
 
 _ACCESS: Final = """\
 local   all,replication all              trust

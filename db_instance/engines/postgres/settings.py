@@ -14,27 +14,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-FIXED: Final[Mapping[str, str]] = {
-    "fsync": "on",
-    # The instance starts PostgreSQL again, after it has made all files durable.
-    "restart_after_crash": "off",
-    # The instance does that before every start, so recovery need not sync each file.
-    "recovery_init_sync_method": "syncfs",
-    # The log goes to the instance's local disk, not to the volume.
-    "logging_collector": "off",
-    # After a crash, the server starts as a standby, repeats all of its WAL, and is promoted (start.py).
-    # Until then, no client may read, and nothing may end the recovery.
-    "hot_standby": "off",
-    "wal_retrieve_retry_interval": "5ms",
-    "primary_conninfo": "",
-    "restore_command": "",
-    "recovery_target": "",
-    "recovery_target_lsn": "",
-    "recovery_target_name": "",
-    "recovery_target_time": "",
-    "recovery_target_timeline": "latest",
-    "recovery_target_xid": "",
-}
+from volume.postgres_settings import FIXED
 
 WRITER: Final[Mapping[str, str]] = {
     **FIXED,
@@ -67,18 +47,6 @@ FOLLOWER: Final[Mapping[str, str]] = {**READER, "fsync": "on", "wal_retrieve_ret
 HOLD_FILE: Final = "hold.conf"
 """In LOCAL: the setting that lets commits wait for another region."""
 
-_INSTANCE: Final = frozenset(
-    (
-        "config_file",
-        "data_directory",
-        "external_pid_file",
-        "listen_addresses",
-        "port",
-        "unix_socket_directories",
-    )
-)
-"""Settings for which each instance has its own value."""
-
 DEFAULTS: Final[Mapping[str, str]] = {
     # A block reaches the volume whole or not at all, so WAL needs no copies of whole pages.
     "full_page_writes": "off",
@@ -101,30 +69,6 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "wal_decode_buffer_size": "8MB",
     "log_line_prefix": "%m [%p] %q%u@%d ",
 }
-
-
-FILES: Final = frozenset(
-    (
-        "hba_file",
-        "ident_file",
-        "ssl_ca_file",
-        "ssl_cert_file",
-        "ssl_crl_file",
-        "ssl_dh_params_file",
-        "ssl_key_file",
-    )
-)
-"""Settings that name a file of the user. PostgreSQL gets a copy, because its own user may not enter the file's folder."""
-
-
-def refused(name: str) -> str | None:
-    """Why a user may not change this setting with --set; None if it is allowed."""
-    known = name.lower()
-    if known in FIXED:
-        return f"the volume relies on {name}={FIXED[known] or 'nothing'}"
-    if known in _INSTANCE:
-        return "each instance has its own"
-    return None
 
 
 def implied(chosen: Mapping[str, str], altered: str) -> dict[str, str]:

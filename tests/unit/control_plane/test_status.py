@@ -136,6 +136,8 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
             "stands_by",
             "follows",
             "fell_behind",
+            "needs_restart",
+            "options_problem",
         ),
         "local_cache",
         "member",

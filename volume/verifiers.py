@@ -1,0 +1,60 @@
+"""What each engine stores to check a password. So the control plane and the instances never keep the password itself."""
+
+import hashlib
+import hmac
+from base64 import b64encode
+from itertools import cycle, islice
+from typing import Final
+
+from volume.database import EngineName
+
+SALT_BYTES: Final = 15
+"""In Base64 these are the 20 characters that MySQL demands."""
+
+_SCRAM_ROUNDS: Final = 4096
+_CRYPT_ROUNDS: Final = 5000
+_CRYPT_DIGITS: Final = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+
+
+def verifier_of(engine: EngineName, password: str, salt: bytes) -> str:
+    """`password`: printable ASCII. `salt`: SALT_BYTES random bytes. Takes a few milliseconds."""
+    assert len(salt) == SALT_BYTES
+    if engine is EngineName.MYSQL:
+        return f"$A$005${_base64(salt)}{_crypt_text(_sha256_crypt(password.encode(), b64encode(salt)))}"
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, _SCRAM_ROUNDS)
+    stored = _sha256(hmac.digest(salted, b"Client Key", "sha256"))
+    server = hmac.digest(salted, b"Server Key", "sha256")
+    return f"SCRAM-SHA-256${_SCRAM_ROUNDS}:{_base64(salt)}${_base64(stored)}:{_base64(server)}"
+
+
+def _sha256_crypt(password: bytes, salt: bytes) -> bytes:
+    """Drepper's SHA-crypt, as caching_sha2_password uses it. Libraries refuse MySQL's salt, which is longer than 16 bytes."""
+    size = len(password)
+    other = _sha256(password + salt + password)
+    by_bits = b"".join(other if bit == "1" else password for bit in reversed(f"{size:b}"))
+    digest = _sha256(password + salt + _repeated(other, size) + by_bits)
+    key = _repeated(_sha256(password * size), size)
+    spice = _repeated(_sha256(salt * (16 + digest[0])), len(salt))
+    for turn in range(_CRYPT_ROUNDS):
+        first, last = (key, digest) if turn % 2 else (digest, key)
+        digest = _sha256(first + spice * (turn % 3 != 0) + key * (turn % 7 != 0) + last)
+    return digest
+
+
+def _crypt_text(digest: bytes) -> str:
+    """SHA-crypt's own Base64, which shuffles the bytes."""
+    groups = [[digest[(21 * group + step) % 30] for step in (0, 10, 20)] for group in range(10)]
+    numbers = [int.from_bytes(bytes(each), "big") for each in (*groups, [digest[31], digest[30]])]
+    return "".join(_CRYPT_DIGITS[number >> shift & 63] for number in numbers for shift in (0, 6, 12, 18))[:43]
+
+
+def _repeated(data: bytes, size: int) -> bytes:
+    return bytes(islice(cycle(data), size))
+
+
+def _sha256(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()
+
+
+def _base64(data: bytes) -> str:
+    return b64encode(data).decode()
