@@ -69,7 +69,7 @@ mysql: $(VENV)/ready
 	@$(BIN)/python -c 'from sixfold.engines import *; fetch(EngineName.MYSQL)'
 
 test: $(VENV)/dev-ready mysql ## unit tests, simulation seeds, and real clusters on loopback
-	@$(BIN)/python -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile
+	@$(BIN)/python -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --ignore tests/aws
 
 test-long: $(VENV)/dev-ready mysql ## the tests that take too long for `make test`
 	@$(BIN)/python -m pytest -m long $(ARGS)

@@ -26,8 +26,8 @@ from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
-FORMAT: Final = 4
-"""Format 3 knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
+FORMAT: Final = 5
+"""Format 4 has no api process. Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
 
 AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: the first cluster comes from a backup."""
@@ -36,6 +36,7 @@ MODULES: Final = {
     "control": "control_plane",
     "storage": "storage_node",
     "endpoints": "endpoints",
+    "api": "api",
     "instance": "db_instance",
 }
 """The module of each role. A cluster's processes are listed in this order."""
@@ -167,7 +168,7 @@ class ClusterSpec:
         """Raises LocalClusterError unless the text is what `to_json` writes."""
         try:
             found = json.loads(text)
-            if found["format"] not in (2, 3, FORMAT):
+            if found["format"] not in (2, 3, 4, FORMAT):
                 raise LocalClusterError(
                     f"this cluster was made by another release (format {found['format']}, known is {FORMAT}):"
                     " choose another folder with --dir"
@@ -272,6 +273,8 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
     words += ["--dir", str(folder.data_dir(process.id))]
     if process.role == "endpoints":
         return [*words, "--control", spec.control.address, *process.options]
+    if process.role == "api":
+        return [*words, "--listen", process.address, "--control", spec.control.address, *process.options]
     words += ["--listen", process.address, "--metrics", process.metrics]
     match process.role:
         case "storage":

@@ -5,6 +5,7 @@
 127.0.0.1   base + 2..9      endpoints that users add                5442..5449
 127.0.0.1   base + 10        control plane                           5450
 127.0.0.1   base + 11..16    storage nodes s1..s6                    5451..5456
+127.0.0.1   base + 17        API and console                         5457
 127.0.0.1   base + 21..29    several writers, among themselves       5461..5469
 127.0.0.1   base + 30..36    metrics: 20 above the address           5470..5476
 127.0.0.1   base + 41 on     storage nodes that were added: the next two free ports after all others
@@ -58,7 +59,14 @@ def cluster_spec(
         ProcessSpec("endpoints", "endpoints", "", f"{HOST}:{base_port + 1}", metrics=""),
     )
     spec = ClusterSpec("main", segment_size, base_port, f"{HOST}:{base_port}", processes, engine=engine)
-    return with_readers(spec, 0)
+    return with_api(with_readers(spec, 0))
+
+
+def with_api(spec: ClusterSpec, address: str | None = None) -> ClusterSpec:
+    """The same cluster with an api process, which clusters of earlier releases lack. None keeps its address."""
+    usual = ProcessSpec("api", "api", "", f"{HOST}:{spec.base_port + 17}", metrics="")
+    before = next(iter(spec.of_role("api")), usual)
+    return spec.without(before.id).with_process(replace(before, address=address or before.address))
 
 
 def with_readers(spec: ClusterSpec, readers: int) -> ClusterSpec:

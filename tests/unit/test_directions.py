@@ -18,6 +18,7 @@ _PACKAGES: Final = (
     "db_instance",
     "endpoints",
     "control_plane",
+    "api",
     "launcher",
     "sixfold",
 )
@@ -88,7 +89,7 @@ PROTO_EDGES: Final = {
     "runtime/socket_transport.py",
     "runtime/storage_messages.py",
 }
-"""Where messages of proto/ are made or translated, besides clients/ and the command line, which prints them."""
+"""Where messages of proto/ are made or translated, besides clients/, the API and the command line, which show them."""
 
 MAY_IMPORT: Final = {
     "volume": set[str](),
@@ -99,6 +100,7 @@ MAY_IMPORT: Final = {
     "volume_client": {"volume", "runtime", "proto", "clients"},
     "db_instance": {"volume", "volume_client", "runtime", "proto", "clients"},
     "endpoints": {"volume", "runtime", "proto", "clients"},
+    "api": {"volume", "runtime", "proto", "clients"},
     "launcher": {"volume", "runtime", "proto", "clients"},
     "control_plane": {"archive", "volume", "runtime", "proto", "clients", "launcher"},
     "sixfold": {"archive", "volume", "runtime", "proto", "clients", "launcher", "control_plane", "endpoints"},
@@ -205,7 +207,7 @@ def test_services_meet_only_in_proto(file: str) -> None:
 
 @pytest.mark.parametrize("file", _FILES)
 def test_generated_code_is_touched_only_at_the_edges(file: str) -> None:
-    if file in PROTO_EDGES or file.startswith(("clients/", "sixfold/")):
+    if file in PROTO_EDGES or file.startswith(("clients/", "sixfold/", "api/")):
         return
     for line, name in _imports(file):
         assert name.split(".")[0] != "proto", (

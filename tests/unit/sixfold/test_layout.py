@@ -27,6 +27,7 @@ def test_the_default_ports_are_the_documented_ones() -> None:
         "s5": "5455",
         "s6": "5456",
         "endpoints": "5441",
+        "api": "5457",
         "db1": "5460",
     }
     assert spec.endpoint == "127.0.0.1:5440"
@@ -40,6 +41,7 @@ def test_the_default_ports_are_the_documented_ones() -> None:
         "s5": "5475",
         "s6": "5476",
         "endpoints": "",
+        "api": "",
         "db1": "5480",
     }
 
@@ -55,6 +57,7 @@ def test_two_storage_nodes_in_each_zone_and_the_writer_in_the_first() -> None:
         "s5": "az3",
         "s6": "az3",
         "endpoints": "",
+        "api": "",
         "db1": "az1",
     }
 
@@ -62,7 +65,7 @@ def test_two_storage_nodes_in_each_zone_and_the_writer_in_the_first() -> None:
 @pytest.mark.parametrize("base", [1024, BASE_PORT, BASE_PORT_MAX])
 def test_every_address_is_one_of_its_own(base: int) -> None:
     found = [address for address, _, _ in listeners(cluster_spec(base))]
-    assert len(found) == len(set(found)) == 19
+    assert len(found) == len(set(found)) == 20
     assert all(base <= int(address.rpartition(":")[2]) <= 65535 for address in found)
 
 

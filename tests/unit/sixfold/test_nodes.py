@@ -70,7 +70,7 @@ def test_a_node_is_written_down_told_and_waited_for(
     assert control.told == [("add_node", "s7", "az2", added.address)]
     assert capsys.readouterr().out == f"s7 runs in az2 at {added.address}: segments may be placed on it.\n"
     order = [each.id for each in folder.load().processes]
-    assert order == ["control", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "endpoints", "db1"]
+    assert order == ["control", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "endpoints", "api", "db1"]
 
 
 def test_a_node_that_does_not_start_fails_the_command(

@@ -1,0 +1,69 @@
+"""`python -m api`: the process that answers AWS's tools and serves the console.
+
+It loads its libraries when the first client connects. So a cluster that does not use it pays almost nothing.
+"""
+
+import argparse
+import asyncio
+import socket
+import sys
+from pathlib import Path
+
+from runtime import events
+from runtime.addresses import address_argument, host_and_port
+from runtime.aws_signature import KEY_FILE, KeyPair, ensure_key_pair, read_key_pair
+from runtime.lifecycle import run
+from runtime.socket_transport import SocketTransport
+
+
+async def serve(
+    listener: socket.socket, control: str, folder: Path, keys: KeyPair, stopping: asyncio.Event
+) -> int:
+    await _until_first_client(listener, stopping)
+    if stopping.is_set():
+        return 0
+    from api.plane import Plane
+    from api.web_server import serve_until
+
+    transport = SocketTransport()
+    await serve_until(stopping, listener, Plane(transport, control, folder), keys)
+    await transport.close()
+    return 0
+
+
+async def _until_first_client(listener: socket.socket, stopping: asyncio.Event) -> None:
+    loop, woken = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(listener.fileno(), woken.set)
+    waiting = asyncio.create_task(stopping.wait())
+    waiting.add_done_callback(lambda _: woken.set())
+    await woken.wait()
+    waiting.cancel()
+    loop.remove_reader(listener.fileno())
+
+
+def _listen(address: str) -> socket.socket:
+    host, port = host_and_port(address)
+    return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m api", description="A Sixfold cluster's API and console.")
+    parser.add_argument("--id", required=True)
+    parser.add_argument("--dir", required=True, type=Path, help="folder of its key pair and its log")
+    parser.add_argument("--listen", required=True, type=address_argument, metavar="HOST:PORT")
+    parser.add_argument(
+        "--control", required=True, type=address_argument, metavar="HOST:PORT", help="the control plane"
+    )
+    found = parser.parse_args()
+    events.configure(found.dir / "log" / f"{found.id}.log")
+    try:
+        ensure_key_pair(found.dir / KEY_FILE)
+        keys, listener = read_key_pair(found.dir / KEY_FILE), _listen(found.listen)
+    except (OSError, ValueError) as error:
+        print(f"sixfold: {error}", file=sys.stderr)
+        return 1
+    return run(lambda stopping: serve(listener, found.control, found.dir, keys, stopping))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,39 @@
+"""Names and ARNs. There is one account, and one store for all regions."""
+
+import re
+from typing import Final
+
+from api.errors import invalid
+from runtime.aws_signature import REGION
+
+ACCOUNT: Final = "000000000000"
+
+_IDENTIFIER: Final = re.compile(r"[a-z](-?[a-z0-9])*")
+
+
+def arn(kind: str, name: str, service: str = "rds") -> str:
+    """`kind`: "cluster", "db", "cluster-snapshot", "cluster-endpoint", "cluster-pg", "pg", "subgrp", ..."""
+    return f"arn:aws:{service}:{'' if kind == 'global-cluster' else REGION}:{ACCOUNT}:{kind}:{name}"
+
+
+def kind_and_name(text: str) -> tuple[str, str]:
+    """Of an ARN, whatever its region and account are."""
+    parts = text.split(":", 6)
+    if len(parts) != 7 or parts[0] != "arn":
+        raise invalid(f"{text!r} is no ARN such as {arn('cluster', 'main')}")
+    return parts[5], parts[6].lower()
+
+
+def name_in(identifier: str) -> str:
+    """The name that a name or an ARN stands for. RDS ignores case."""
+    return kind_and_name(identifier)[1] if identifier.startswith("arn:") else identifier.lower()
+
+
+def new_name(identifier: str, length_max: int = 63) -> str:
+    """Check the name of something new by the rules of RDS, and return it in lower case."""
+    if len(identifier) > length_max or not _IDENTIFIER.fullmatch(identifier.lower()):
+        raise invalid(
+            f"{identifier!r} is no valid identifier: use up to {length_max} letters, digits and single hyphens,"
+            " begin with a letter, and do not end with a hyphen"
+        )
+    return identifier.lower()

@@ -1,0 +1,39 @@
+"""The errors that clients of the API get."""
+
+from volume.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    LsnCollected,
+    PeerUnavailable,
+    QuorumLost,
+    VolumeBusy,
+    VolumeError,
+)
+
+
+class ApiError(Exception):
+    """`code` is AWS's, as on the wire. The message says what to do, and contains no secret."""
+
+    def __init__(self, code: str, message: str, status: int = 400) -> None:
+        super().__init__(message)
+        self.code = code
+        self.message = message
+        self.status = status
+
+
+def invalid(message: str) -> ApiError:
+    return ApiError("InvalidParameterValue", message)
+
+
+def from_plane(error: VolumeError) -> ApiError:
+    """What a client gets for an error of the control plane. AWS's clients try again after a status of 500 or more."""
+    match error:
+        case InvalidRequest():
+            return invalid(str(error))
+        case LsnCollected():
+            return ApiError("InvalidRestoreFault", f"that time is before the kept history: {error}")
+        case PeerUnavailable() | DeadlineExceeded():
+            return ApiError("ServiceUnavailable", f"the control plane does not answer: {error}", 503)
+        case VolumeBusy() | QuorumLost():
+            return ApiError("ServiceUnavailable", str(error), 503)
+    return ApiError("InternalFailure", str(error), 500)

@@ -1,0 +1,69 @@
+"""All clusters, snapshots, instances and records at one moment. Most operations begin with `look`."""
+
+from dataclasses import dataclass
+
+from api.arns import arn, name_in
+from api.errors import ApiError
+from api.plane import Plane
+from api.records import Kept, get_records
+from proto import clusters_pb2 as pb
+
+
+@dataclass(frozen=True, slots=True)
+class Estate:
+    """Its methods take a name or an ARN, and raise the error that RDS has for a missing thing."""
+
+    clusters: dict[str, pb.Cluster]
+    snapshots: dict[str, pb.Cluster]
+    records: dict[str, Kept]
+
+    @property
+    def instances(self) -> dict[str, tuple[pb.Cluster, pb.Instance]]:
+        return {each.name: (cluster, each) for cluster in self.clusters.values() for each in cluster.instance}
+
+    def cluster(self, identifier: str) -> pb.Cluster:
+        if (name := name_in(identifier)) not in self.clusters:
+            raise ApiError("DBClusterNotFoundFault", f"DBCluster {name} not found.")
+        return self.clusters[name]
+
+    def snapshot(self, identifier: str) -> pb.Cluster:
+        if (name := name_in(identifier)) not in self.snapshots:
+            raise ApiError("DBClusterSnapshotNotFoundFault", f"DBClusterSnapshot {name} not found.")
+        return self.snapshots[name]
+
+    def instance(self, identifier: str) -> tuple[pb.Cluster, pb.Instance]:
+        if (name := name_in(identifier)) not in self.instances:
+            raise ApiError("DBInstanceNotFound", f"DBInstance {name} not found.")
+        return self.instances[name]
+
+    def record(self, kind: str, name: str) -> Kept:
+        """An empty record if there is none: the command line makes none. `kind` is that of the ARN."""
+        key = arn(kind, name)
+        if key in self.records:
+            return self.records[key]
+        if kind == "db" and name in self.instances:
+            return Kept(key, cluster=self.instances[name][0].name, instance=name)
+        return Kept(key, cluster=name if kind in ("cluster", "cluster-snapshot") else "")
+
+    def records_of(self, kind: str) -> dict[str, Kept]:
+        """By name."""
+        prefix = arn(kind, "")
+        return {
+            key.removeprefix(prefix): each for key, each in self.records.items() if key.startswith(prefix)
+        }
+
+    def check_free(self, name: str, code: str = "DBClusterAlreadyExistsFault") -> None:
+        """Clusters and snapshots share their names."""
+        if name in self.clusters or name in self.snapshots:
+            raise ApiError(
+                code, f"a {'cluster' if name in self.clusters else 'snapshot'} is called {name} already"
+            )
+
+
+async def look(plane: Plane) -> Estate:
+    found = (await plane.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster
+    return Estate(
+        {each.name: each for each in found if not each.is_snapshot},
+        {each.name: each for each in found if each.is_snapshot},
+        await get_records(plane, "arn:aws:rds:"),
+    )

@@ -1,0 +1,36 @@
+"""Filters and pages of the operations that describe things. Pure."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from api.arns import name_in
+from api.errors import invalid
+from api.records import Fields
+
+RECORDS_MIN: Final = 20
+RECORDS_MAX: Final = 100
+
+
+def filtered(given: Fields, items: Iterable[Fields], fields: Mapping[str, str]) -> list[Fields]:
+    """The items that pass all `Filters`. `fields`: the field that each filter compares. A value may be an ARN."""
+    found = list(items)
+    for each in given.get("Filters", []):
+        if each["Name"] not in fields:
+            raise invalid(f"there is no filter {each['Name']!r}; there are: {', '.join(fields) or 'none'}")
+        wanted = {name_in(value) for value in each["Values"]}
+        found = [item for item in found if str(item.get(fields[each["Name"]], "")).lower() in wanted]
+    return found
+
+
+def paged(given: Fields, name: str, items: Iterable[Fields], order: str | Callable[[Fields], str]) -> Fields:
+    """The answer with one page of the items in its field `name`.
+
+    `order` is a field, or a function, that gives each item a text of its own. The marker is the last item's text. So no item
+    is skipped if another one is deleted between two pages.
+    """
+    size = given.get("MaxRecords", RECORDS_MAX)
+    if not RECORDS_MIN <= size <= RECORDS_MAX:
+        raise invalid(f"MaxRecords must be from {RECORDS_MIN} to {RECORDS_MAX}")
+    key = order if callable(order) else lambda item: str(item[order])
+    rest = sorted((item for item in items if key(item) > given.get("Marker", "")), key=key)
+    return {name: rest[:size], "Marker": key(rest[size - 1]) if len(rest) > size else None}

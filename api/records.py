@@ -1,0 +1,52 @@
+"""What the API remembers about each ARN. The control plane keeps the records, and changes them with what they describe."""
+
+import json
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from api.plane import Plane
+from proto import clusters_pb2 as pb
+
+Fields = dict[str, Any]
+"""A request, an answer or a part of them, by AWS's names. Times are seconds since 1970."""
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """One record. It goes when its cluster, snapshot or instance goes."""
+
+    key: str
+    fields: Fields = field(default_factory=dict)
+    cluster: str = ""
+    instance: str = ""
+    version: int = 0
+    """0: the control plane does not have it."""
+
+    def with_fields(self, changes: Fields) -> "Kept":
+        return replace(self, fields=self.fields | changes)
+
+    def saved(self) -> pb.Record:
+        """For a request. The request fails if the record has changed since it was read."""
+        return self._record(json.dumps(self.fields))
+
+    def removed(self) -> pb.Record:
+        return self._record("")
+
+    def _record(self, text: str) -> pb.Record:
+        return pb.Record(
+            key=self.key, json=text, version=self.version, cluster=self.cluster, instance=self.instance
+        )
+
+
+async def get_records(plane: Plane, prefix: str) -> dict[str, Kept]:
+    """The records whose keys begin with the prefix, by key."""
+    reply = await plane.ask(pb.GetRecordsRequest(prefix=prefix), pb.GetRecordsReply)
+    return {
+        each.key: Kept(each.key, json.loads(each.json), each.cluster, each.instance, each.version)
+        for each in reply.record
+    }
+
+
+async def put_records(plane: Plane, *records: pb.Record) -> None:
+    """Change all of them, or none."""
+    await plane.ask(pb.PutRecordsRequest(record=records), pb.ChangeReply)

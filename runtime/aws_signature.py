@@ -1,0 +1,161 @@
+"""AWS's Signature Version 4: checks signed requests and database tokens against the cluster's key pair.
+
+The checks are pure. The key pair lives in a file of AWS's own format, so that AWS's tools can read it.
+"""
+
+import configparser
+import hashlib
+import hmac
+import re
+import secrets
+from base64 import b32encode
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+from urllib.parse import parse_qsl, quote
+
+from runtime.objects import write_privately
+
+ALGORITHM: Final = "AWS4-HMAC-SHA256"
+KEY_FILE: Final = "credentials"
+"""Its name in the folder of the api process."""
+
+REGION: Final = "us-west-2"
+"""Signatures may name any region. We propose this one: in us-east-1, version 1 of `aws` ignores AWS_ENDPOINT_URL."""
+
+SKEW_S_MAX: Final = 300
+TOKEN_S_MAX: Final = 900
+
+_AUTHORIZATION: Final = re.compile(
+    rf"{ALGORITHM} +Credential=([^, ]+), *SignedHeaders=([^, ]+), *Signature=([^, ]+)"
+)
+
+
+class BadSignature(Exception):
+    """`code` is AWS's name for the reason. The message contains no secret."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPair:
+    id: str
+    secret: str = field(repr=False)
+
+
+class Signed(NamedTuple):
+    """What a valid signature was made for."""
+
+    service: str
+    region: str
+
+
+def read_key_pair(path: Path) -> KeyPair:
+    """Raises OSError, or ValueError if the file is damaged."""
+    parser = configparser.ConfigParser(interpolation=None)
+    try:
+        parser.read_string(path.read_text())
+        found = KeyPair(parser["default"]["aws_access_key_id"], parser["default"]["aws_secret_access_key"])
+    except (configparser.Error, KeyError, UnicodeError):
+        found = KeyPair("", "")  # the parser's message may quote the secret
+    if not found.id or not found.secret:
+        raise ValueError(
+            f"{path} has no key pair in its section [default]: delete the file to get a new pair"
+        )
+    return found
+
+
+def ensure_key_pair(path: Path) -> None:
+    """Write a new key pair, unless the file exists. Raises OSError."""
+    if not path.exists():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        id, secret = "SIXF" + b32encode(secrets.token_bytes(10)).decode(), secrets.token_hex(20)
+        write_privately(
+            path, f"[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\n".encode()
+        )
+
+
+def check_request(
+    keys: KeyPair,
+    method: str,
+    path: str,
+    query: str,
+    headers: Iterable[tuple[str, str]],
+    body: bytes,
+    now_s: float,
+) -> Signed:
+    """`path` and `query` are still URL-encoded. Raises BadSignature."""
+    values: dict[str, list[str]] = {}
+    for name, value in headers:
+        values.setdefault(name.lower(), []).append(" ".join(value.split()))
+    sent = {name: ",".join(each) for name, each in values.items()}
+    match = _AUTHORIZATION.fullmatch(sent.get("authorization", ""))
+    if match is None or "host" not in match[2].split(";"):
+        raise BadSignature(
+            "IncompleteSignature", "the header Authorization is not one of Signature Version 4"
+        )
+    credential, names, signature = match.groups()
+    covered = {name: sent.get(name, "") for name in names.split(";")}
+    canonical = _canonical(method, path, parse_qsl(query, keep_blank_values=True), covered, body)
+    signed = _check(keys, credential, sent.get("x-amz-date", ""), canonical, signature)
+    _check_age(sent["x-amz-date"], SKEW_S_MAX, now_s)
+    return signed
+
+
+def check_token(keys: KeyPair, token: str, user: str, now_s: float) -> str:
+    """Check a token of `generate-db-auth-token`. Returns the HOST:PORT that it was made for. Raises BadSignature."""
+    address, _, query = token.partition("/?")
+    given = dict(parse_qsl(query, keep_blank_values=True))
+    signature, date = given.pop("X-Amz-Signature", ""), given.get("X-Amz-Date", "")
+    canonical = _canonical("GET", "/", given.items(), {"host": address}, b"")
+    signed = _check(keys, given.get("X-Amz-Credential", ""), date, canonical, signature)
+    expires = given.get("X-Amz-Expires", "")
+    if (signed.service, given.get("Action")) != ("rds-db", "connect") or not expires.isdecimal():
+        raise BadSignature("IncompleteSignature", "this is no token for a database")
+    if given.get("DBUser") != user:
+        raise BadSignature("AccessDenied", "the token was made for another user")
+    _check_age(date, min(int(expires), TOKEN_S_MAX), now_s)
+    return address
+
+
+def _canonical(
+    method: str, path: str, query: Iterable[tuple[str, str]], headers: dict[str, str], body: bytes
+) -> str:
+    pairs = sorted((quote(name, safe=""), quote(value, safe="")) for name, value in query)
+    lines = [method, quote(path), "&".join(f"{name}={value}" for name, value in pairs)]
+    lines += [f"{name}:{value}" for name, value in headers.items()]
+    return "\n".join([*lines, "", ";".join(headers), hashlib.sha256(body).hexdigest()])
+
+
+def _check(keys: KeyPair, credential: str, date: str, canonical: str, signature: str) -> Signed:
+    id, *scope = credential.split("/")
+    if len(scope) != 4 or not date or scope[0] != date[:8]:
+        raise BadSignature("IncompleteSignature", "the signature lacks its scope or its date")
+    if id != keys.id:
+        raise BadSignature(
+            "InvalidClientTokenId",
+            "this access key is not the cluster's: `sixfold up` prints where the key pair is",
+        )
+    key = f"AWS4{keys.secret}".encode()
+    text = "\n".join([ALGORITHM, date, "/".join(scope), hashlib.sha256(canonical.encode()).hexdigest()])
+    for part in (*scope, text):
+        key = hmac.digest(key, part.encode(), "sha256")
+    if not hmac.compare_digest(key.hex().encode(), signature.encode()):
+        raise BadSignature("SignatureDoesNotMatch", "the signature does not match: check the secret key")
+    return Signed(service=scope[2], region=scope[1])
+
+
+def _check_age(date: str, valid_s: int, now_s: float) -> None:
+    try:
+        age_s = now_s - datetime.strptime(date, "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC).timestamp()
+    except ValueError:
+        raise BadSignature("IncompleteSignature", "X-Amz-Date is not like 20260131T120000Z") from None
+    if not -SKEW_S_MAX <= age_s <= valid_s:
+        raise BadSignature(
+            "RequestExpired",
+            f"the signature of {date} is valid for {valid_s} s: sign again, and check the clock",
+        )

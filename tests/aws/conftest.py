@@ -1,0 +1,30 @@
+"""One real cluster for all tests of this folder, and AWS's clients for it. Each test uses names of its own."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from tests.aws.aws_tools import client_of
+from tests.cluster.real_cluster import Cluster
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    made = Cluster(tmp_path_factory.mktemp("aws"))
+    try:
+        made.up()
+        yield made
+    finally:
+        made.down()
+
+
+@pytest.fixture(scope="session")
+def aws(cluster: Cluster) -> Callable[..., Any]:
+    """Makes a boto3 client: aws("rds-data")."""
+    return lambda service, **options: client_of(cluster, service, **options)
+
+
+@pytest.fixture(scope="session")
+def rds(aws: Callable[..., Any]) -> Any:
+    return aws("rds")
