@@ -96,7 +96,7 @@ class Attendance:
                 await self._clock.sleep(_AGAIN_S)
             else:
                 known = report.version
-                is_idle = report.serves and not report.connections and report == seen.report
+                is_idle = report.serves and not report.connections and _says_the_same(report, seen.report)
                 wait_s = IDLE_WAIT_S if is_idle else WAIT_S
                 self._observer.note_instance(instance.id, report)
                 self._note(instance.id, Attended(report, self._clock.monotonic(), is_idle=is_idle))
@@ -105,6 +105,17 @@ class Attendance:
         before, self.seen[id] = self.seen[id], now
         if _essence(before) != _essence(now):
             self._on_change()
+
+
+def _says_the_same(report: InstanceReport, before: InstanceReport | None) -> bool:
+    """The counts are left out: time passes in an idle instance, too."""
+    if before is None:
+        return False
+    updated = InstanceReport()
+    updated.CopyFrom(before)
+    if report.HasField("counts"):
+        updated.counts.CopyFrom(report.counts)
+    return updated == report
 
 
 def _essence(seen: Attended) -> tuple[str, int, bool]:

@@ -24,6 +24,8 @@ from control_plane.joined_machines import JoinedMachines
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.meter import UsageMeter
+from control_plane.meter_edge import MeterEdge
 from control_plane.observer import Observer
 from control_plane.own_machine import OwnMachine, endpoints_of
 from control_plane.region_edge import RegionEdge
@@ -82,6 +84,8 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     region_edge = RegionEdge(regions, metadata, transport, clock)
     await region_edge.start(config.dir)
     registry.register(RegionMetrics(regions, clock))
+    meter = UsageMeter(metadata, observer, clock)
+    registry.register(meter_edge := MeterEdge(meter))
     control = ControlServer(
         own,
         cluster,
@@ -98,12 +102,14 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     # Keys that may only read must not replace those of a backup to the same place.
     restore_keys = Keyring(config.dir / "restore")
     restores = Restores(metadata, agents, observer, restore_keys, clock, dice, clusters.adopt_restored)
-    server = await transport.serve(config.listen, RestoreEdge(restores).beside(control.handlers()))
+    server = await transport.serve(
+        config.listen, RestoreEdge(restores).beside(meter_edge.beside(control.handlers()))
+    )
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
     await regions.meet_all()
     supervising = asyncio.gather(
-        regions.run(), supervisor.run(), clusters.run(), restores.run(), backups.run()
+        regions.run(), supervisor.run(), clusters.run(), restores.run(), backups.run(), meter.run()
     )
     try:
         return await _until_stopped(supervising, stop)

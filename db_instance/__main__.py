@@ -18,6 +18,7 @@ from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
+from runtime.processor_time import family_cpu_s
 from runtime.socket_transport import SocketTransport
 from volume_client.local.files import CacheFolder
 
@@ -35,7 +36,14 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
             await asyncio.sleep(_LOOK_S)
         cache_files = CacheFolder(config.dir / "cache")
         instance = DbInstance(
-            config, transport, RealClock(), random.Random(), kind_of(config.engine), Mount, cache_files
+            config,
+            transport,
+            RealClock(),
+            random.Random(),
+            kind_of(config.engine),
+            Mount,
+            cache_files,
+            family_cpu_s,
         )
         server = await transport.serve(config.listen, InstanceService(instance).handlers())
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))

@@ -10,7 +10,7 @@ ends, and the next one begins in the same process.
 
 import asyncio
 import random
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from db_instance.config import InstanceConfig
@@ -22,6 +22,7 @@ from db_instance.mount.mounting import CannotMount
 from db_instance.orders import Orders, Role
 from db_instance.reader import Reader
 from db_instance.served_files import NewMount
+from db_instance.tally import Tally
 from db_instance.tasks import until_first_ends
 from db_instance.writer import Writer
 from runtime.clock import Clock
@@ -42,9 +43,11 @@ class DbInstance:
         kind: Kind[Any],
         new_mount: NewMount,
         cache_files: CacheFiles,
+        cpu_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.config = config
         self.local_cache = LocalCache(cache_files, config.local_cache_bytes)
+        self.tally = Tally(clock, cpu_s)
         self.orders = Orders()
         """The newest ones."""
         self.life: Life | None = None
@@ -68,6 +71,7 @@ class DbInstance:
             new_mount,
             lease,
             self.local_cache,
+            self.tally,
             self._on_change,
         )
 

@@ -14,6 +14,7 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.orders import Orders, Role
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.start_pages import StartPages
+from db_instance.tally import Tally
 from db_instance.volume_files import PageStore
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, until_tick
@@ -40,6 +41,7 @@ class Surroundings:
     new_mount: NewMount
     lease: LeaseFile
     local_cache: LocalCache
+    tally: Tally
     on_change: Callable[[], None]
     """Called when `phase` has changed."""
 
@@ -142,6 +144,8 @@ class Life(ABC):
                 self.activity = await engine.activity()
         except (EngineError, TimeoutError):
             return  # the engine is busy or ending
+        follows = self.role is Role.WRITER and self.database.standing.follows
+        self.around.tally.take(engine, self.activity, follows=follows)
         self.check_activity(asked_s)
 
     def check_activity(self, asked_s: float) -> None:  # noqa: B027

@@ -105,6 +105,7 @@ class Reader(Life):
         config, clock = self.around.config, self.around.clock
         async with ending_in_order() as stack:
             view = await self._open_view(point)
+            stack.enter_context(self.around.tally.counting(view.traffic))
             stack.push_async_callback(view.close)
             view.use(self.around.local_cache)
             start(stack, view.read(self.start_pages.recall(view.size_pages)))

@@ -20,6 +20,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import VolumeId
 from volume.limits import PAGE_SIZE_BYTES
 from volume.regions import Progress
+from volume.typed_json import as_object
 from volume.writer_group import MemberState
 from volume_client.local.cache import LocalCache
 
@@ -139,6 +140,7 @@ class InstanceService:
             cpus=os.cpu_count() or 1,
             term=instance.orders.term,
             failure=instance.failure,
+            counts=pb.Counts(**as_object(instance.tally.counts)),
             local_cache=_cache_status(instance.local_cache),
         )
         if (life := instance.life) is not None:

@@ -88,6 +88,7 @@ class Writer(Life):
     async def run(self) -> None:
         self.volume = volume = await self._open(self.volume_name)
         async with ending_in_order() as stack:
+            stack.enter_context(self.around.tally.counting(volume.traffic))
             stack.push_async_callback(volume.close)
             if volume.id != self.database.volume:
                 await self.around.clock.sleep(_OPEN_RETRY_S[0])  # new orders are on their way

@@ -870,6 +870,7 @@ class StatusReply(_message.Message):
     STANDS_BY_FIELD_NUMBER: _builtins.int
     FELL_BEHIND_FIELD_NUMBER: _builtins.int
     LOCAL_CACHE_FIELD_NUMBER: _builtins.int
+    COUNTS_FIELD_NUMBER: _builtins.int
     FOLLOWS_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int
     OPTIONS_VERSION_FIELD_NUMBER: _builtins.int
@@ -934,6 +935,10 @@ class StatusReply(_message.Message):
     @_builtins.property
     def local_cache(self) -> Global___LocalCacheStatus: ...
     @_builtins.property
+    def counts(self) -> Global___Counts:
+        """for the meter; they change even while the instance is idle"""
+
+    @_builtins.property
     def member(self) -> Global___MemberStatus:
         """only in a writer group"""
 
@@ -971,6 +976,7 @@ class StatusReply(_message.Message):
         stands_by: _builtins.bool = ...,
         fell_behind: _builtins.str = ...,
         local_cache: Global___LocalCacheStatus | None = ...,
+        counts: Global___Counts | None = ...,
         follows: _builtins.bool = ...,
         member: Global___MemberStatus | None = ...,
         options_version: _builtins.int = ...,
@@ -978,13 +984,55 @@ class StatusReply(_message.Message):
         options_problem: _builtins.str = ...,
         restarts: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class Counts(_message.Message):
+    """volume/counts.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STARTED_S_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    PAGES_READ_FIELD_NUMBER: _builtins.int
+    WRITES_FIELD_NUMBER: _builtins.int
+    LOG_BYTES_FIELD_NUMBER: _builtins.int
+    REGION_BYTES_FIELD_NUMBER: _builtins.int
+    TRANSACTIONS_FIELD_NUMBER: _builtins.int
+    CPU_S_FIELD_NUMBER: _builtins.int
+    started_s: _builtins.float
+    age_s: _builtins.float
+    pages_read: _builtins.int
+    writes: _builtins.int
+    log_bytes: _builtins.int
+    region_bytes: _builtins.int
+    transactions: _builtins.int
+    cpu_s: _builtins.float
+    def __init__(
+        self,
+        *,
+        started_s: _builtins.float = ...,
+        age_s: _builtins.float = ...,
+        pages_read: _builtins.int = ...,
+        writes: _builtins.int = ...,
+        log_bytes: _builtins.int = ...,
+        region_bytes: _builtins.int = ...,
+        transactions: _builtins.int = ...,
+        cpu_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "cpu_s", b"cpu_s", "log_bytes", b"log_bytes", "pages_read", b"pages_read", "region_bytes", b"region_bytes", "started_s", b"started_s", "transactions", b"transactions", "writes", b"writes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Counts: _TypeAlias = Counts  # noqa: Y015
 
 @_typing.final
 class MemberStatus(_message.Message):

@@ -35,6 +35,7 @@ _METRICS_FILES: Final = {
     "all": "runtime/metrics.py",
     "control plane": "control_plane/gauges.py",
     "control plane, for each backup": "control_plane/backup/edge.py",
+    "control plane, for each cluster": "control_plane/meter_edge.py",
     "control plane, for each region": "control_plane/region_report.py",
     "storage node": "storage_node/metrics.py",
     "instance": "db_instance/metrics.py",
@@ -42,6 +43,7 @@ _METRICS_FILES: Final = {
 }
 _METRIC_TYPES: Final = {
     "gauge": "gauge",
+    "counter": "counter",
     "GaugeMetricFamily": "gauge",
     "CounterMetricFamily": "counter",
     "metric": "histogram",

@@ -73,6 +73,10 @@ class View:
         """Done when storage may have deleted the moment. Then the reader needs another view."""
         return self._lifetime.ended
 
+    def traffic(self) -> tuple[int, int, int]:
+        """Pages read, writes and bytes of log, as in volume/counts.py."""
+        return self._chooser.pages_read, 0, 0
+
     def pages_in_memory(self) -> list[PageNumber]:
         """The most recently used page comes first."""
         return self._cache.pages()

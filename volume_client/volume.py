@@ -150,6 +150,10 @@ class Volume:
     def cache_bytes(self) -> int:
         return self._cache.size_bytes
 
+    def traffic(self) -> tuple[int, int, int]:
+        """Pages read, writes and bytes of log, as in volume/counts.py."""
+        return self._chooser.pages_read, self._log.write_units, self._log.bytes_written
+
     def metrics(self) -> Iterator[Metric]:
         """For Prometheus."""
         return metrics_of(self.epoch, self._log, self._chooser, self._cache)

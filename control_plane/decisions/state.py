@@ -14,6 +14,7 @@ from control_plane.decisions.model import (
     PlacedVolume,
     WriterGroup,
 )
+from control_plane.decisions.usage import MeterState
 from volume.database import Database, EngineName
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
@@ -49,6 +50,7 @@ class State:
     endpoints: tuple[Endpoint, ...] = ()
     records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
     backups: tuple[Backup, ...] = ()
+    meter: MeterState = field(default_factory=MeterState)
     standing: Standing = NO_STANDING
     """Of the first cluster, among the regions of a global database."""
     writer_group: WriterGroup | None = None

@@ -64,6 +64,10 @@ class Activity(NamedTuple):
     """Of a reader that receives nothing: the last error in its log."""
     trouble: str = ""
     """Of a reader: why it will never follow the writer again."""
+    transactions: int = 0
+    """Grows with each transaction, from any starting point."""
+    received_bytes: int = 0
+    """Of a reader or a follower: grows with the log that it receives, from any starting point."""
 
 
 class Upstream(NamedTuple):

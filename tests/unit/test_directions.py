@@ -74,6 +74,7 @@ PROTO_EDGES: Final = {
     "control_plane/server.py",
     "control_plane/volume_edge.py",
     "control_plane/agents.py",
+    "control_plane/meter_edge.py",
     "control_plane/region_edge.py",
     "control_plane/region_report.py",
     "control_plane/restore_edge.py",

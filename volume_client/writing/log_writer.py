@@ -9,6 +9,7 @@ from typing import Final
 
 from runtime.clock import Clock
 from runtime.metrics import Durations
+from volume.counts import WRITE_UNIT_BYTES
 from volume.ids import GroupId, Lsn
 from volume.limits import LSN_ALLOCATION_LIMIT, MIB
 from volume.quorum_set import QuorumSet
@@ -35,6 +36,7 @@ class LogWriter:
         self.frontier = DurableFrontier(recovered.vdl)
         self.unacknowledged = Unacknowledged()
         self.bytes_written = 0
+        self.write_units = 0
         self.commits = 0
         self.commit_times = Durations()
         self._framer = Framer(layout.volume, layout.epoch, layout.pages_per_group, recovered.next_lsn)
@@ -72,8 +74,11 @@ class LogWriter:
         self.commits += 1
         self.frontier.on_sent(commit)
         self.unacknowledged.add(frames)
+        size = 0
         for frame in frames:
-            self.bytes_written += len(frame.data)
+            size += len(frame.data)
+        self.bytes_written += size
+        self.write_units += -(-size // WRITE_UNIT_BYTES)
         self._send(frames)
         return commit.lsn
 

@@ -39,6 +39,9 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
 
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
+       (SELECT count_star FROM performance_schema.events_transactions_summary_global_by_event_name) AS transactions,
+       (SELECT sum_number_of_bytes_write FROM performance_schema.file_summary_by_event_name
+         WHERE event_name = 'wait/io/file/sql/relaylog') AS received,
        (SELECT user FROM mysql.user WHERE create_user_priv = 'Y' AND host <> 'localhost' AND account_locked = 'N'
          ORDER BY user <> '{Login().user}', authentication_string <> '', user LIMIT 1) AS user,
        (SELECT schema_name FROM information_schema.schemata ORDER BY schema_name <> '{Login().database}',
@@ -142,7 +145,11 @@ class Mysql:
     async def activity(self) -> Activity:
         (row,) = await self._server.session.ask(_ACTIVITY)
         found = Activity(
-            row["connections"], int(row["redo"]), login=Login(row["user"] or Login().user, row["db"])
+            row["connections"],
+            int(row["redo"]),
+            login=Login(row["user"] or Login().user, row["db"]),
+            transactions=row["transactions"] or 0,
+            received_bytes=row["received"] or 0,
         )
         if self._replication is None:
             return found

@@ -21,6 +21,7 @@ _COMMON: Final = f"""
 (SELECT count(*) FROM pg_stat_activity
   WHERE backend_type = 'client backend' AND application_name <> '{APPLICATION}') AS connections,
 (SELECT (redo_lsn - '0/0')::bigint FROM pg_control_checkpoint()) AS redo,
+(SELECT sum(pg_stat_get_db_xact_commit(oid))::bigint FROM pg_database) AS transactions,
 (SELECT rolname FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1) AS superuser,
 (SELECT datname FROM pg_database WHERE {IS_OPEN}
   ORDER BY datname <> '{Login().database}', datistemplate, datname = '{MAINTENANCE}', oid LIMIT 1) AS database,
@@ -75,6 +76,7 @@ class Monitor:
             position=row.position,
             login=self._sessions.hint,
             refuses_readers=row.refuses_readers,
+            transactions=row.transactions,
         )
 
     async def of_reader(self, writer_position: int) -> Activity:
@@ -94,6 +96,8 @@ class Monitor:
             position=row.position,
             login=self._sessions.hint,
             silent_s=now_s - self._heard_s,
+            transactions=row.transactions,
+            received_bytes=row.position,
             trouble=""
             if row.in_recovery
             else "a user has promoted it; only `sixfold failover` makes a writer",

@@ -1,0 +1,195 @@
+"""Adds up what clusters use, month by month. Pure."""
+
+import math
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from control_plane.decisions.usage import (
+    DAY_S,
+    Counted,
+    InstanceTime,
+    MeterState,
+    SnapshotStock,
+    Stock,
+    Usage,
+    VolumeDay,
+    backup_bytes,
+    by_month,
+    month_of,
+)
+from volume.counts import Counts
+from volume.typed_json import as_object
+
+MINIMUM_S: Final = 600.0
+"""Each start of an instance, and each change of its size, costs at least this."""
+
+RESTART_S: Final = 60.0
+"""An instance that is back within this time has not been stopped. Older reports are not counted any more."""
+
+MONTHS_MAX: Final = 13
+DELETED_MAX: Final = 40
+"""A month names this many deleted clusters, and a cluster this many removed instances. The rest is summed up as OTHERS."""
+
+OTHERS: Final = "(others)"
+_DAYS_MAX: Final = 35
+
+
+class Reading(NamedTuple):
+    """An instance's newest counts."""
+
+    instance: str
+    cluster: str
+    size: str
+    counts: Counts
+    pages_per_read: int
+    """Pages of the volume in one page of the engine."""
+
+
+class Metering:
+    def __init__(self, stored: MeterState) -> None:
+        self.at_s = stored.at_s
+        self.usage = {(each.month, each.cluster): each for each in stored.usage}
+        self.counted = {each.instance: each for each in stored.counted}
+        self.stocks = {each.cluster: each for each in stored.stocks}
+        self.snapshots = {each.volume: each for each in stored.snapshots}
+
+    def state(self) -> MeterState:
+        self._shorten()
+        parts = self.usage, self.counted, self.stocks, self.snapshots
+        return MeterState(self.at_s, *(tuple(each.values()) for each in parts))  # type: ignore[arg-type]
+
+    def has_news_for(self, saved: MeterState) -> bool:
+        """Has anything begun or ended since then? The instances' counts would not tell that to a new control plane."""
+        return _members(self.counted.values(), self.stocks.values(), self.snapshots.values()) != _members(
+            saved.counted, saved.stocks, saved.snapshots
+        )
+
+    def pass_time(self, now_s: float) -> None:
+        """Space costs all the time, even while nothing runs. Call this before the other changes of a round."""
+        backups = self.backups()
+        for month, seconds in by_month(self.at_s or now_s, now_s):
+            for stock in self.stocks.values():
+                share_s = stock.own_share * seconds
+                used, high = stock.size_bytes * share_s, stock.high_water_bytes * share_s
+                self._add(Usage(month, stock.cluster, seconds, used, high))
+            for cluster, size in backups.items():
+                self._add(Usage(month, cluster, backup_byte_s=size * seconds))
+        self.at_s = now_s
+
+    def backups(self) -> dict[str, int]:
+        """By cluster: the bytes of backup that cost something now."""
+        old: Counter[str] = Counter()
+        for each in self.snapshots.values():
+            stock = self.stocks.get(each.cluster)
+            if stock is None or each.made_s + stock.keep_s < self.at_s:
+                old[each.cluster] += each.size_bytes
+        sizes = {name: backup_bytes(stock.days, old[name]) for name, stock in self.stocks.items()}
+        return {name: size for name, size in {**old, **sizes}.items() if size}
+
+    def hold(self, clusters: Mapping[str, Mapping[str, float]]) -> None:
+        """These clusters exist now. Each one has the fields of its Stock that are known; the others stay."""
+        today, stocks = int(self.at_s // DAY_S), {}
+        for name, known in clusters.items():
+            stock = replace(self.stocks.get(name) or Stock(name), **known)  # type: ignore[arg-type]
+            first = today + 1 - min(max(math.ceil(stock.keep_s / DAY_S), 1), _DAYS_MAX)
+            days = [each for each in stock.days if each.number >= first]
+            log_bytes = days.pop().log_bytes if days and days[-1].number == today else 0
+            stocks[name] = replace(stock, days=(*days, VolumeDay(today, stock.size_bytes, log_bytes)))
+        self.stocks = stocks
+
+    def hold_snapshots(self, sources: Mapping[int, tuple[int, str]]) -> None:
+        """These snapshots exist now. By volume: the volume and the name of the source."""
+        known = self.snapshots
+        self.snapshots = {id: known.get(id) or self._snapshot(id, *of) for id, of in sources.items()}
+
+    def _snapshot(self, id: int, source: int, name: str) -> SnapshotStock:
+        if source in self.snapshots:
+            return replace(self.snapshots[source], volume=id)
+        return SnapshotStock(id, name, self.stocks.get(name, Stock(name)).size_bytes, self.at_s)
+
+    def count(self, reading: Reading) -> Counts:
+        """Returns what was not counted before."""
+        id, cluster, size, counts, pages_per_read = reading
+        before = self.counted.get(id)
+        new = counts.since(before.counts) if before else counts
+        if not new.age_s:
+            return new
+        prepaid_s = MINIMUM_S
+        if before and not self._starts(before, reading):
+            prepaid_s = before.prepaid_s
+        else:
+            self._add(Usage(month_of(self.at_s), cluster, instances=(InstanceTime(id, size, MINIMUM_S),)))
+        for month, seconds in by_month(self.at_s - new.age_s, self.at_s):
+            share, time = seconds / new.age_s, InstanceTime(id, size, max(0.0, seconds - prepaid_s))
+            prepaid_s = max(0.0, prepaid_s - seconds)
+            reads, writes = share * new.pages_read / pages_per_read, share * new.writes
+            self._add(Usage(month, cluster, 0, 0, 0, 0, reads, writes, share * new.region_bytes, (time,)))
+        self.counted[id] = Counted(id, cluster, size, counts, self.at_s, prepaid_s)
+        if new.log_bytes and (stock := self.stocks.get(cluster)) and stock.days:
+            today = replace(stock.days[-1], log_bytes=stock.days[-1].log_bytes + new.log_bytes)
+            self.stocks[cluster] = replace(stock, days=(*stock.days[:-1], today))
+        return new
+
+    def _starts(self, before: Counted, now: Reading) -> bool:
+        if before.removed or (before.cluster, before.size) != (now.cluster, now.size):
+            return True
+        is_new_process = before.counts.started_s != now.counts.started_s
+        return is_new_process and self.at_s - now.counts.age_s - before.seen_s > RESTART_S
+
+    def keep_instances(self, ids: Collection[str]) -> None:
+        """A removed instance is remembered for as long as its last report could be counted again."""
+        for id in self.counted.keys() - set(ids):
+            self.counted[id] = replace(self.counted[id], removed=True)
+            if self.counted[id].seen_s + 2 * RESTART_S < self.at_s:
+                del self.counted[id]
+
+    def running(self) -> dict[str, Counted]:
+        lately_s = self.at_s - RESTART_S
+        return {id: each for id, each in self.counted.items() if not each.removed and each.seen_s > lately_s}
+
+    def _add(self, more: Usage) -> None:
+        key = more.month, more.cluster
+        self.usage[key] = _sum(self.usage[key], more) if key in self.usage else more
+
+    def _shorten(self) -> None:
+        months = sorted({month for month, _ in self.usage})[-MONTHS_MAX:]
+        self.usage = {key: each for key, each in self.usage.items() if key[0] in months}
+        for month in months:
+            names = [name for its, name in self.usage if its == month]
+            for name in _surplus(names, self.stocks):
+                self._add(replace(self.usage.pop((month, name)), cluster=OTHERS))
+        for key, usage in self.usage.items():
+            if gone := _surplus([each.instance for each in usage.instances], self.counted):
+                times = (
+                    replace(it, instance=OTHERS) if it.instance in gone else it for it in usage.instances
+                )
+                self.usage[key] = replace(usage, instances=_merged(times))
+
+
+def _members(
+    counted: Iterable[Counted], stocks: Iterable[Stock], snapshots: Iterable[SnapshotStock]
+) -> set[object]:
+    return {
+        *((each.instance, each.size, each.counts.started_s) for each in counted if not each.removed),
+        *(each.cluster for each in stocks),
+        *(each.volume for each in snapshots),
+    }
+
+
+def _surplus(names: Iterable[str], existing: Collection[str]) -> list[str]:
+    return [name for name in names if name not in existing and name != OTHERS][:-DELETED_MAX]
+
+
+def _sum(usage: Usage, more: Usage) -> Usage:
+    sums = {name: getattr(usage, name) + value for name, value in as_object(more).items()}
+    instances = _merged(sums["instances"])
+    return Usage(**sums | {"month": usage.month, "cluster": usage.cluster, "instances": instances})
+
+
+def _merged(times: Iterable[InstanceTime]) -> tuple[InstanceTime, ...]:
+    seconds: dict[tuple[str, str], float] = {}
+    for each in times:
+        seconds[each.instance, each.size] = seconds.get((each.instance, each.size), 0.0) + each.seconds
+    return tuple(InstanceTime(*key, total) for key, total in seconds.items())

@@ -1,0 +1,120 @@
+"""What the meter keeps in the metadata. Months and days are those of UTC. Pure."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from volume.counts import Counts
+
+DAY_S: Final = 86400
+
+
+@dataclass(frozen=True, slots=True)
+class InstanceTime:
+    instance: str
+    size: str
+    """The class that an operator has given the instance; empty if none. Only the bill knows what it means."""
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """Of one cluster in one month."""
+
+    month: str
+    cluster: str
+    seconds: float = 0.0
+    """How long the cluster has existed."""
+    used_byte_s: float = 0.0
+    high_water_byte_s: float = 0.0
+    backup_byte_s: float = 0.0
+    """These three are sizes, multiplied by the time for which they held."""
+    reads: float = 0.0
+    """In pages of the engine."""
+    writes: float = 0.0
+    region_bytes: float = 0.0
+    instances: tuple[InstanceTime, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Counted:
+    """Up to where an instance's counts are in the usage."""
+
+    instance: str
+    cluster: str
+    size: str
+    counts: Counts
+    seen_s: float
+    prepaid_s: float
+    """What is left of the minimum that its start has cost."""
+    removed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeDay:
+    number: int
+    """Since 1970."""
+    size_bytes: int
+    log_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class Stock:
+    """The space that a cluster holds now."""
+
+    cluster: str
+    size_bytes: int = 0
+    high_water_bytes: int = 0
+    own_share: float = 1.0
+    """A clone does not pay for the pages that it shares."""
+    keep_s: int = 0
+    """How far back it can be restored."""
+    days: tuple[VolumeDay, ...] = ()
+    """Those within `keep_s`, the oldest first."""
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotStock:
+    volume: int
+    cluster: str
+    size_bytes: int
+    made_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class MeterState:
+    """The usage and the counts that it includes are stored together. So no restart counts anything twice."""
+
+    at_s: float = 0.0
+    usage: tuple[Usage, ...] = ()
+    counted: tuple[Counted, ...] = ()
+    stocks: tuple[Stock, ...] = ()
+    snapshots: tuple[SnapshotStock, ...] = ()
+
+
+def backup_bytes(days: Sequence[VolumeDay], old_snapshot_bytes: int) -> int:
+    """Aurora's rule. The window costs its first volume and all changes, but at most the sum of its daily sizes. Snapshots
+    from before the window cost their full size. One volume is free."""
+    if not days:
+        return old_snapshot_bytes
+    changed = days[0].size_bytes + sum(each.log_bytes for each in days)
+    window = min(changed, sum(each.size_bytes for each in days))
+    return max(0, window - days[-1].size_bytes) + old_snapshot_bytes
+
+
+def month_of(time_s: float) -> str:
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m}"
+
+
+def end_of_month(time_s: float) -> float:
+    first = datetime.fromtimestamp(time_s, UTC).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
+    return (first + timedelta(days=32)).replace(day=1).timestamp()
+
+
+def by_month(since_s: float, until_s: float) -> Iterator[tuple[str, float]]:
+    """The months of a period, each with its seconds."""
+    while since_s < until_s:
+        end_s = min(end_of_month(since_s), until_s)
+        yield month_of(since_s), end_s - since_s
+        since_s = end_s

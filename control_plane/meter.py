@@ -1,0 +1,180 @@
+"""Meters what clusters use, from the reports that the control plane gets anyway. decisions/metering.py has the rules.
+
+The usage is saved rarely. Instances count from their own start, so a new control plane finds what its predecessor has not
+saved.
+"""
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from dataclasses import fields, replace
+from typing import Final
+
+from control_plane.decisions.backups import backup_of
+from control_plane.decisions.metering import RESTART_S, Metering, Reading
+from control_plane.decisions.model import UNFINISHED, Instance, InstanceReport
+from control_plane.decisions.state import State, VolumeRecord
+from control_plane.decisions.usage import MeterState
+from control_plane.metadata.metadata import Metadata
+from control_plane.meter_history import STEP_S, Figures, MeterHistory, SeriesName
+from control_plane.observer import Observer
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from volume.counts import Counts
+from volume.database import EngineName
+from volume.errors import VolumeError
+from volume.ids import VolumeId
+
+events = get_logger("control.meter")
+
+_SAVE_S: Final = 3600.0
+_BUSY_SAVE_S: Final = 60.0
+_BUSY_REQUESTS: Final = 10_000
+"""With this many I/O requests that are not saved, the meter saves sooner."""
+
+_FIRST_REPORTS_S: Final = 3.0
+_LOOK_S: Final = 0.2
+_SAMPLE_S_MAX: Final = 60.0
+"""Counts of a longer time, as after a restart, are no sample."""
+
+_PAGES_PER_READ: Final = {EngineName.POSTGRES: 2, EngineName.MYSQL: 4}
+
+
+class UsageMeter:
+    def __init__(self, metadata: Metadata, observer: Observer, clock: Clock) -> None:
+        self.metering = Metering(MeterState())
+        self.history: Final = MeterHistory()
+        self.ready: Final = asyncio.Event()
+        """Set once the usage has caught up with the instances. Before, it may be lower than the last control plane's."""
+        self._metadata = metadata
+        self._observer = observer
+        self._clock = clock
+        self._unsaved_requests = 0
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        await self._until_reported()
+        self.metering = Metering((await self._metadata.state()).meter)
+        try:
+            while True:
+                await self.look()
+                self.ready.set()
+                if self._is_due((await self._metadata.state()).meter):
+                    await self._save()
+                await self._clock.sleep(until_tick(STEP_S))
+        finally:
+            with suppress(VolumeError):
+                await self.look()
+            await self._save()
+
+    async def _until_reported(self) -> None:
+        deadline_s = self._clock.monotonic() + _FIRST_REPORTS_S
+        ids = {each.id for each in await self._metadata.instances()}
+        while ids - self._observer.instance_reports().keys() and self._clock.monotonic() < deadline_s:
+            await self._clock.sleep(_LOOK_S)
+
+    async def look(self) -> None:
+        """Bring the usage up to now."""
+        state, metering = await self._metadata.state(), self.metering
+        seen = {id: each for id, each in self._observer.instance_reports().items() if each.ago_s < RESTART_S}
+        reports = {each: seen[each.id].report for each in state.instances if each.id in seen}
+        volumes = [each for each in state.records.values() if _is_billed(state, each)]
+        snapshots = {each.volume.id: _source(state, each) for each in volumes if _is_snapshot(state, each)}
+        metering.pass_time(self._clock.now())
+        metering.hold(self._stocks(state, [it for it in volumes if it.volume.id not in snapshots], reports))
+        metering.hold_snapshots({int(id): source for id, source in snapshots.items()})
+        metering.keep_instances([each.id for each in state.instances])
+        for instance, report in reports.items():
+            self._count(state, instance, report)
+
+    def _stocks(
+        self, state: State, clusters: list[VolumeRecord], reports: dict[Instance, InstanceReport]
+    ) -> dict[str, dict[str, float]]:
+        shares = self._own_shares() if any(each.owner for each in clusters) else {}
+        found: dict[str, dict[str, float]] = {}
+        for record in clusters:
+            volume, backup = record.volume, backup_of(state, record.volume.name)
+            found[volume.name] = {
+                "keep_s": max(volume.window_s, backup.keep_s if backup and backup.on else 0)
+            }
+            if record.owner and volume.id in shares:
+                found[volume.name]["own_share"] = shares[volume.id]
+        for instance, report in reports.items():
+            if report.used_bytes and report.serves and instance.cluster in found:
+                found[instance.cluster].update(
+                    size_bytes=report.used_bytes, high_water_bytes=report.used_up_to
+                )
+        return found
+
+    def _own_shares(self) -> dict[VolumeId, float]:
+        """For each volume: the part of its bytes on the nodes' disks that no other volume uses."""
+        whole: Counter[VolumeId] = Counter()
+        shared: Counter[VolumeId] = Counter()
+        for seen in self._observer.node_reports().values():
+            for segment in seen.report.segments:
+                whole[segment.volume] += segment.layer_bytes + segment.hot_bytes
+                shared[segment.volume] += segment.shared_bytes
+        return {id: 1 - shared[id] / size for id, size in whole.items() if size}
+
+    def _count(self, state: State, instance: Instance, report: InstanceReport) -> None:
+        counts = Counts(*(getattr(report.counts, each.name) for each in fields(Counts)))
+        per_read = _PAGES_PER_READ[instance.engine]
+        new = self.metering.count(
+            Reading(instance.id, instance.cluster, _size_of(state, instance), counts, per_read)
+        )
+        self._unsaved_requests += new.pages_read + new.writes
+        if 0 < new.age_s < _SAMPLE_S_MAX:
+            sample = Figures(
+                self.metering.at_s,
+                new.age_s,
+                report.role == "writer",
+                counts.age_s,
+                report.used_bytes,
+                report.connections,
+                report.lag_ms,
+                min(100.0, 100 * new.cpu_s / new.age_s / max(1, report.cpus)),
+                new.transactions,
+                new.pages_read / per_read,
+                new.writes,
+                new.log_bytes,
+                new.region_bytes,
+            )
+            self.history.add(SeriesName(instance.cluster, instance.id, instance.engine), sample)
+
+    def _is_due(self, saved: MeterState) -> bool:
+        now = self.metering
+        is_busy = self._unsaved_requests >= _BUSY_REQUESTS
+        return now.at_s - saved.at_s >= (_BUSY_SAVE_S if is_busy else _SAVE_S) or now.has_news_for(saved)
+
+    async def _save(self) -> None:
+        meter = self.metering.state()
+        try:
+            await self._metadata.change(lambda state: replace(state, meter=meter))
+            self._unsaved_requests = 0
+        except VolumeError as error:
+            events.warning("meter.not_saved", reason=str(error))
+
+
+def _is_billed(state: State, record: VolumeRecord) -> bool:
+    """Aurora has no volumes for a backtrack's past, for unfinished copies, or for a second writer."""
+    name = record.volume.name
+    is_of_member = any(each.volume == name for each in state.seated()) and not state.has_group(name)
+    is_unfinished = UNFINISHED in name or record.volume.is_being_prepared
+    return not (record.deleted or record.left or is_of_member or is_unfinished)
+
+
+def _is_snapshot(state: State, record: VolumeRecord) -> bool:
+    return record.volume.origin is not None and all(
+        it.cluster != record.volume.name for it in state.instances
+    )
+
+
+def _source(state: State, snapshot: VolumeRecord) -> tuple[int, str]:
+    """The volume that a snapshot was made of, and the cluster that pays for the snapshot."""
+    source = state.records[snapshot.volume.origin.source] if snapshot.volume.origin else snapshot
+    name = snapshot.volume.name if source.deleted else source.volume.name
+    return source.volume.id, source.left[0] if source.left else name
+
+
+def _size_of(state: State, instance: Instance) -> str:
+    return ""

@@ -1,0 +1,70 @@
+"""The recent samples of each instance, in memory. proto/meter.proto explains the figures."""
+
+from array import array
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+STEP_S: Final = 5
+_FINE_MAX: Final = 15 * 60 // STEP_S
+_MINUTES_MAX: Final = 24 * 60
+_SERIES_MAX: Final = 200
+"""About 50 MB when all are full. The one that has been silent for the longest time makes room."""
+
+
+class Figures(NamedTuple):
+    time_s: float
+    seconds: float
+    is_writer: float
+    uptime_s: float
+    used_bytes: float
+    connections: float
+    lag_ms: float
+    cpu_percent: float
+    transactions: float
+    reads: float
+    writes: float
+    log_bytes: float
+    region_bytes: float
+
+
+_MEANS: Final = Figures._fields.index("connections")
+_COUNTS: Final = Figures._fields.index("transactions")
+
+
+class SeriesName(NamedTuple):
+    cluster: str
+    instance: str
+    engine: str
+
+
+_Rows = deque[Sequence[float]]
+
+
+class MeterHistory:
+    def __init__(self) -> None:
+        self._series: dict[SeriesName, tuple[_Rows, _Rows]] = {}
+
+    def add(self, name: SeriesName, sample: Figures) -> None:
+        fine, minutes = self._series.pop(name, None) or (deque(maxlen=_FINE_MAX), deque(maxlen=_MINUTES_MAX))
+        self._series[name] = fine, minutes
+        _add(fine, sample, STEP_S)
+        _add(minutes, sample, 60)
+        if len(self._series) > _SERIES_MAX:
+            del self._series[next(iter(self._series))]
+
+    def rows(self, *, fine: bool) -> Iterator[tuple[SeriesName, _Rows]]:
+        return ((name, both[0 if fine else 1]) for name, both in self._series.items())
+
+
+def _add(rows: _Rows, sample: Figures, step_s: int) -> None:
+    row = array("d", sample)
+    row[0] -= row[0] % step_s
+    if rows and rows[-1][0] >= row[0]:
+        before = rows.pop()
+        row[0], row[1] = before[0], before[1] + sample.seconds
+        for at in range(_MEANS, _COUNTS):
+            row[at] = (before[at] * before[1] + row[at] * sample.seconds) / row[1]
+        for at in range(_COUNTS, len(row)):
+            row[at] += before[at]
+    rows.append(row)

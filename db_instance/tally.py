@@ -1,0 +1,51 @@
+"""Keeps an instance's counts rising, although each volume, view and engine counts by itself."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from db_instance.engines.engine import Activity
+from runtime.clock import Clock
+from volume.counts import Counts
+
+_Read = Callable[[], tuple[int, int, int]]
+"""Returns the pages read, the writes and the bytes of log."""
+
+
+class Tally:
+    def __init__(self, clock: Clock, cpu_s: Callable[[], float]) -> None:
+        self.counts = Counts(clock.now())
+        """As of the last call of `take`."""
+        self._clock = clock
+        self._cpu_s = cpu_s
+        self._started_s = clock.monotonic()
+        self._closed = (0, 0, 0)
+        """Of the volumes and views that are closed."""
+        self._open: _Read | None = None
+        self._engine: object = None
+        self._activity = Activity(0, 0)
+
+    @contextmanager
+    def counting(self, read: _Read) -> Iterator[None]:
+        """Count a volume or a view while it is open."""
+        self._open = read
+        try:
+            yield
+        finally:
+            self._closed, self._open = self._storage(), None
+
+    def _storage(self) -> tuple[int, int, int]:
+        pages, writes, log_bytes = self._open() if self._open else (0, 0, 0)
+        return self._closed[0] + pages, self._closed[1] + writes, self._closed[2] + log_bytes
+
+    def take(self, engine: object, activity: Activity, *, follows: bool) -> None:
+        """An engine may keep its statistics from its last run, so its first `activity` is only the starting point."""
+        before, old = self._activity if engine is self._engine else activity, self.counts
+        self._engine, self._activity = engine, activity
+        self.counts = Counts(
+            old.started_s,
+            self._clock.monotonic() - self._started_s,
+            *self._storage(),
+            old.region_bytes + (max(0, activity.received_bytes - before.received_bytes) if follows else 0),
+            old.transactions + max(0, activity.transactions - before.transactions),
+            max(old.cpu_s, self._cpu_s()),
+        )

@@ -1,0 +1,33 @@
+"""What an instance counts for the control plane's meter."""
+
+from dataclasses import dataclass, fields
+from typing import Final
+
+WRITE_UNIT_BYTES: Final = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class Counts:
+    """Since the instance's process has started. No count falls while that process lives."""
+
+    started_s: float = 0.0
+    """Since 1970. It tells one process from the next."""
+    age_s: float = 0.0
+    """How long the process had lived when it took these counts."""
+    pages_read: int = 0
+    """From storage nodes."""
+    writes: int = 0
+    """Each commit of the volume counts once for each WRITE_UNIT_BYTES of its log, rounded up."""
+    log_bytes: int = 0
+    region_bytes: int = 0
+    """The engine's log that has come from another region."""
+    transactions: int = 0
+    cpu_s: float = 0.0
+    """Of the instance and its engine."""
+
+    def since(self, earlier: "Counts") -> "Counts":
+        """What has been added. If `earlier` is of another process, that is everything."""
+        if earlier.started_s != self.started_s:
+            return self
+        added = (max(0, getattr(self, each.name) - getattr(earlier, each.name)) for each in fields(self)[1:])
+        return Counts(self.started_s, *added)
