@@ -1,14 +1,21 @@
 """What the API remembers about each ARN. The control plane keeps the records, and changes them with what they describe."""
 
 import json
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Final
 
 from api.plane import Plane
 from proto import clusters_pb2 as pb
 
 Fields = dict[str, Any]
 """A request, an answer or a part of them, by AWS's names. Times are seconds since 1970."""
+
+CALL: Final = ContextVar("call", default="")
+"""The id that the client has given to the call that is being answered."""
+
+MADE_BY: Final = "madeBy"
+"""The field in which a record keeps the id of the call that has made it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +34,7 @@ class Kept:
 
     def saved(self) -> pb.Record:
         """For a request. The request fails if the record has changed since it was read."""
-        return self._record(json.dumps(self.fields))
+        return self._record(json.dumps(self.fields if self.version else self.fields | {MADE_BY: CALL.get()}))
 
     def removed(self) -> pb.Record:
         return self._record("")

@@ -3,7 +3,7 @@
 import importlib
 import inspect
 import pkgutil
-from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -13,16 +13,17 @@ from starlette.responses import Response
 
 from api.errors import ApiError
 from api.plane import Plane
-from api.query import QueryCodec
-from api.records import Fields
+from api.rds.model import CODEC
+from api.rds.repeats import Operation, made_before
+from api.records import CALL, Fields
 from runtime import events
 from runtime.aws_signature import Signed
+from volume.errors import VolumeBusy
 
 log = events.get_logger("api")
 
-Operation = Callable[[Plane, Fields], Awaitable[Fields]]
-
-CODEC: Final = QueryCodec("rds")
+_ID_LENGTH_MAX: Final = 64
+_CONFLICTS_MAX: Final = 8
 
 
 def _operations() -> dict[str, Operation]:
@@ -45,11 +46,23 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
         raise ApiError(
             "UnsupportedOperation", f"Sixfold does not offer {action}: docs/aws.md lists what it offers"
         )
+    call = request.headers.get("amz-sdk-invocation-id", "")[:_ID_LENGTH_MAX]
+    CALL.set(call)
     try:
-        result = await OPERATIONS[action](plane, given)
+        result = await _carry_out(plane, action, given, call)
     except ApiError as error:
         error.status = CODEC.status_of(error)
         raise
     if not action.startswith(("Describe", "List", "Download")):
         log.info("action.done", action=action)
     return Response(CODEC.write(action, result), media_type="text/xml")
+
+
+async def _carry_out(plane: Plane, action: str, given: Fields, call: str) -> Fields:
+    may_repeat = call and action.startswith(("Create", "Copy", "Restore"))
+    if may_repeat and (made := await made_before(plane, call, OPERATIONS)):
+        return made
+    for _ in range(_CONFLICTS_MAX):
+        with suppress(VolumeBusy):  # another request has changed a record since this one has read it
+            return await OPERATIONS[action](plane, given)
+    return await OPERATIONS[action](plane, given)

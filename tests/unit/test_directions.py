@@ -101,7 +101,7 @@ MAY_IMPORT: Final = {
     "volume_client": {"volume", "runtime", "proto", "clients"},
     "db_instance": {"volume", "volume_client", "runtime", "proto", "clients"},
     "endpoints": {"volume", "runtime", "proto", "clients"},
-    "api": {"volume", "runtime", "proto", "clients"},
+    "api": {"volume", "runtime", "proto", "clients", "launcher"},
     "launcher": {"volume", "runtime", "proto", "clients"},
     "control_plane": {"archive", "volume", "runtime", "proto", "clients", "launcher"},
     "sixfold": {"archive", "volume", "runtime", "proto", "clients", "launcher", "control_plane", "endpoints"},
@@ -198,7 +198,7 @@ def test_services_meet_only_in_proto(file: str) -> None:
         other = name.split(".")[0]
         if other == package or other not in {*_PACKAGES, "proto"}:
             continue
-        if package == "sixfold" and name.startswith("db_instance.engines.programs"):
+        if package in ("sixfold", "api") and name.startswith("db_instance.engines.programs"):
             continue  # this file stands alone, and says where psql is
         assert other in MAY_IMPORT[package], (
             f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "

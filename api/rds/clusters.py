@@ -1,0 +1,190 @@
+"""Creates, describes, changes and deletes clusters."""
+
+from typing import Final
+
+from api.arns import name_in, new_name
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
+from api.rds.engines import ENGINES, engine_named, fetch_programs
+from api.rds.estate import Estate, look
+from api.rds.listing import filtered, paged
+from api.rds.model import to_remember
+from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
+from api.rds.subnet_groups import subnet_group
+from api.rds.tags import with_tags
+from api.records import Fields, Kept, put_records
+from proto import clusters_pb2 as pb
+from proto import control_pb2
+
+_FILTERS: Final = {
+    "clone-group-id": "CloneGroupId",
+    "db-cluster-id": "DBClusterIdentifier",
+    "db-cluster-resource-id": "DbClusterResourceId",
+    "domain": "Domain",
+    "engine": "Engine",
+}
+_RANGES: Final = {"BackupRetentionPeriod": (1, 35), "BacktrackWindow": (0, 259_200), "Port": (1150, 65_535)}
+_NOT_OFFERED: Final = {
+    "ReplicationSourceIdentifier": "use a global cluster",
+    "DBClusterInstanceClass": "add instances with CreateDBInstance",
+    "WithExpressConfiguration": "add instances with CreateDBInstance",
+}
+"""To remember these, and do nothing, would mislead."""
+
+
+async def create_db_cluster(plane: Plane, given: Fields) -> Fields:
+    request = new_cluster(await look(plane), given, None)
+    await fetch_programs(plane, engine_named(given["Engine"]))
+    await plane.ask(request, pb.MakeClusterReply)
+    return await cluster_answer(plane, request.name)
+
+
+def new_cluster(estate: Estate, given: Fields, source: pb.Cluster | None) -> pb.MakeClusterRequest:
+    """The request for an empty cluster, or for a copy of a cluster or snapshot. A copy keeps its master user."""
+    name = new_name(given["DBClusterIdentifier"])
+    estate.check_free(name)
+    engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
+    if source is not None and engine != source.engine:
+        raise invalid(f"{source.name} has the engine {ENGINES[source.engine]}, and so has each copy")
+    inherited = _inherited(estate, source) if source else {}
+    record = _changed(estate, estate.record("cluster", name).with_fields(inherited), given)
+    request = pb.MakeClusterRequest(
+        name=name, port=given.get("Port", 0), window_s=window_s_of(record.fields), record=[record.saved()]
+    )
+    request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
+    if "DBClusterParameterGroupName" in given:
+        request.options.settings.update(_use_group(estate, given, engine, request))
+    if source is None:
+        request.engine = engine
+        request.options.admin.CopyFrom(_admin(given))
+    else:
+        request.source = source.name
+    return request
+
+
+def _inherited(estate: Estate, source: pb.Cluster) -> Fields:
+    fields = estate.record("cluster-snapshot" if source.is_snapshot else "cluster", source.name).fields
+    return {
+        name: fields[name] for name in ("EngineVersion", "KmsKeyId", "StorageEncrypted") if name in fields
+    }
+
+
+def _admin(given: Fields) -> pb.Admin:
+    for name in ("MasterUsername", "MasterUserPassword"):
+        if not given.get(name):
+            raise invalid(f"the parameter {name} must be provided and must not be blank")
+    return pb.Admin(
+        user=given["MasterUsername"],
+        password=given["MasterUserPassword"],
+        database=given.get("DatabaseName", ""),
+    )
+
+
+def _changed(estate: Estate, record: Kept, given: Fields) -> Kept:
+    """The cluster's record with the request's parameters, which are checked first."""
+    for name, (least, most) in _RANGES.items():
+        if not least <= given.get(name, least) <= most:
+            raise invalid(f"{name} must be from {least} to {most}")
+    for name, instead in _NOT_OFFERED.items():
+        if given.get(name):
+            raise ApiError("InvalidParameterCombination", f"Sixfold does not offer {name}: {instead}")
+    fields = to_remember(given, "DBCluster", record.fields)
+    if "Tags" in given:
+        fields["TagList"] = with_tags([], given["Tags"])
+    if "DBSubnetGroupName" in given:
+        fields["DBSubnetGroup"] = subnet_group(estate, given["DBSubnetGroupName"])["DBSubnetGroupName"]
+    if "DBClusterParameterGroupName" in given:
+        fields["DBClusterParameterGroup"] = name_in(given["DBClusterParameterGroupName"])
+    if fields.get("StorageType") == "aurora":
+        fields["StorageType"] = None  # RDS names only the other type
+    return record.with_fields(fields)
+
+
+def _use_group(
+    estate: Estate, given: Fields, engine: str, request: pb.MakeClusterRequest | pb.ChangeClusterRequest
+) -> dict[str, str]:
+    """Returns the group's settings. The request fails if the group changes meanwhile."""
+    group = CLUSTER_GROUPS.for_engine(estate, given["DBClusterParameterGroupName"], engine)
+    if group.version:
+        request.record.append(group.saved())
+    return settings_in(group.fields)
+
+
+async def describe_db_clusters(plane: Plane, given: Fields) -> Fields:
+    estate, name = await look(plane), given.get("DBClusterIdentifier")
+    clusters = [estate.cluster(name)] if name else estate.clusters.values()
+    found = filtered(given, (cluster_fields(estate, each) for each in clusters), _FILTERS)
+    return paged(given, "DBClusters", found, "DBClusterIdentifier")
+
+
+async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
+    """Every change applies at once: there is no maintenance window."""
+    estate = await look(plane)
+    cluster = estate.cluster(given["DBClusterIdentifier"])
+    if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
+        raise ApiError("InvalidParameterCombination", "a cluster keeps its name: clone it under the new one")
+    record = _changed(estate, estate.record("cluster", cluster.name), given)
+    request = pb.ChangeClusterRequest(
+        name=cluster.name,
+        password=given.get("MasterUserPassword"),
+        tokens=given.get("EnableIAMDatabaseAuthentication"),
+        port=given.get("Port"),
+        record=[record.saved()],
+    )
+    if given.keys() & {"BackupRetentionPeriod", "BacktrackWindow"}:
+        days = given.get("BackupRetentionPeriod", cluster_fields(estate, cluster)["BackupRetentionPeriod"])
+        request.window_s = window_s_of(record.fields | {"BackupRetentionPeriod": days})
+    if "DBClusterParameterGroupName" in given:
+        request.settings.SetInParent()
+        request.settings.all.update(_use_group(estate, given, cluster.engine, request))
+    await plane.ask(request, pb.ChangeReply)
+    return await cluster_answer(plane, cluster.name)
+
+
+async def delete_db_cluster(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    cluster = estate.cluster(given["DBClusterIdentifier"])
+    fields = cluster_fields(estate, cluster)
+    if fields["DeletionProtection"]:
+        raise ApiError(
+            "InvalidParameterCombination",
+            "Cannot delete protected Cluster, please disable deletion protection and try again.",
+        )
+    if cluster.instance and not given.get("DeleteDBInstances"):
+        names = ", ".join(each.name for each in cluster.instance)
+        raise ApiError(
+            "InvalidDBClusterStateFault", f"{cluster.name} still has instances: delete {names} first"
+        )
+    if bool(given.get("SkipFinalSnapshot")) == bool(given.get("FinalDBSnapshotIdentifier")):
+        raise ApiError(
+            "InvalidParameterCombination", "give either FinalDBSnapshotIdentifier or SkipFinalSnapshot"
+        )
+    if given.get("FinalDBSnapshotIdentifier"):
+        raise invalid("there are no final snapshots yet")
+    await plane.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
+    return {"DBCluster": fields | {"Status": "deleting"}}
+
+
+async def add_role_to_db_cluster(plane: Plane, given: Fields) -> Fields:
+    record, roles = await _roles_of(plane, given)
+    if any(each["RoleArn"] == given["RoleArn"] for each in roles):
+        raise ApiError("DBClusterRoleAlreadyExists", f"the cluster has the role {given['RoleArn']} already")
+    role = {"RoleArn": given["RoleArn"], "FeatureName": given.get("FeatureName"), "Status": "ACTIVE"}
+    await put_records(plane, record.with_fields({"AssociatedRoles": [*roles, role]}).saved())
+    return {}
+
+
+async def remove_role_from_db_cluster(plane: Plane, given: Fields) -> Fields:
+    record, roles = await _roles_of(plane, given)
+    left = [each for each in roles if each["RoleArn"] != given["RoleArn"]]
+    if left == roles:
+        raise ApiError("DBClusterRoleNotFound", f"the cluster has no role {given['RoleArn']}")
+    await put_records(plane, record.with_fields({"AssociatedRoles": left}).saved())
+    return {}
+
+
+async def _roles_of(plane: Plane, given: Fields) -> tuple[Kept, list[Fields]]:
+    estate = await look(plane)
+    record = estate.record("cluster", estate.cluster(given["DBClusterIdentifier"]).name)
+    return record, record.fields.get("AssociatedRoles", [])

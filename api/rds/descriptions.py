@@ -1,0 +1,180 @@
+"""What RDS says about a cluster or an instance: defaults, over them its record, and over both what is real."""
+
+import hashlib
+import math
+import time
+from base64 import b32encode
+from typing import Final
+
+from api.arns import arn
+from api.plane import Plane
+from api.rds.engines import ENGINES, engine_version, family_of
+from api.rds.estate import Estate, look
+from api.records import Fields
+from proto import clusters_pb2 as pb
+from runtime.addresses import host_and_port
+from volume.database import Login
+
+DAY_S: Final = 86_400
+ZONES: Final = ("az1", "az2", "az3")
+CERTIFICATE: Final = {"CAIdentifier": "rds-ca-rsa2048-g1", "ValidTill": 2_884_000_000}
+"""Only a name: Terraform needs one. The engines use the cluster's own certificate."""
+
+_DEFAULTS: Final[Fields] = {
+    "AllocatedStorage": 1,
+    "AutoMinorVersionUpgrade": True,
+    "CopyTagsToSnapshot": False,
+    "DeletionProtection": False,
+    "MonitoringInterval": 0,
+    "NetworkType": "IPV4",
+    "PerformanceInsightsEnabled": False,
+    "PreferredBackupWindow": "03:00-03:30",
+    "PreferredMaintenanceWindow": "sun:04:00-sun:04:30",
+    "TagList": [],
+}
+_CLUSTER_DEFAULTS: Final[Fields] = {
+    "AssociatedRoles": [],
+    "DBSubnetGroup": "default",
+    "EngineMode": "provisioned",
+    "HttpEndpointEnabled": False,
+    "StorageEncrypted": False,
+    "VpcSecurityGroups": [],
+}
+_FROM_CLUSTER: Final = (
+    *(
+        "BackupRetentionPeriod",
+        "DBClusterIdentifier",
+        "Engine",
+        "EngineVersion",
+        "IAMDatabaseAuthenticationEnabled",
+    ),
+    *("KmsKeyId", "MasterUsername", "PreferredBackupWindow", "StorageEncrypted", "VpcSecurityGroups"),
+)
+
+
+async def cluster_answer(plane: Plane, name: str) -> Fields:
+    estate = await look(plane)
+    return {"DBCluster": cluster_fields(estate, estate.cluster(name))}
+
+
+async def instance_answer(plane: Plane, name: str) -> Fields:
+    estate = await look(plane)
+    return {"DBInstance": instance_fields(estate, *estate.instance(name))}
+
+
+def cluster_fields(estate: Estate, cluster: pb.Cluster) -> Fields:
+    kept, admin = estate.record("cluster", cluster.name).fields, cluster.options.admin
+    host, port = host_and_port(cluster.endpoint) if cluster.endpoint else (None, None)
+    days = kept.get("BackupRetentionPeriod") if window_s_of(kept) == cluster.window_s else None
+    defaults = {
+        "AvailabilityZones": list(ZONES),
+        "DBClusterParameterGroup": default_group(cluster.engine),
+        "EngineVersion": engine_version(cluster.engine),
+    }
+    real = {
+        "DBClusterIdentifier": cluster.name,
+        "DBClusterArn": arn("cluster", cluster.name),
+        "DbClusterResourceId": resource_id("cluster", cluster.number),
+        "CloneGroupId": _clone_group(estate, cluster),
+        "Engine": ENGINES[cluster.engine],
+        "Status": cluster_status(cluster),
+        "ClusterCreateTime": cluster.created_s or None,
+        "Endpoint": host,
+        "ReaderEndpoint": host_and_port(cluster.reader_endpoint)[0] if cluster.reader_endpoint else None,
+        "Port": port,
+        "MultiAZ": len({each.az for each in cluster.instance}) > 1,
+        "MasterUsername": admin.user or Login().user,
+        "DatabaseName": (admin.database or None) if admin.user else Login().database,
+        "IAMDatabaseAuthenticationEnabled": cluster.options.tokens,
+        "BackupRetentionPeriod": days or math.ceil(cluster.window_s / DAY_S),
+        "EarliestRestorableTime": cluster.readable_since_s or None,
+        "EarliestBacktrackTime": cluster.readable_since_s or None,
+        "LatestRestorableTime": time.time() if cluster.readable_since_s else None,
+        "DBClusterMembers": [_member(each) for each in cluster.instance],
+    }
+    return _DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real
+
+
+def instance_fields(estate: Estate, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
+    kept, of_cluster = estate.record("db", instance.name).fields, cluster_fields(estate, cluster)
+    host, port = host_and_port(instance.sql)
+    defaults = {
+        "AvailabilityZone": instance.az,
+        "CACertificateIdentifier": CERTIFICATE["CAIdentifier"],
+        "DBInstanceClass": "db.r6g.large",
+        "InstanceCreateTime": cluster.created_s or None,
+        "PubliclyAccessible": False,
+    }
+    group = kept.get("DBParameterGroupName", default_group(cluster.engine))
+    problem = {"StatusType": "engine", "Normal": False, "Status": "error", "Message": instance.failure}
+    real = {
+        **{name: of_cluster.get(name) for name in _FROM_CLUSTER},
+        "DBInstanceIdentifier": instance.name,
+        "DBInstanceArn": arn("db", instance.name),
+        "DbiResourceId": resource_id("db", cluster.number, instance.name),
+        "DBInstanceStatus": instance_status(cluster, instance),
+        "StatusInfos": [problem] if instance.failure else None,
+        "Endpoint": {"Address": host, "Port": port},
+        "PromotionTier": instance.tier,
+        "DBName": of_cluster["DatabaseName"],
+        "DBSubnetGroup": estate.record("subgrp", of_cluster["DBSubnetGroup"]).fields
+        | {"DBSubnetGroupName": of_cluster["DBSubnetGroup"]},
+        "DBParameterGroups": [{"DBParameterGroupName": group, "ParameterApplyStatus": "in-sync"}],
+        "CertificateDetails": CERTIFICATE,
+        "StorageType": of_cluster.get("StorageType", "aurora"),
+        "MultiAZ": False,
+    }
+    return _DEFAULTS | defaults | kept | real
+
+
+def cluster_status(cluster: pb.Cluster) -> str:
+    """A failover does not show here: Terraform ends with an error at a status that it does not expect."""
+    if not cluster.ready:
+        return "creating"
+    if cluster.stopped:
+        return "stopping" if any(each.serves for each in cluster.instance) else "stopped"
+    changing = (each.serves and each.applying and not each.failure for each in cluster.instance)
+    return "modifying" if any(changing) else "available"
+
+
+def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
+    if cluster.stopped:
+        return "stopping" if instance.serves else "stopped"
+    if not instance.has_served:
+        return "creating"
+    if instance.restarting or not instance.serves:
+        return "rebooting"
+    if instance.failure:
+        return "incompatible-parameters"
+    return "modifying" if instance.applying else "available"
+
+
+def default_group(engine: str) -> str:
+    return f"default.{family_of(engine)}"
+
+
+def window_s_of(fields: Fields) -> int:
+    """One history serves both restores and backtracks."""
+    return int(max(fields.get("BackupRetentionPeriod", 1) * DAY_S, fields.get("BacktrackWindow", 0)))
+
+
+def resource_id(prefix: str, *identity: object) -> str:
+    return f"{prefix}-{b32encode(hashlib.sha256(repr(identity).encode()).digest()).decode()[:26]}"
+
+
+def _member(instance: pb.Instance) -> Fields:
+    waiting = "pending-reboot" if instance.needs_restart else "in-sync"
+    return {
+        "DBInstanceIdentifier": instance.name,
+        "IsClusterWriter": instance.writes,
+        "PromotionTier": instance.tier,
+        "DBClusterParameterGroupStatus": "applying" if instance.applying else waiting,
+    }
+
+
+def _clone_group(estate: Estate, cluster: pb.Cluster) -> str:
+    """The same for all clusters that descend from one cluster."""
+    volumes = estate.clusters | estate.snapshots
+    while (source := volumes.pop(cluster.source, None)) is not None:
+        cluster = source
+    return resource_id("clones", cluster.number)

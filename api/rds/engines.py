@@ -1,0 +1,92 @@
+"""The engines by their names in RDS, and their programs on this machine."""
+
+import asyncio
+import sys
+from typing import Final
+
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from db_instance.engines.programs import PACKAGES
+from launcher.local_cluster import ClusterFolder
+from runtime.installation import module_name
+from volume.database import EngineName
+from volume.options import checked_settings
+
+ENGINES: Final[dict[str, str]] = {EngineName.POSTGRES: "aurora-postgresql", EngineName.MYSQL: "aurora-mysql"}
+
+_WAIT_S: Final = 20.0
+_fetches: Final[dict[EngineName, asyncio.Task[str]]] = {}
+_few_at_once: Final = asyncio.Semaphore(2)
+
+
+def engine_named(name: str) -> EngineName:
+    """`name`: that of an engine in RDS, or of a family of parameter groups."""
+    for engine, known in ENGINES.items():
+        if name.lower().rstrip("0123456789.") == known:
+            return EngineName(engine)
+    raise invalid(f"Sixfold has no engine {name!r}: choose {' or '.join(ENGINES.values())}")
+
+
+def engine_version(engine: str) -> str:
+    return PACKAGES[engine].version
+
+
+def family_of(engine: str) -> str:
+    return ENGINES[engine] + engine_version(engine)
+
+
+async def fetch_programs(plane: Plane, engine: EngineName) -> None:
+    """Fetch the engine at its first use. If that takes long, it goes on, and the client is told to ask again."""
+    package = PACKAGES[engine]
+    if _bindir(plane, engine) or package.is_in(package.installed):
+        return
+    if engine not in _fetches:
+        fetch = _complaint_of("db_instance.engines.programs", "--engine", engine, str(package.installed))
+        _fetches[engine] = asyncio.create_task(fetch)
+    task = _fetches[engine]
+    await asyncio.wait([task], timeout=_WAIT_S)
+    if not task.done():
+        raise ApiError("ServiceUnavailable", f"{engine.label} is being fetched, only once: try again", 503)
+    _fetches.pop(engine, None)
+    if complaint := task.result():
+        raise invalid(f"{engine.label} is missing: {complaint}")
+
+
+async def check_parameters(plane: Plane, engine: EngineName, parameters: dict[str, str]) -> None:
+    """Raise an error if Sixfold or the engine refuses one of them."""
+    words = [f"{name}={value}" for name, value in checked_settings(engine, parameters)]
+    await fetch_programs(plane, engine)
+    try:
+        async with asyncio.timeout(_WAIT_S), _few_at_once:
+            complaint = await _complaint_of(
+                f"db_instance.engines.{engine}.binaries", _bindir(plane, engine), *words
+            )
+    except TimeoutError:
+        raise ApiError(
+            "ServiceUnavailable", "checking the parameters took too long: try again", 503
+        ) from None
+    if complaint:
+        raise invalid(f"{engine.label} refuses a parameter: {complaint.removeprefix('--set: ')}")
+
+
+def _bindir(plane: Plane, engine: EngineName) -> str:
+    """What `up --postgres` or `up --mysql` has named."""
+    folder = ClusterFolder(plane.folder.parent)
+    if not folder.exists():
+        return ""
+    return folder.load().mysql if engine is EngineName.MYSQL else folder.load().postgres
+
+
+async def _complaint_of(module: str, *words: str) -> str:
+    """Run one of our programs. Returns what it has printed if it fails, else nothing."""
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-P", "-m", module_name(module), *words, stderr=asyncio.subprocess.PIPE
+    )
+    try:
+        _, printed = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+    return (
+        (" ".join(printed.decode(errors="replace").split()) or "it has failed") if process.returncode else ""
+    )

@@ -1,0 +1,137 @@
+"""Creates, describes, changes, reboots and deletes the instances of clusters."""
+
+import re
+import time
+from dataclasses import replace
+from typing import Final
+
+from api.arns import name_in, new_name
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.descriptions import ZONES, instance_answer, instance_fields
+from api.rds.engines import ENGINES, engine_named
+from api.rds.estate import Estate, look
+from api.rds.listing import filtered, paged
+from api.rds.model import to_remember
+from api.rds.parameter_groups import INSTANCE_GROUPS
+from api.rds.tags import with_tags
+from api.records import Fields, Kept
+from proto import clusters_pb2 as pb
+from volume.limits import TIER_LAST
+
+_FILTERS: Final = {
+    "db-cluster-id": "DBClusterIdentifier",
+    "db-instance-id": "DBInstanceIdentifier",
+    "dbi-resource-id": "DbiResourceId",
+    "domain": "Domain",
+    "engine": "Engine",
+}
+_OF_THE_CLUSTER: Final = (
+    *(
+        "BackupRetentionPeriod",
+        "DBName",
+        "DBPortNumber",
+        "DeletionProtection",
+        "EnableIAMDatabaseAuthentication",
+    ),
+    *("ManageMasterUserPassword", "MasterUsername", "MasterUserPassword", "Port"),
+)
+
+
+async def create_db_instance(plane: Plane, given: Fields) -> Fields:
+    """The first instance of a cluster becomes its writer."""
+    estate, name = await look(plane), new_name(given["DBInstanceIdentifier"])
+    if not given.get("DBClusterIdentifier"):
+        raise invalid(
+            "every instance belongs to a cluster: call CreateDBCluster, then give DBClusterIdentifier"
+        )
+    cluster = estate.cluster(given["DBClusterIdentifier"])
+    if name in estate.instances:
+        raise ApiError("DBInstanceAlreadyExists", f"an instance is called {name} already")
+    if engine_named(given["Engine"]) != cluster.engine:
+        raise ApiError(
+            "InvalidParameterCombination", f"{cluster.name} has the engine {ENGINES[cluster.engine]}"
+        )
+    if cluster.stopped or not cluster.ready:
+        raise ApiError(
+            "InvalidDBClusterStateFault", f"{cluster.name} is not currently in the available state"
+        )
+    record = replace(estate.record("db", name), cluster=cluster.name, instance=name)
+    record = _changed(estate, record, given, cluster.engine).with_fields(
+        {"InstanceCreateTime": time.time(), "TagList": with_tags([], given.get("Tags", []))}
+    )
+    request = pb.MakeInstanceRequest(
+        cluster=cluster.name,
+        name=name,
+        az=_zone(given.get("AvailabilityZone", "")),
+        tier=given.get("PromotionTier"),
+        record=[record.saved()],
+    )
+    await plane.ask(request, pb.ChangeReply)
+    return await instance_answer(plane, name)
+
+
+def _zone(name: str) -> str:
+    """A zone of AWS stands for one of ours: us-west-2b for az2."""
+    found = re.fullmatch(r"[a-z-]+-\d([a-z])", name)
+    return ZONES[(ord(found[1]) - ord("a")) % len(ZONES)] if found else name
+
+
+def _changed(estate: Estate, record: Kept, given: Fields, engine: str) -> Kept:
+    """The instance's record with the request's parameters, which are checked first."""
+    for name in _OF_THE_CLUSTER:
+        if given.get(name):
+            raise ApiError(
+                "InvalidParameterCombination", f"{name} belongs to the cluster: use ModifyDBCluster"
+            )
+    if not 0 <= given.get("PromotionTier", 0) <= TIER_LAST:
+        raise invalid(f"PromotionTier must be from 0 to {TIER_LAST}")
+    if not given.get("DBInstanceClass", "db.").startswith("db."):
+        raise invalid("DBInstanceClass is a name such as db.r6g.large or db.serverless")
+    fields = to_remember(given, "DBInstance", record.fields)
+    if group := given.get("DBParameterGroupName"):
+        INSTANCE_GROUPS.for_engine(estate, group, engine)
+        fields["DBParameterGroupName"] = name_in(group)
+    return record.with_fields(fields)
+
+
+async def describe_db_instances(plane: Plane, given: Fields) -> Fields:
+    estate, name = await look(plane), given.get("DBInstanceIdentifier")
+    instances = [estate.instance(name)] if name else estate.instances.values()
+    found = filtered(given, (instance_fields(estate, *each) for each in instances), _FILTERS)
+    return paged(given, "DBInstances", found, "DBInstanceIdentifier")
+
+
+async def modify_db_instance(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    cluster, instance = estate.instance(given["DBInstanceIdentifier"])
+    if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
+        raise ApiError("InvalidParameterCombination", "an instance keeps its name: add one with the new name")
+    record = _changed(estate, estate.record("db", instance.name), given, cluster.engine)
+    request = pb.ChangeInstanceRequest(
+        name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
+    )
+    await plane.ask(request, pb.ChangeReply)
+    return await instance_answer(plane, instance.name)
+
+
+async def reboot_db_instance(plane: Plane, given: Fields) -> Fields:
+    cluster, instance = (await look(plane)).instance(given["DBInstanceIdentifier"])
+    if given.get("ForceFailover"):
+        raise ApiError(
+            "InvalidParameterCombination", "ForceFailover is not for Aurora: use FailoverDBCluster"
+        )
+    if cluster.stopped:
+        raise ApiError("InvalidDBInstanceState", f"{cluster.name} is stopped: use StartDBCluster")
+    await plane.ask(pb.ChangeInstanceRequest(name=instance.name, restart=True), pb.ChangeReply)
+    return await instance_answer(plane, instance.name)
+
+
+async def delete_db_instance(plane: Plane, given: Fields) -> Fields:
+    """If the instance writes, another one takes over first. The data stays with the cluster."""
+    estate = await look(plane)
+    cluster, instance = estate.instance(given["DBInstanceIdentifier"])
+    if given.get("FinalDBSnapshotIdentifier"):
+        raise ApiError("InvalidParameterCombination", "a final snapshot belongs to DeleteDBCluster")
+    await plane.ask(pb.DropInstanceRequest(name=instance.name), pb.ChangeReply)
+    return {"DBInstance": instance_fields(estate, cluster, instance) | {"DBInstanceStatus": "deleting"}}

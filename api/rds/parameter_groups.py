@@ -1,0 +1,176 @@
+"""Parameter groups. Those of clusters become the settings of their engines. Those of instances are only remembered."""
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from api.arns import arn, name_in
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.descriptions import default_group
+from api.rds.engines import ENGINES, check_parameters, engine_named
+from api.rds.estate import Estate, look
+from api.rds.listing import paged
+from api.rds.tags import with_tags
+from api.records import Fields, Kept, put_records
+from proto import clusters_pb2 as pb
+
+
+def settings_in(group: Fields) -> dict[str, str]:
+    return {name: each["ParameterValue"] for name, each in group.get("Parameters", {}).items()}
+
+
+@dataclass(frozen=True, slots=True)
+class _Groups:
+    """The groups of one kind. RDS has the same operations for both kinds."""
+
+    kind: str
+    shape: str
+    user_kind: str
+    user_field: str
+    """Where the record of a cluster or instance names its group."""
+
+    def find(self, estate: Estate, identifier: str) -> Kept:
+        """A default group has no parameters and no stored record. There is one for each family."""
+        name = name_in(identifier)
+        record = estate.record(self.kind, name)
+        if re.fullmatch(rf"default\.({'|'.join(ENGINES.values())})[\d.]+", name):
+            family = name.removeprefix("default.")
+            return record.with_fields(self._fields(name, family, f"The defaults of {family}"))
+        if not record.version:
+            raise ApiError("DBParameterGroupNotFound", f"{self.shape} {name} not found.")
+        return record
+
+    def for_engine(self, estate: Estate, identifier: str, engine: str) -> Kept:
+        group = self.find(estate, identifier)
+        if engine_named(group.fields["DBParameterGroupFamily"]) != engine:
+            raise ApiError(
+                "InvalidParameterCombination", f"{identifier} is not a group for {ENGINES[engine]}"
+            )
+        return group
+
+    async def create(self, plane: Plane, given: Fields, parameters: Fields | None = None) -> Fields:
+        name, family = given[f"{self.shape}Name"].lower(), given["DBParameterGroupFamily"]
+        if not re.fullmatch(r"(?!default\.)[a-z][a-z0-9.-]{0,254}", name):
+            raise invalid(
+                "a group's name begins with a letter, and has up to 255 letters, digits, dots and hyphens"
+            )
+        engine_named(family)
+        record = (await look(plane)).record(self.kind, name)
+        if record.version:
+            raise ApiError("DBParameterGroupAlreadyExists", f"a parameter group is called {name} already")
+        own = {"TagList": with_tags([], given.get("Tags", [])), "Parameters": parameters or {}}
+        record = record.with_fields(self._fields(name, family, given["Description"]) | own)
+        await put_records(plane, record.saved())
+        return {self.shape: record.fields}
+
+    async def copy(self, plane: Plane, given: Fields) -> Fields:
+        source = self.find(await look(plane), given[f"Source{self.shape}Identifier"]).fields
+        wanted = {
+            f"{self.shape}Name": given[f"Target{self.shape}Identifier"],
+            "Description": given[f"Target{self.shape}Description"],
+            "DBParameterGroupFamily": source["DBParameterGroupFamily"],
+        }
+        return await self.create(plane, given | wanted, source.get("Parameters"))
+
+    async def describe(self, plane: Plane, given: Fields) -> Fields:
+        estate, name = await look(plane), given.get(f"{self.shape}Name")
+        names = [name] if name else [*map(default_group, ENGINES), *estate.records_of(self.kind)]
+        return paged(
+            given, f"{self.shape}s", (self.find(estate, each).fields for each in names), f"{self.shape}Name"
+        )
+
+    async def parameters(self, plane: Plane, given: Fields) -> Fields:
+        """Only those that a user has set. The engine shows the others in SQL."""
+        group = self.find(await look(plane), given[f"{self.shape}Name"])
+        found = group.fields.get("Parameters", {}).values() if given.get("Source", "user") == "user" else ()
+        return paged(given, "Parameters", found, "ParameterName")
+
+    async def modify(self, plane: Plane, given: Fields) -> Fields:
+        changes = {each["ParameterName"]: each for each in map(_parameter, given["Parameters"])}
+        estate = await look(plane)
+        group = self._own(estate, given)
+        group = group.with_fields({"Parameters": group.fields["Parameters"] | changes})
+        if self is CLUSTER_GROUPS:
+            engine = engine_named(group.fields["DBParameterGroupFamily"])
+            await check_parameters(plane, engine, settings_in(group.fields))
+        return await self._save(plane, await look(plane), group)
+
+    async def reset(self, plane: Plane, given: Fields) -> Fields:
+        names = {each.get("ParameterName", "").lower() for each in given.get("Parameters", [])}
+        if bool(names) == bool(given.get("ResetAllParameters")):
+            raise ApiError("InvalidParameterCombination", "give either Parameters or ResetAllParameters")
+        estate = await look(plane)
+        group = self._own(estate, given)
+        left = {
+            name: each for name, each in group.fields["Parameters"].items() if names and name not in names
+        }
+        return await self._save(plane, estate, group.with_fields({"Parameters": left}))
+
+    async def delete(self, plane: Plane, given: Fields) -> Fields:
+        estate = await look(plane)
+        group = self._own(estate, given)
+        if users := self._users(estate, group):
+            raise ApiError("InvalidDBParameterGroupState", f"the group is still used by {', '.join(users)}")
+        await put_records(plane, group.removed())
+        return {}
+
+    async def _save(self, plane: Plane, estate: Estate, group: Kept) -> Fields:
+        """The record comes last. So if the request is cut off, the group does not look changed, and clients repeat it."""
+        settings = pb.ChangeClusterRequest.Settings(all=settings_in(group.fields))
+        for cluster in self._users(estate, group) if self is CLUSTER_GROUPS else ():
+            await plane.ask(pb.ChangeClusterRequest(name=cluster, settings=settings), pb.ChangeReply)
+        await put_records(plane, group.saved())
+        return group.fields
+
+    def _own(self, estate: Estate, given: Fields) -> Kept:
+        group = self.find(estate, given[f"{self.shape}Name"])
+        if not group.version:
+            raise invalid("a default parameter group stays as it is: create one of your own")
+        return group
+
+    def _users(self, estate: Estate, group: Kept) -> list[str]:
+        records, own_name = estate.records_of(self.user_kind), group.fields[f"{self.shape}Name"]
+        return [name for name, each in records.items() if each.fields.get(self.user_field) == own_name]
+
+    def _fields(self, name: str, family: str, description: str) -> Fields:
+        return {
+            f"{self.shape}Name": name,
+            f"{self.shape}Arn": arn(self.kind, name),
+            "DBParameterGroupFamily": family,
+            "Description": description,
+        }
+
+
+def _parameter(given: Fields) -> Fields:
+    if not given.get("ParameterName") or "ParameterValue" not in given:
+        raise invalid("each parameter needs ParameterName and ParameterValue")
+    if (method := given.get("ApplyMethod", "immediate").lower()) not in ("immediate", "pending-reboot"):
+        raise invalid("ApplyMethod is immediate or pending-reboot")
+    return {
+        "ParameterName": given["ParameterName"].lower(),
+        "ParameterValue": given["ParameterValue"],
+        "ApplyMethod": method,
+        "Source": "user",
+        "IsModifiable": True,
+    }
+
+
+CLUSTER_GROUPS: Final = _Groups("cluster-pg", "DBClusterParameterGroup", "cluster", "DBClusterParameterGroup")
+INSTANCE_GROUPS: Final = _Groups("pg", "DBParameterGroup", "db", "DBParameterGroupName")
+
+create_db_cluster_parameter_group = CLUSTER_GROUPS.create
+copy_db_cluster_parameter_group = CLUSTER_GROUPS.copy
+describe_db_cluster_parameter_groups = CLUSTER_GROUPS.describe
+describe_db_cluster_parameters = CLUSTER_GROUPS.parameters
+modify_db_cluster_parameter_group = CLUSTER_GROUPS.modify
+reset_db_cluster_parameter_group = CLUSTER_GROUPS.reset
+delete_db_cluster_parameter_group = CLUSTER_GROUPS.delete
+
+create_db_parameter_group = INSTANCE_GROUPS.create
+copy_db_parameter_group = INSTANCE_GROUPS.copy
+describe_db_parameter_groups = INSTANCE_GROUPS.describe
+describe_db_parameters = INSTANCE_GROUPS.parameters
+modify_db_parameter_group = INSTANCE_GROUPS.modify
+reset_db_parameter_group = INSTANCE_GROUPS.reset
+delete_db_parameter_group = INSTANCE_GROUPS.delete

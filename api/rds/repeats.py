@@ -1,0 +1,39 @@
+"""Answers a call that a client repeats because the first answer was lost.
+
+Otherwise a repeated Create would fail with "already exists", and Terraform would never learn of what it has made. AWS's
+clients give all tries of a call the same id. A new record keeps that id (records.py).
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from api.arns import kind_and_name
+from api.plane import Plane
+from api.records import MADE_BY, Fields, get_records
+
+Operation = Callable[[Plane, Fields], Awaitable[Fields]]
+
+_SHAPES: Final = {
+    "cluster": ("DBCluster", "Identifier"),
+    "cluster-endpoint": ("DBClusterEndpoint", "Identifier"),
+    "cluster-pg": ("DBClusterParameterGroup", "Name"),
+    "cluster-snapshot": ("DBClusterSnapshot", "Identifier"),
+    "db": ("DBInstance", "Identifier"),
+    "global-cluster": ("GlobalCluster", "Identifier"),
+    "pg": ("DBParameterGroup", "Name"),
+    "subgrp": ("DBSubnetGroup", "Name"),
+}
+"""By the kind of an ARN: its shape, and how the parameter ends that names it."""
+
+
+async def made_before(plane: Plane, call: str, operations: Mapping[str, Operation]) -> Fields:
+    """The descriptions of what an earlier try of this call has made; empty if it has made nothing."""
+    answer: Fields = {}
+    for key, record in (await get_records(plane, "arn:aws:rds:")).items():
+        if record.fields.get(MADE_BY) == call and (found := kind_and_name(key))[0] in _SHAPES:
+            shape, ending = _SHAPES[found[0]]
+            for each in (await operations[f"Describe{shape}s"](plane, {shape + ending: found[1]}))[
+                f"{shape}s"
+            ]:
+                answer |= each if shape == "DBClusterEndpoint" else {shape: each}
+    return answer

@@ -1,0 +1,95 @@
+"""Subnet groups. They are only remembered: Sixfold has no networks."""
+
+import re
+from typing import Final
+
+from api.arns import arn, name_in
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.descriptions import ZONES
+from api.rds.estate import Estate, look
+from api.rds.listing import paged
+from api.rds.tags import with_tags
+from api.records import Fields, Kept, put_records
+
+_KIND: Final = "subgrp"
+_DEFAULT: Final = "default"
+
+
+def subnet_group(estate: Estate, identifier: str) -> Fields:
+    """Raises ApiError if there is none."""
+    name = name_in(identifier)
+    if name != _DEFAULT and not estate.record(_KIND, name).version:
+        raise ApiError("DBSubnetGroupNotFoundFault", f"DBSubnetGroup {name} not found.")
+    return _fields(name, estate.record(_KIND, name))
+
+
+def _fields(name: str, record: Kept) -> Fields:
+    return {
+        "DBSubnetGroupName": name,
+        "DBSubnetGroupArn": arn(_KIND, name),
+        "DBSubnetGroupDescription": _DEFAULT,
+        "SubnetGroupStatus": "Complete",
+        "SupportedNetworkTypes": ["IPV4"],
+        "Subnets": [],
+        "VpcId": "vpc-00000000",
+    } | record.fields
+
+
+async def create_db_subnet_group(plane: Plane, given: Fields) -> Fields:
+    name = given["DBSubnetGroupName"].lower()
+    if not re.fullmatch(r"[a-z0-9_. -]{1,255}", name):
+        raise invalid(
+            "DBSubnetGroupName has up to 255 letters, digits, spaces, dots, hyphens and underscores"
+        )
+    record = (await look(plane)).record(_KIND, name)
+    if record.version or name == _DEFAULT:
+        raise ApiError("DBSubnetGroupAlreadyExists", f"a subnet group is called {name} already")
+    return await _save(
+        plane, name, record.with_fields({"TagList": with_tags([], given.get("Tags", []))}), given
+    )
+
+
+async def modify_db_subnet_group(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    name = _own(estate, given)
+    return await _save(plane, name, estate.record(_KIND, name), given)
+
+
+async def _save(plane: Plane, name: str, record: Kept, given: Fields) -> Fields:
+    subnets = [
+        {
+            "SubnetIdentifier": id,
+            "SubnetStatus": "Active",
+            "SubnetAvailabilityZone": {"Name": ZONES[at % len(ZONES)]},
+        }
+        for at, id in enumerate(given["SubnetIds"])
+    ]
+    described = {name: given[name] for name in given.keys() & {"DBSubnetGroupDescription"}}
+    record = record.with_fields({"Subnets": subnets} | described)
+    await put_records(plane, record.saved())
+    return {"DBSubnetGroup": _fields(name, record)}
+
+
+async def describe_db_subnet_groups(plane: Plane, given: Fields) -> Fields:
+    estate, name = await look(plane), given.get("DBSubnetGroupName")
+    names = [name] if name else [_DEFAULT, *estate.records_of(_KIND)]
+    return paged(given, "DBSubnetGroups", (subnet_group(estate, each) for each in names), "DBSubnetGroupName")
+
+
+async def delete_db_subnet_group(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    name = _own(estate, given)
+    for cluster, record in estate.records_of("cluster").items():
+        if record.fields.get("DBSubnetGroup") == name:
+            raise ApiError("InvalidDBSubnetGroupStateFault", f"the cluster {cluster} still uses {name}")
+    await put_records(plane, estate.record(_KIND, name).removed())
+    return {}
+
+
+def _own(estate: Estate, given: Fields) -> str:
+    """The name of a group that a user has made."""
+    name: str = subnet_group(estate, given["DBSubnetGroupName"])["DBSubnetGroupName"]
+    if name == _DEFAULT:
+        raise invalid("the default subnet group stays as it is: create one of your own")
+    return name

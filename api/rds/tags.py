@@ -1,0 +1,71 @@
+"""The tags of any ARN. They are the field TagList of its record."""
+
+from typing import Final
+
+from api.arns import kind_and_name
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.estate import look
+from api.records import Fields, Kept, put_records
+
+TAGS_MAX: Final = 50
+_KEY_LENGTH_MAX: Final = 128
+_VALUE_LENGTH_MAX: Final = 256
+_NOT_FOUND: Final = {
+    "cluster-pg": "DBParameterGroupNotFound",
+    "pg": "DBParameterGroupNotFound",
+    "subgrp": "DBSubnetGroupNotFoundFault",
+}
+
+
+def with_tags(before: list[Fields], added: list[Fields]) -> list[Fields]:
+    """A key that is there already gets the new value. Raises ApiError."""
+    tags = {each.get("Key", ""): each.get("Value", "") for each in (*before, *added)}
+    if len(tags) > TAGS_MAX:
+        raise invalid(f"a resource has at most {TAGS_MAX} tags")
+    if not all(
+        0 < len(key) <= _KEY_LENGTH_MAX and len(value) <= _VALUE_LENGTH_MAX for key, value in tags.items()
+    ):
+        raise invalid(
+            f"a tag's key has 1 to {_KEY_LENGTH_MAX} characters, and its value at most {_VALUE_LENGTH_MAX}"
+        )
+    return [{"Key": key, "Value": value} for key, value in tags.items()]
+
+
+async def list_tags_for_resource(plane: Plane, given: Fields) -> Fields:
+    return {"TagList": (await _record(plane, given)).fields.get("TagList", [])}
+
+
+async def add_tags_to_resource(plane: Plane, given: Fields) -> Fields:
+    record = await _record(plane, given)
+    await _save(plane, record, with_tags(record.fields.get("TagList", []), given["Tags"]))
+    return {}
+
+
+async def remove_tags_from_resource(plane: Plane, given: Fields) -> Fields:
+    record = await _record(plane, given)
+    await _save(
+        plane,
+        record,
+        [each for each in record.fields.get("TagList", []) if each["Key"] not in given["TagKeys"]],
+    )
+    return {}
+
+
+async def _save(plane: Plane, record: Kept, tags: list[Fields]) -> None:
+    if not record.version and not record.cluster:
+        raise invalid("a default group cannot have tags")
+    await put_records(plane, record.with_fields({"TagList": tags}).saved())
+
+
+async def _record(plane: Plane, given: Fields) -> Kept:
+    """What the command line has made has no record yet, and a default group never has one."""
+    kind, name = kind_and_name(given["ResourceName"])
+    estate = await look(plane)
+    record = estate.record(kind, name)
+    finders = {"cluster": estate.cluster, "cluster-snapshot": estate.snapshot, "db": estate.instance}
+    if kind in finders:
+        finders[kind](name)
+    elif not record.version and not (kind in _NOT_FOUND and name.partition(".")[0] == "default"):
+        raise ApiError(_NOT_FOUND.get(kind, "InvalidParameterValue"), f"{given['ResourceName']} not found.")
+    return record
