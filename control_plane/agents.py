@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from archive.envelope import wrap
 from archive.recipes import Recipe
-from clients.instance import INSTANCE, group_message
+from clients.instance import INSTANCE, group_message, options_message
 from clients.regions import standing_message
 from clients.storage import StorageClient
 from control_plane.decisions.fork_points import Bound, Found
@@ -186,6 +186,10 @@ class Agents:
             renews=orders.renews,
             writer_serves=orders.writer_serves,
             group=group_message(orders.group) if orders.group else None,
+            options=options_message(orders.setup.options),
+            restarts=instance.restarts,
+            sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in orders.setup.siblings],
+            reached_at=orders.setup.reached_at,
             known_version=known_version,
             wait_ms=round(1000 * wait_s),
             database=instance_pb2.Database(

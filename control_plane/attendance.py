@@ -84,6 +84,8 @@ class Attendance:
     async def _attend(self, instance: Instance, orders: ClusterOrders) -> None:
         known = 0  # so that the first question is answered at once
         wait_s = WAIT_S
+        if instance.is_new and instance.id not in self.seen:
+            self._observer.forget_instance(instance.id)
         while True:
             seen = self.seen.setdefault(instance.id, Attended(None, self._clock.monotonic()))
             try:

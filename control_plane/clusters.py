@@ -1,12 +1,14 @@
-"""The clusters: volumes with instances. Each one has its own failover; storage nodes and control plane serve all.
+"""The clusters: volumes that instances serve. Each one has its own failover; storage nodes and control plane serve all.
 
 A cluster has the name of its volume. After a backtrack that name belongs to a fork, and the old volume gets another one.
 """
 
 import asyncio
 import math
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Final
+from weakref import WeakValueDictionary
 
 from control_plane.address_book import AddressBook
 from control_plane.agents import Agents
@@ -14,13 +16,14 @@ from control_plane.decisions.backups import needed_by_backups
 from control_plane.decisions.choosing_writer import Appoint
 from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
 from control_plane.decisions.kept_history import is_pending
-from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment, Instance
+from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment
 from control_plane.decisions.restoring import give_name
-from control_plane.decisions.rules import check_free
+from control_plane.decisions.rules import change_profile, check_free, rename
+from control_plane.decisions.state import Rule, State
 from control_plane.failover import Failover
 from control_plane.forks import Forks, landed_at
 from control_plane.group_keeper import GroupKeeper
-from control_plane.machines import Machines, start_instance
+from control_plane.machines import WITH_WRITER, Beginning, Machines, start_cluster
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from runtime.clock import Clock, until_tick
@@ -32,8 +35,9 @@ from volume.ids import MAIN_VOLUME
 events = get_logger("control.clusters")
 
 _LOOK_S: Final = 1.0
-_MORE: Final = (
-    "`sixfold up --writers N` adds writers, and `sixfold clone NEW` makes a cluster with one writer"
+_SEVERAL: Final = (
+    f"{MAIN_VOLUME} has several writers, so it has neither readers nor a failover."
+    " `sixfold up --writers N` adds writers, and `sixfold clone NEW` makes a cluster with one writer"
 )
 
 
@@ -55,8 +59,7 @@ class Clusters:
         self._machines = machines
         self._clock = clock
         self._running: dict[str, tuple[Failover | GroupKeeper, asyncio.Task[None]]] = {}
-        self._deleting: set[str] = set()
-        """Clusters that are being deleted. They get no Failover, which would replace each instance that is removed."""
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._news = asyncio.Event()
 
     async def run(self) -> None:
@@ -65,14 +68,14 @@ class Clusters:
         try:
             while True:
                 self._news.clear()
-                await self._follow()
+                await self.follow()
                 await self._forget_past()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(until_tick(_LOOK_S)):
                         await self._news.wait()
         finally:
             for name in list(self._running):
-                await self._end(name)
+                await self.end(name)
 
     def wake(self) -> None:
         """Look again at once: an instance was added, and may belong to a new cluster."""
@@ -80,13 +83,19 @@ class Clusters:
         for failover, _ in self._running.values():
             failover.wake()
 
+    def turn(self, name: str) -> asyncio.Lock:
+        """Held while a cluster is made, changed or deleted."""
+        return self._turns.setdefault(name, asyncio.Lock())
+
     def failover_of(self, name: str) -> Failover:
-        """Raises InvalidRequest when there is no cluster of that name, or when it has several writers."""
+        """Raises InvalidRequest when no cluster of that name runs, or when it has several writers."""
         if isinstance(found := self._keeper_of(name), GroupKeeper):
-            raise InvalidRequest(
-                f"{MAIN_VOLUME} has several writers, so it has neither readers nor a failover. {_MORE}"
-            )
+            raise InvalidRequest(_SEVERAL)
         return found
+
+    def refuse_group(self, state: State, name: str) -> None:
+        if state.has_group(name):
+            raise InvalidRequest(_SEVERAL)
 
     def absence_of(self, volume: str) -> Appointment | None:
         """Set while the member of a writer group that has this volume answers no clients."""
@@ -105,13 +114,12 @@ class Clusters:
         """Why the cluster has no writer, while nothing can be done about it."""
         return self._running[name][0].trouble if name in self._running else ""
 
-    async def _follow(self) -> None:
-        """Run a Failover or a GroupKeeper for every cluster, and for no others."""
+    async def follow(self) -> None:
+        """Run a Failover or a GroupKeeper for every cluster whose instances should run, and for no others."""
+        for name in self._running.keys() - _to_keep(await self._metadata.state()):
+            await self.end(name)
         state = await self._metadata.state()
-        wanted = {MAIN_VOLUME, *(each.cluster for each in state.instances)}
-        for name in self._running.keys() - wanted:
-            await self._end(name)
-        for name in wanted - self._running.keys() - self._deleting:
+        for name in _to_keep(state) - self._running.keys():
             parts = self._agents, self._metadata, self._observer, self._machines, self._clock, self.directory
             keeper = GroupKeeper(*parts, self.forks) if state.has_group(name) else Failover(*parts, name)
             self._running[name] = keeper, asyncio.create_task(keeper.run())
@@ -119,43 +127,56 @@ class Clusters:
             if task.done():
                 task.result()  # only a bug ends it: raise its error
 
-    async def _end(self, name: str) -> None:
+    async def end(self, name: str) -> None:
+        """End the cluster's Failover or GroupKeeper."""
         if name in self._running:
             _, task = self._running.pop(name)
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
             self.directory.update(name, ())
 
-    async def create(self, source: str, name: str, bound: Bound | None) -> tuple[Landing, Instance]:
-        """Make a cluster that begins as the source is, or was. Its volume gets the name together with its writer."""
-        check_free(await self._metadata.state(), name, f"copy {source}")
-        landing = await self.forks.fork(source, name + UNFINISHED, bound)
-        return landing, await self._begin(name)
+    async def create(
+        self, source: str, name: str, bound: Bound | None, start: Beginning = WITH_WRITER
+    ) -> tuple[Landing, str]:
+        """Make a cluster that begins as the source is, or was. Also returns the name of its instance."""
+        async with self._making(name, f"copy {source}") as fork:
+            landing = await self.forks.fork(source, fork, bound)
+            return landing, await start_cluster(self._metadata, self._machines, name, fork, start)
 
-    async def create_empty(self, name: str, engine: EngineName) -> Instance:
-        """Make a cluster whose first writer makes a new database."""
-        for taken in (name, name + UNFINISHED):
-            check_free(await self._metadata.state(), taken, "create")
-        await self.forks.make_empty(name + UNFINISHED, engine)
-        return await self._begin(name)
+    async def create_empty(self, name: str, engine: EngineName, start: Beginning = WITH_WRITER) -> str:
+        """Make a cluster whose first writer makes a new database. Returns the name of its instance."""
+        async with self._making(name, "create") as fork:
+            await self.forks.make_empty(fork, engine)
+            return await start_cluster(self._metadata, self._machines, name, fork, start)
 
-    async def _begin(self, name: str) -> Instance:
-        fork = name + UNFINISHED
-        try:
-            instance = await start_instance(self._metadata, self._machines, name, fork=fork)
-        except VolumeError:
-            with suppress(InvalidRequest):  # the fork has its final name already
-                await self._metadata.delete_volume(fork)
-            raise
+    async def snapshot(self, source: str, name: str, finish: Rule) -> Landing:
+        """`finish` is applied in the step in which the snapshot gets its name."""
+        async with self._making(name, f"copy {source}") as fork:
+            landing = await self.forks.fork(source, fork)
+            await self._metadata.change(lambda state: finish(rename(state, fork, name)))
+            return landing
+
+    @asynccontextmanager
+    async def _making(self, name: str, action: str) -> AsyncIterator[str]:
+        """Yields the name that a new volume has until it is finished. After an error, the volume is deleted."""
+        async with self.turn(name):
+            for taken in (name, name + UNFINISHED):
+                check_free(await self._metadata.state(), taken, action)
+            try:
+                yield name + UNFINISHED
+            except VolumeError:
+                with suppress(InvalidRequest):  # it was not made, or has its final name already
+                    await self._metadata.delete_volume(name + UNFINISHED)
+                raise
+        self.directory.note_change()
         self.wake()
-        return instance
 
     async def adopt_restored(self, name: str) -> None:
         """Make a cluster of the volume that a restore has prepared. The first cluster has its instances already."""
         if name == MAIN_VOLUME:
             await self._metadata.change(lambda state: give_name(state, name))
         else:
-            await start_instance(self._metadata, self._machines, name, fork=name + RESTORING)
+            await start_cluster(self._metadata, self._machines, name, name + RESTORING)
         self.wake()
 
     async def delete(self, name: str) -> None:
@@ -165,13 +186,12 @@ class Clusters:
             return
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("the first cluster stays; `sixfold down` stops it")
-        await self._refuse_if_being_copied(name)
-        self._deleting.add(name)
-        try:
-            await self._end(name)
+        async with self.turn(name):
+            await self._refuse_if_being_copied(name)
+            # From here on it gets no Failover, which would replace each instance that is removed.
+            await self._metadata.change(lambda state: change_profile(state, name, deleting=True))
+            await self.end(name)
             await self._delete(name)
-        finally:
-            self._deleting.discard(name)
 
     async def _refuse_if_being_copied(self, name: str) -> None:
         """Storage nodes still need a volume that is being copied. This is checked before any instance is removed."""
@@ -237,3 +257,11 @@ class Clusters:
                     await self._metadata.delete_volume(volume.name)
             except VolumeError as error:
                 events.info("volume.stays", volume=past.volume, reason=str(error))
+
+
+def _to_keep(state: State) -> set[str]:
+    return {
+        name
+        for name in {MAIN_VOLUME, *(each.cluster for each in state.instances)}
+        if state.profile(name).runs
+    }

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, TypeVar
 
 from control_plane.address_book import AddressBook
@@ -23,6 +24,8 @@ from control_plane.decisions.choosing_writer import (
     promotion_order,
 )
 from control_plane.decisions.model import Appointment, ClusterOrders, Instance
+from control_plane.decisions.profiles import change_instance, setup_of
+from control_plane.decisions.state import State
 from control_plane.lookout import Lookout
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
@@ -31,7 +34,6 @@ from control_plane.witnesses import storage_hears
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
-from volume.database import Database
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME, VolumeId
 
@@ -116,8 +118,14 @@ class Failover:
             case Stay(why):
                 self.trouble = why
         if history:
-            await self._tell(history[0], instances, await self._metadata.database(self._cluster))
+            await self._tell(history, instances, await self._metadata.state())
             self._directory.update(self._cluster, self._lookout.targets(instances, history[0].writer))
+            await self._note_first_service(instances)
+
+    async def _note_first_service(self, instances: Sequence[Instance]) -> None:
+        for each in instances:
+            if each.is_new and (report := self._lookout.answer_of(each.id)) and report.serves:
+                await self._metadata.change(partial(change_instance, id=each.id, is_new=False))
 
     async def _candidates(self, instances: Sequence[Instance], writer: str) -> list[Candidate]:
         """The state of each instance. A silent writer counts as lost only if storage does not hear it, either."""
@@ -205,11 +213,16 @@ class Failover:
         await self._metadata.remove_instance(id)
         self._news.set()
 
-    async def _tell(self, newest: Appointment, instances: Sequence[Instance], database: Database) -> None:
+    async def _tell(
+        self, history: Sequence[Appointment], instances: Sequence[Instance], state: State
+    ) -> None:
+        newest, database = history[0], state.database(self._cluster)
         writer = next((each for each in instances if each.id == newest.writer), None)
         if writer is None:
+            self.attendance.attend_each({})
             return
-        others = [each.id for each in instances if each.id != newest.writer]
+        # The previous writer may be no instance any more, and still run.
+        others = {*(each.id for each in instances), *(each.writer for each in history[1:2])} - {newest.writer}
         alone = self._alone_in == newest.term or not any(
             self._lookout.may_write(id, newest.term) for id in others
         )
@@ -218,7 +231,10 @@ class Failover:
         self._in_doubt = not alone and newest.served_at_s is None
         renews = self._lookout.renews(instances)
         serves = self._lookout.commits(newest.writer, newest.term)
-        self.attendance.attend(instances, ClusterOrders(newest.term, writer, alone, renews, database, serves))
+        setup = setup_of(state, self._cluster)
+        self.attendance.attend(
+            instances, ClusterOrders(newest.term, writer, alone, renews, database, serves, setup=setup)
+        )
         if not self._lookout.writes(newest.writer, newest.term):
             return
         await self._note_history(newest.writer, database.volume)
@@ -236,4 +252,8 @@ class Failover:
             self._noted_history = volume, history
 
     async def _instances(self) -> tuple[Instance, ...]:
-        return tuple(each for each in await self._metadata.instances() if each.cluster == self._cluster)
+        return tuple(
+            each
+            for each in await self._metadata.instances()
+            if each.cluster == self._cluster and not each.leaving
+        )

@@ -68,7 +68,7 @@ class Forks:
             Group(each.id, Epoch(1), members_of_fork(each), inherited_end=ends[each.id])
             for each in volume.groups
         ]
-        forked = await self._metadata.create_fork(name, volume, origin, groups)
+        forked = await self._metadata.create_fork(name, volume, origin, groups, landing.commit_us / 1e6)
         events.info("volume.forked", volume=name, source=source, lsn=origin.lsn, epoch=forked.epoch)
         await self._make(forked)
         return landing

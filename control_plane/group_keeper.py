@@ -18,6 +18,7 @@ from control_plane.decisions import group_rules
 from control_plane.decisions.choosing_writer import Candidate, Sight
 from control_plane.decisions.fork_points import Bound, Landing
 from control_plane.decisions.model import UNFINISHED, Appointment, ClusterOrders, GroupMember, Instance
+from control_plane.decisions.profiles import setup_of
 from control_plane.decisions.state import State
 from control_plane.decisions.writer_group import Admit, Copy, Excuse, Heard, NextGeneration, Wait, next_step
 from control_plane.forks import Forks, landed_at
@@ -128,7 +129,13 @@ class GroupKeeper:
         )
         # It is alone: no other instance ever opens its volume.
         return ClusterOrders(
-            group.generation, instance, True, "", state.database(member.volume), group=orders
+            group.generation,
+            instance,
+            True,
+            "",
+            state.database(member.volume),
+            group=orders,
+            setup=setup_of(state, MAIN_VOLUME),
         )
 
     async def _note_service(self, member: GroupMember) -> None:

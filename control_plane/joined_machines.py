@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-from control_plane.decisions.model import Instance
-from launcher.local_instances import next_name
+from control_plane.decisions.model import NO_PROFILE, Instance, Profile
+from launcher.local_instances import check_room, next_name
 from launcher.plan import ProcessFacts, Wanted
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
@@ -26,6 +26,8 @@ _NOT_LOCAL: Final = "this is not a local cluster: stop and start its containers 
 
 
 class JoinedMachines:
+    first_port = 0
+
     def __init__(self, clock: Clock) -> None:
         self.ending = False
         self.placing = asyncio.Lock()
@@ -34,39 +36,47 @@ class JoinedMachines:
         self._reports: dict[str, tuple[pb.ReportMachineRequest, float]] = {}
         self._changed = asyncio.Event()
 
-    def place(
-        self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]
-    ) -> tuple[Instance, list[Endpoint]]:
+    def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
+        if port:
+            raise InvalidRequest("on several machines, each instance gets a free port: choose none")
+        for first in endpoints:
+            if (first.cluster, first.name) == (MAIN_VOLUME, READER_ENDPOINT):
+                host, port = host_and_port(first.address)
+                port = _free_port(host, count(port + 1000), {each.address for each in endpoints})
+                return [Endpoint(READER_ENDPOINT, f"{host}:{port}", cluster=cluster)]
+        return []
+
+    def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
         if not (able := [each for each, _ in self._heard() if wish.az in ("", each.az)]):
             raise VolumeBusy(
                 f"no machine answers in {wish.az or 'any zone'}: `python -m launcher` starts one"
             )
         zones = [each.az for each in instances if each.cluster == wish.cluster]
         chosen = min(able, key=lambda each: (zones.count(each.az), len(self._on(each.machine)), each.machine))
-        _, id = next_name(wish.cluster, {each.id for each in instances})
+        check_room(len(zones))
+        id = wish.id or next_name(wish.cluster, {each.id for each in instances})
         port = _free_port(chosen.host, count(_FIRST_PORT, 3), {each.sql for each in instances})
         sql, address = f"{chosen.host}:{port}", f"{chosen.host}:{port + 1}"
-        placed = replace(wish, id=id, az=chosen.az, address=address, sql=sql, machine=chosen.machine)
-        for first in endpoints:
-            if (first.cluster, first.name) == (MAIN_VOLUME, READER_ENDPOINT):
-                host, port = host_and_port(first.address)
-                port = _free_port(host, count(port + 1000), {each.address for each in endpoints})
-                return placed, [Endpoint(READER_ENDPOINT, f"{host}:{port}", cluster=wish.cluster)]
-        return placed, []
+        return replace(wish, id=id, az=chosen.az, address=address, sql=sql, machine=chosen.machine)
 
-    def start(self, instance: Instance) -> None:
-        self._wanted[instance.id] = instance
-        self.wake()
+    def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
+        if profile.runs and not instance.leaving:
+            self._wanted[instance.id] = instance
+            self.wake()
 
-    async def remove(self, id: str) -> None:
-        """A silent machine ends the process when it is back."""
-        self._wanted.pop(id, None)
+    async def stop(self, ids: Sequence[str]) -> None:
+        """A silent machine ends the processes when it is back."""
+        for id in ids:
+            self._wanted.pop(id, None)
         self.wake()
         give_up_s = self._clock.monotonic() + _SILENT_S
-        while any(each.id == id for report, _ in self._heard() for each in report.process):
+        while left := [each.id for report, _ in self._heard() for each in report.process if each.id in ids]:
             if self._clock.monotonic() > give_up_s:
-                raise VolumeBusy(f"remove {id}: its process has not ended yet; ask again")
+                raise VolumeBusy(f"end {left[0]}: its process has not ended yet; ask again")
             await self._clock.sleep(_WAIT_S / 20)
+
+    async def remove(self, id: str) -> None:
+        await self.stop([id])
 
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
         if not (request.machine and request.az and request.host):

@@ -106,7 +106,7 @@ class Lookout:
             report.cpus if report is not None else 1,
             report.lag_bytes if report is not None else 0,
             why,
-            returns=facts is None or facts.wanted is Wanted.RUNNING,
+            returns=facts is None or facts.wanted in (Wanted.RUNNING, Wanted.STOPPED),
             lost_s=silent_s if sight in (Sight.LOST, Sight.SILENT) else 0.0,
         )
 

@@ -62,6 +62,10 @@ class Observer:
         """Remember the answer of an instance (attendance.py)."""
         self._instances[id] = (report, self._clock.monotonic())
 
+    def forget_instance(self, id: str) -> None:
+        """Its last answer must not count for a later instance of the same name."""
+        self._instances.pop(id, None)
+
     def node_reports(self) -> dict[NodeId, Seen[NodeReport]]:
         silent_s = self.silent_s()
         return {id: Seen(report, silent_s[id]) for id, report in self._nodes.items()}

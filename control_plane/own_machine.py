@@ -1,48 +1,109 @@
 """The `Machines` of a local cluster: the control plane runs all processes itself."""
 
 import asyncio
+import socket
 from collections.abc import Sequence
 from dataclasses import replace
 
 from control_plane.config import instance_of
-from control_plane.decisions.model import Instance
-from launcher.local_cluster import ClusterSpec
-from launcher.local_instances import check_zone, emptiest_zone, next_instance
+from control_plane.decisions.model import NO_PROFILE, Instance, Profile
+from control_plane.decisions.profiles import PORTS
+from launcher.local_cluster import ClusterSpec, ProcessSpec
+from launcher.local_instances import (
+    OWN_PORTS,
+    check_zone,
+    emptiest_zone,
+    free_endpoint,
+    instance_at,
+    next_instance,
+)
 from launcher.local_processes import LocalProcesses
 from launcher.plan import Wanted
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
-from volume.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
 
 
 class OwnMachine(LocalProcesses):
     placing = asyncio.Lock()
 
-    def place(
-        self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]
-    ) -> tuple[Instance, list[Endpoint]]:
+    @property
+    def first_port(self) -> int:
+        return self.spec().base_port
+
+    def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
+        port = port or self.first_port
+        taken = {each.cluster: each.address for each in endpoints if each.name == WRITER_ENDPOINT}
+        host, present = host_and_port(taken.get(cluster) or free_endpoint(self.spec(), taken.values()))
+        wanted = endpoints_at(f"{host}:{port}", cluster)
+        if port != present:
+            self._check_port(cluster, port, {it.address for it in wanted} - {it.address for it in endpoints})
+        return wanted
+
+    def _check_port(self, cluster: str, port: int, addresses: set[str]) -> None:
+        if cluster == MAIN_VOLUME:
+            raise InvalidRequest("only `sixfold up --base-port` changes the port of the first cluster")
+        if port not in PORTS or port - self.first_port in OWN_PORTS:
+            kept = " and ".join(str(self.first_port + each) for each in OWN_PORTS)
+            raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}, other than {kept}")
+        for address in sorted(addresses):
+            try:
+                socket.create_server(host_and_port(address)).close()
+            except OSError as error:
+                raise InvalidRequest(
+                    f"{address} is in use by another program; choose another port"
+                ) from error
+
+    def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
         spec = self.spec()
         check_zone(spec, wish.az or None)
-        faulty = {process.az for process in spec.processes if process.wanted is not Wanted.RUNNING}
+        if wish.id and (spec.matching(wish.id) or self._folder.data_dir(wish.id).exists()):
+            raise InvalidRequest(f"{self._folder.data_dir(wish.id)} exists already; choose another name")
+        faulty = {each.az for each in spec.processes if each.wanted in (Wanted.KILLED, Wanted.PAUSED)}
+        own = (it.address for it in endpoints if (it.cluster, it.name) == (wish.cluster, WRITER_ENDPOINT))
+        az = wish.az or emptiest_zone(spec, "instance", faulty)
         process = next_instance(
-            spec, wish.az or emptiest_zone(spec, "instance", faulty), wish.tier, wish.cluster, wish.engine
+            spec, az, wish.tier, wish.cluster, wish.engine, id=wish.id, endpoint=next(own, "")
         )
-        return replace(instance_of(process), machine="own"), endpoints_of(
-            spec.with_process(process), wish.cluster
-        )
+        return replace(instance_of(process), machine="own")
 
-    def start(self, instance: Instance) -> None:
-        if not self.has("instance", instance.id):
-            self.add(
-                next_instance(self.spec(), instance.az, instance.tier, instance.cluster, instance.engine)
-            )
+    def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
+        if _with_instance(self.spec(), instance, profile) != self.spec():
+            self._change(lambda spec: _with_instance(spec, instance, profile))
 
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
         raise InvalidRequest("this cluster listens on loopback, so no other machine can join it")
 
 
-def endpoints_of(spec: ClusterSpec, cluster: str) -> list[Endpoint]:
-    host, port = host_and_port(spec.endpoint_of(cluster))
-    ports = {WRITER_ENDPOINT: port, READER_ENDPOINT: port + 1}
-    return [Endpoint(name, f"{host}:{port}", cluster=cluster) for name, port in ports.items()]
+def _with_instance(spec: ClusterSpec, instance: Instance, profile: Profile) -> ClusterSpec:
+    """The same, with the instance as the metadata has it. A process that an operator has killed or paused stays so."""
+    port = profile.port or spec.base_port
+    if not spec.matching(instance.id):
+        host = host_and_port(instance.sql)[0]
+        spec = spec.with_process(
+            instance_at(spec, instance.id, instance.az, host, port, instance.cluster, instance.engine)
+        )
+    process = replace(spec.process(instance.id), tier=instance.tier)
+    if instance.leaving or not profile.runs:
+        process = replace(process, wanted=Wanted.STOPPED)
+    elif process.wanted is Wanted.STOPPED:
+        process = replace(process, wanted=Wanted.RUNNING)
+    return spec.with_changed(_on_port(process, port) if process.endpoint else process)
+
+
+def _on_port(process: ProcessSpec, port: int) -> ProcessSpec:
+    sql, endpoint = (f"{host_and_port(each)[0]}:{port}" for each in (process.sql, process.endpoint))
+    return replace(process, sql=sql, endpoint=endpoint)
+
+
+def endpoints_at(address: str, cluster: str) -> list[Endpoint]:
+    """The endpoints of a cluster whose writer listens at this address."""
+    host, port = host_and_port(address)
+    addresses = {
+        WRITER_ENDPOINT: address,
+        READER_ENDPOINT: f"{host}:{port + 1}",
+        SAME_PORT_READER_ENDPOINT: f"{host.rpartition('.')[0]}.2:{port}",
+    }
+    return [Endpoint(name, address, cluster=cluster) for name, address in addresses.items()]

@@ -17,6 +17,7 @@ from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
 from control_plane.decisions import group_rules
 from control_plane.decisions.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
+from control_plane.decisions.profiles import refuse_idle, why_idle
 from control_plane.decisions.status import StatusSources, describe
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
@@ -29,7 +30,7 @@ from launcher.plan import ProcessFacts, Wanted
 from proto import control_pb2 as pb
 from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
-from volume.endpoint import WRITER_ENDPOINT, Endpoint
+from volume.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
 from volume.limits import TIER_LAST
@@ -136,14 +137,12 @@ class ControlServer:
         )
         if added.tier > TIER_LAST:
             raise InvalidRequest(f"add {added.id} in tier {added.tier}: the last one is {TIER_LAST}")
+        self._clusters.refuse_group(await self._metadata.state(), added.cluster)
         if not (added.id or added.address or added.sql):
-            self._clusters.failover_of(added.cluster)  # raises if there is no such cluster
             added = await uninterrupted(
                 start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
             )
         elif added.id and added.az and added.address and added.sql:
-            if (await self._metadata.state()).has_group(added.cluster):
-                self._clusters.failover_of(added.cluster)  # raises with the way out
             await self._metadata.put_nodes([], [added])
         else:
             raise InvalidRequest("add an instance: it needs a name, a zone and two addresses")
@@ -155,12 +154,14 @@ class ControlServer:
         id = request.instance
         found = next((each for each in await self._metadata.instances() if each.id == id), None)
         if found is not None:
+            refuse_idle(await self._metadata.state(), found.cluster)
             await self._clusters.failover_of(found.cluster).forget(id)
         elif not self._machines.has("instance", id):
             raise InvalidRequest(f"remove {id}: there is no instance of that name")
         await self._machines.remove(id)
 
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
+        refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
         appointment = await self._clusters.failover_of(request.cluster).hand_over(request.to)
         return pb.FailoverReply(writer=appointment.writer, term=appointment.term)
 
@@ -199,7 +200,7 @@ class ControlServer:
 
     async def set_endpoint(self, request: pb.SetEndpointRequest) -> None:
         wanted, directory = request.endpoint, self._clusters.directory
-        if wanted.name == WRITER_ENDPOINT:
+        if wanted.name in (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT):
             raise InvalidRequest("the cluster endpoint cannot be changed")
         if request.remove:
             await directory.remove(wanted.name)
@@ -259,7 +260,7 @@ class ControlServer:
             gone_after_s=self._observer.gone_after_s,
             volume=cluster,
             short_since_s=self._volumes.windows.short_since_s,
-            trouble=self._clusters.trouble_of(cluster),
+            trouble=why_idle(state, cluster) or self._clusters.trouble_of(cluster),
             writer_group=state.writer_group if cluster == MAIN_VOLUME else None,
         )
         status = describe(view)
@@ -275,7 +276,7 @@ class ControlServer:
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
 
     async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:
-        if request.wanted not in list(Wanted):
+        if request.wanted not in (Wanted.RUNNING, Wanted.PAUSED, Wanted.KILLED):
             raise InvalidRequest(f"set what is wanted of {request.target}: {request.wanted!r} is unknown")
         changed = await self._machines.set_wanted(request.target, Wanted(request.wanted))
         return pb.SetWantedReply(process=changed)

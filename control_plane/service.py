@@ -13,11 +13,16 @@ from archive.contents import Facts
 from control_plane.agents import Agents
 from control_plane.backup.backups import Backups
 from control_plane.backup.edge import BackupEdge
+from control_plane.cluster_edge import ClusterEdge
 from control_plane.clusters import Clusters
 from control_plane.config import Config, instance_of
+from control_plane.decisions.event_log import with_events
 from control_plane.decisions.group_rules import put_members
 from control_plane.decisions.membership import Patience
 from control_plane.decisions.model import Node, NodeId
+from control_plane.decisions.profiles import as_configured, move_to_port
+from control_plane.decisions.rules import put_endpoints
+from control_plane.decisions.state import State
 from control_plane.forks import Forks
 from control_plane.gauges import Gauges
 from control_plane.joined_machines import JoinedMachines
@@ -27,7 +32,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.meter import UsageMeter
 from control_plane.meter_edge import MeterEdge
 from control_plane.observer import Observer
-from control_plane.own_machine import OwnMachine, endpoints_of
+from control_plane.own_machine import OwnMachine, endpoints_at
 from control_plane.region_edge import RegionEdge
 from control_plane.region_report import RegionMetrics
 from control_plane.regions import Regions
@@ -36,8 +41,9 @@ from control_plane.restore_edge import RestoreEdge
 from control_plane.restores import Restores
 from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import Supervisor
+from control_plane.upkeep import Upkeep, start_known
 from control_plane.volumes import Volumes
-from launcher.local_cluster import ClusterFolder, LocalClusterError
+from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError
 from launcher.nursery import Nursery
 from runtime import events, lifecycle
 from runtime.addresses import host_and_port
@@ -57,10 +63,12 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     clock, dice = RealClock(), random.Random()
     folder = ClusterFolder(config.local_cluster) if config.local_cluster else None
     machines: Machines = OwnMachine(folder, clock, dice, nursery=nursery) if folder else JoinedMachines(clock)
-    metadata = Metadata(SqliteStore(config.dir / "metadata.db"))
-    for instance in await metadata.instances():
-        if instance.machine:
-            machines.start(instance)
+    metadata = Metadata(
+        SqliteStore(config.dir / "metadata.db"), lambda old, new: with_events(old, new, clock.now())
+    )
+    state = await metadata.state()
+    for name in {each.cluster for each in state.instances}:
+        start_known(state, machines, name)
     cluster, segment_size, engine = await _record_processes(config, folder, metadata)
 
     transport = SocketTransport()
@@ -76,6 +84,8 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     own = own_facts(config.id, config.listen)
 
     clusters = Clusters(agents, metadata, observer, Forks(metadata, agents, volumes), machines, clock)
+    upkeep = Upkeep(metadata, clusters, machines, clock)
+    cluster_edge = ClusterEdge(metadata, observer, clusters, upkeep, machines, clock)
     keyring = Keyring(config.dir / "backup")
     backups = Backups(metadata, agents, transport, keyring, clock, dice, configured=lambda: _facts(folder))
     volumes.windows.archived_up_to = backups.floor
@@ -103,13 +113,20 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     restore_keys = Keyring(config.dir / "restore")
     restores = Restores(metadata, agents, observer, restore_keys, clock, dice, clusters.adopt_restored)
     server = await transport.serve(
-        config.listen, RestoreEdge(restores).beside(meter_edge.beside(control.handlers()))
+        config.listen,
+        RestoreEdge(restores).beside(meter_edge.beside(cluster_edge.beside(control.handlers()))),
     )
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
     await regions.meet_all()
     supervising = asyncio.gather(
-        regions.run(), supervisor.run(), clusters.run(), restores.run(), backups.run(), meter.run()
+        regions.run(),
+        supervisor.run(),
+        clusters.run(),
+        upkeep.run(),
+        restores.run(),
+        backups.run(),
+        meter.run(),
     )
     try:
         return await _until_stopped(supervising, stop)
@@ -158,14 +175,22 @@ async def _record_processes(
                 nodes.append(Node(NodeId(each.id), each.az, each.address))
             if each.role == "instance":
                 instances.append(instance_of(each))
-        clusters = sorted({each.cluster for each in spec.instances})
-        await metadata.put_endpoints([each for cluster in clusters for each in endpoints_of(spec, cluster)])
+        await metadata.change(lambda state: _with_endpoints(state, spec))
         if spec.is_group:
             await _record_group(folder, metadata)
     if config.reader_endpoint:
         await metadata.put_endpoint(Endpoint(READER_ENDPOINT, config.reader_endpoint))
-    await metadata.put_nodes(nodes, instances)
+    await metadata.put_nodes(nodes, [as_configured(state, each) for each in instances])
     return name, segment_size, engine
+
+
+def _with_endpoints(state: State, spec: ClusterSpec) -> State:
+    """The base port may have changed, also for clusters without instances, which cluster.json does not know."""
+    clusters = sorted({MAIN_VOLUME, *(each.cluster for each in spec.instances)})
+    state = put_endpoints(state, [each for it in clusters for each in endpoints_at(spec.endpoint_of(it), it)])
+    for name in sorted({each.cluster for each in state.endpoints} - {MAIN_VOLUME}):
+        state = move_to_port(state, name, state.profile(name).port or spec.base_port)
+    return state
 
 
 async def _record_group(folder: ClusterFolder, metadata: Metadata) -> None:

@@ -7,6 +7,7 @@ from control_plane.clusters import Clusters
 from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound, Landing
 from control_plane.decisions.kept_history import Moment, forkable_from, time_of
 from control_plane.decisions.model import PlacedVolume, SegmentReport
+from control_plane.decisions.profiles import refuse_idle
 from control_plane.decisions.regions import refuse_backtrack
 from control_plane.decisions.rules import check_name
 from control_plane.metadata.metadata import Metadata
@@ -28,23 +29,23 @@ class VolumeEdge:
     async def fork_volume(self, request: pb.ForkVolumeRequest) -> pb.ForkVolumeReply:
         """Runs to its end even if the caller goes away, who then finds the fork in the list."""
         landing = await uninterrupted(self._clusters.forks.fork(*_checked(request)))
-        return pb.ForkVolumeReply(landed=_landed(landing))
+        return pb.ForkVolumeReply(landed=moment_of(landing))
 
     async def create_cluster(self, request: pb.CreateClusterRequest) -> pb.CreateClusterReply:
         fork, engine = request.fork, engine_called(request.engine) if request.engine else None
-        if engine and not fork.volume and _bound(fork.at) is None:
+        if engine and not fork.volume and bound_of(fork.at) is None:
             check_name(fork.name, "create")
             instance = await uninterrupted(self._clusters.create_empty(fork.name, engine))
-            return pb.CreateClusterReply(instance=instance.id)
+            return pb.CreateClusterReply(instance=instance)
         source, name, bound = _checked(fork)
         if engine not in (None, found := (await self._metadata.volume(source)).engine):
             raise InvalidRequest(f"copy {source}: a copy has the engine of its source, here {found.label}")
         landing, instance = await uninterrupted(self._clusters.create(source, name, bound))
-        return pb.CreateClusterReply(landed=_landed(landing), instance=instance.id)
+        return pb.CreateClusterReply(landed=moment_of(landing), instance=instance)
 
     async def find_point(self, request: pb.FindPointRequest) -> pb.FindPointReply:
-        landing = await self._clusters.forks.find(request.volume or MAIN_VOLUME, _bound(request.at))
-        return pb.FindPointReply(landed=_landed(landing))
+        landing = await self._clusters.forks.find(request.volume or MAIN_VOLUME, bound_of(request.at))
+        return pb.FindPointReply(landed=moment_of(landing))
 
     async def set_window(self, request: pb.SetWindowRequest) -> None:
         await self._metadata.set_window(request.volume or MAIN_VOLUME, request.window_s)
@@ -53,13 +54,17 @@ class VolumeEdge:
         volumes, instances = await self._metadata.volumes(), await self._metadata.instances()
         past = {each.volume: each for each in await self._metadata.past()}
         reports = [each for seen in self._observer.node_reports().values() for each in seen.report.segments]
-        members = {each.volume: each.id for each in (await self._metadata.state()).seated()}
+        state = await self._metadata.state()
+        members = {each.volume: each.id for each in state.seated()}
         reply = pb.GetClustersReply()
         for volume in volumes:
             moments = await self._metadata.moments(volume.name)
             names = [each.id for each in instances if each.cluster == volume.name]
             facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, moments), instance=names)
             facts.endpoint = await self._clusters.directory.writer_address(volume.name)
+            profile = state.records[volume.id].profile
+            facts.is_cluster, facts.stopped = state.is_cluster(volume.name), profile.stopped
+            facts.expires_s = profile.expires_s
             facts.member = members.get(volume.name, "")
             if volume.name in past:
                 facts.past_of = past[volume.name].cluster
@@ -71,28 +76,29 @@ class VolumeEdge:
 
     async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
         """Runs to its end even if the caller goes away."""
+        refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
         refuse_backtrack((await self._metadata.state()).standing, request.cluster or MAIN_VOLUME)
         landing, appointment, left_s = await uninterrupted(
             self._clusters.backtrack(request.cluster or MAIN_VOLUME, request.time_us)
         )
-        return pb.BacktrackReply(landed=_landed(landing), term=appointment.term, left_s=left_s)
+        return pb.BacktrackReply(landed=moment_of(landing), term=appointment.term, left_s=left_s)
 
 
 def _checked(request: pb.ForkVolumeRequest) -> tuple[str, str, Bound | None]:
     """Source, name and moment of a fork."""
     source = request.volume or MAIN_VOLUME
     check_name(request.name, f"copy {source}")
-    return source, request.name, _bound(request.at)
+    return source, request.name, bound_of(request.at)
 
 
-def _bound(at: pb.Moment) -> Bound | None:
+def bound_of(at: pb.Moment) -> Bound | None:
     """None: the newest moment."""
     if not at.lsn and not at.time_us:
         return None
     return Bound(Lsn(at.lsn) if at.lsn else ANY_LSN, at.time_us or ANY_TIME)
 
 
-def _landed(landing: Landing) -> pb.Moment:
+def moment_of(landing: Landing) -> pb.Moment:
     return pb.Moment(lsn=landing.point.lsn, time_us=landing.commit_us)
 
 

@@ -8,6 +8,7 @@ import argparse
 import asyncio
 import random
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from clients.control import CONTROL
@@ -21,6 +22,7 @@ from runtime.clock import RealClock
 from runtime.socket_transport import SocketTransport
 from volume.database import EngineName, engine_called
 from volume.errors import VolumeError
+from volume.limits import TIER_USUAL
 
 
 async def _obey(given: argparse.Namespace, local: LocalProcesses) -> None:
@@ -34,9 +36,11 @@ async def _obey(given: argparse.Namespace, local: LocalProcesses) -> None:
         try:
             reply = await CONTROL.ask(transport, given.control, report, pb.ReportMachineReply)
             wanted = {_process(each, given.options, given.engine) for each in reply.wanted}
-            for process in set(local.spec().instances) - wanted:
+            present = {replace(each, tier=TIER_USUAL) for each in local.spec().instances}
+            await local.stop([each.id for each in present - wanted])
+            for process in present - wanted:
                 await local.remove(process.id)
-            for process in wanted - set(local.spec().instances):
+            for process in wanted - present:
                 local.add(process)
             complaint = ""
         except VolumeError as error:
@@ -55,7 +59,7 @@ def _process(wanted: pb.AddInstanceRequest, options: list[str], options_engine: 
         "instance",
         wanted.az,
         *addresses,
-        wanted.tier,
+        TIER_USUAL,  # only the control plane needs the tier, and a new one must not end the process
         wanted.cluster,
         tuple(options),
         engine=engine,

@@ -27,7 +27,7 @@ from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
 FORMAT: Final = 5
-"""Format 4 has no api process. Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
+"""Format 4 has no api process and no stopped clusters. Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
 
 AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: the first cluster comes from a backup."""
@@ -150,6 +150,20 @@ class ClusterSpec:
     def with_wanted(self, ids: set[str], wanted: Wanted) -> "ClusterSpec":
         changed = (replace(each, wanted=wanted) if each.id in ids else each for each in self.processes)
         return replace(self, processes=tuple(changed))
+
+    def with_changed(self, changed: ProcessSpec) -> "ClusterSpec":
+        return replace(
+            self, processes=tuple(changed if each.id == changed.id else each for each in self.processes)
+        )
+
+    def for_faults(self, target: str) -> tuple[ProcessSpec, ...]:
+        """As `matching`, without the instances of stopped clusters. Raises LocalClusterError if the target is one."""
+        for each in self.instances:
+            if each.id == target and each.wanted is Wanted.STOPPED:
+                raise LocalClusterError(
+                    f"{target} belongs to {each.cluster}, which is stopped; `sixfold start-cluster {each.cluster}` starts it"
+                )
+        return tuple(each for each in self.matching(target) if each.wanted is not Wanted.STOPPED)
 
     def with_process(self, added: ProcessSpec) -> "ClusterSpec":
         """The new process stands behind the others of its role."""

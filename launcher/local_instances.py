@@ -3,16 +3,22 @@
 Every instance has its own loopback address, so all instances use the same ports (sixfold/layout.py).
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from itertools import count
 from typing import Final
 
 from launcher.local_cluster import ClusterSpec, LocalClusterError, ProcessSpec
+from runtime.addresses import host_and_port
 from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
 INSTANCES_MAX: Final = 16
 CLONES_MAX: Final = 254
+
+OWN_PORTS: Final = (20, 40)
+"""Counted from the base port: an instance's ports for the cluster and for metrics."""
 
 
 def next_instance(
@@ -21,48 +27,60 @@ def next_instance(
     tier: int = TIER_USUAL,
     cluster: str = MAIN_VOLUME,
     engine: EngineName | None = None,
+    *,
+    id: str = "",
+    endpoint: str = "",
 ) -> ProcessSpec:
-    """One more instance of a cluster, with the first free name. Raises LocalClusterError if the cluster is full.
+    """One more instance of a cluster, on the first free host. Raises LocalClusterError if the cluster is full.
 
-    `engine`: by default that of the cluster.
+    By default it has the first free name, and the cluster's engine and endpoint.
     """
-    number, id = next_name(cluster, {process.id for process in spec.instances})
-    network = f"127.0.{_network_of(spec, cluster)}"
-    address, metrics, sql = (f"{network}.{10 + number}:{spec.base_port + offset}" for offset in (20, 40, 0))
-    endpoint = "" if cluster == MAIN_VOLUME else f"{network}.1:{spec.base_port}"
-    return ProcessSpec(
-        id,
-        "instance",
-        az,
-        address,
-        metrics,
-        sql,
-        tier,
-        cluster,
-        endpoint=endpoint,
-        engine=engine or spec.engine_of(cluster),
+    others = spec.instances_of(cluster)
+    check_room(len(others))
+    if not endpoint:
+        endpoint = spec.endpoint_of(cluster) if others or cluster == MAIN_VOLUME else free_endpoint(spec, ())
+    host, port = host_and_port(endpoint)
+    taken = {host_and_port(each.sql)[0] for each in others}
+    host = next(it for number in count(11) if (it := f"{_network(host)}.{number}") not in taken)
+    id = id or next_name(cluster, {process.id for process in spec.processes})
+    return replace(
+        instance_at(spec, id, az, host, port, cluster, engine or spec.engine_of(cluster)), tier=tier
     )
 
 
-def next_name(cluster: str, taken: Collection[str]) -> tuple[int, str]:
-    """The number and the name of a cluster's next instance."""
-    for number in range(1, INSTANCES_MAX + 1):
-        if (id := f"db{number}" if cluster == MAIN_VOLUME else f"{cluster}-db{number}") not in taken:
-            return number, id
-    raise LocalClusterError(f"a cluster has up to {INSTANCES_MAX} instances: a writer and its readers")
+def instance_at(
+    spec: ClusterSpec, id: str, az: str, host: str, port: int, cluster: str, engine: EngineName
+) -> ProcessSpec:
+    address, metrics = (f"{host}:{spec.base_port + offset}" for offset in OWN_PORTS)
+    endpoint = "" if cluster == MAIN_VOLUME else f"{_network(host)}.1:{port}"
+    sql = f"{host}:{port}"
+    return ProcessSpec(
+        id, "instance", az, address, metrics, sql, cluster=cluster, endpoint=endpoint, engine=engine
+    )
 
 
-def _network_of(spec: ClusterSpec, cluster: str) -> int:
-    """The third number in the addresses of a cluster's instances: 0 for the first cluster, else the first free one."""
-    if cluster == MAIN_VOLUME:
-        return 0
-    taken = {each.cluster: int(each.sql.split(".")[2]) for each in spec.instances}
-    if cluster in taken:
-        return taken[cluster]
-    free = sorted(set(range(1, CLONES_MAX + 1)) - set(taken.values()))
-    if not free:
-        raise LocalClusterError(f"one machine has addresses for {CLONES_MAX} clones; delete one first")
-    return free[0]
+def check_room(instances: int) -> None:
+    """Raises LocalClusterError if a cluster with so many instances is full."""
+    if instances >= INSTANCES_MAX:
+        raise LocalClusterError(f"a cluster has up to {INSTANCES_MAX} instances: a writer and its readers")
+
+
+def next_name(cluster: str, taken: Collection[str]) -> str:
+    prefix = "db" if cluster == MAIN_VOLUME else f"{cluster}-db"
+    return next(id for number in count(1) if (id := f"{prefix}{number}") not in taken)
+
+
+def free_endpoint(spec: ClusterSpec, endpoints: Iterable[str]) -> str:
+    """The cluster endpoint of a new clone, in a network that no instance and none of these endpoints uses."""
+    taken = {_network(each) for each in (*endpoints, *(each.sql for each in spec.instances))}
+    for number in range(1, CLONES_MAX + 1):
+        if f"127.0.{number}" not in taken:
+            return f"127.0.{number}.1:{spec.base_port}"
+    raise LocalClusterError(f"one machine has addresses for {CLONES_MAX} clones; delete one first")
+
+
+def _network(address: str) -> str:
+    return address.rpartition(".")[0]
 
 
 def emptiest_zone(spec: ClusterSpec, role: str, avoided: Collection[str] = ()) -> str:

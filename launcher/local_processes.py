@@ -145,20 +145,39 @@ class LocalProcesses:
         """
         if self.ending:
             raise VolumeBusy(f"{target}: the cluster is being stopped")
-        ids = {process.id for process in self.spec().matching(target) if process.role != "control"}
+        try:
+            ids = {process.id for process in self.spec().for_faults(target) if process.role != "control"}
+        except LocalClusterError as error:
+            raise InvalidRequest(str(error)) from error
         if not ids:
             raise InvalidRequest(f"no process or AZ of this cluster is called {target!r}")
         if wanted is Wanted.PAUSED:
             ids = {facts.id for facts in self._facts_of(ids) if facts.pid is not None}
             if not ids:
                 raise InvalidRequest(f"pause {target}: it is not running")
+        await self._want(ids, wanted)
+        return sorted(ids)
+
+    async def _want(self, ids: set[str], wanted: Wanted) -> None:
+        if self.ending:
+            raise VolumeBusy(f"{', '.join(sorted(ids))}: the cluster is being stopped")
         self._change(lambda spec: spec.with_wanted(ids, wanted))
         for id in ids:
             self._watch(id).crashes = 0
             self._watch(id).start_at = 0.0
         self.step()
         await self._until(lambda: not plan_processes(self._facts_of(ids)), SETTLE_S_MAX)
-        return sorted(ids)
+
+    async def stop(self, ids: Collection[str]) -> None:
+        """End these processes cleanly, and do not start them again. Raises VolumeBusy if one does not end."""
+        ours = [process for process in self._ours() if process.id in ids]
+        if any(process.wanted is not Wanted.STOPPED for process in ours):
+            self._change(lambda spec: spec.with_wanted(set(ids), Wanted.STOPPED))
+        await self._end(ours)
+        if not self._all_dead(list(ids)):
+            raise VolumeBusy(f"stop {', '.join(ids)}: a process has not ended yet; ask again")
+        for process in ours:
+            self._watched[process.id] = _Watched()  # at its next start, it is not a lost one
 
     def has(self, role: str, id: str) -> bool:
         return any((process.role, process.id) == (role, id) for process in self._ours())
@@ -174,16 +193,16 @@ class LocalProcesses:
         """End a process for good, and delete its folder. Raises VolumeBusy if the process does not end; then try again."""
         if all(process.id != id for process in self._ours()):
             return
-        await self.set_wanted(id, Wanted.KILLED)
+        await self._want({id}, Wanted.KILLED)
         if not self._all_dead([id]):
             raise VolumeBusy(f"remove {id}: its process has not ended yet; ask again")
-        self._change(lambda spec: spec.without(id))
-        del self._watched[id]
-        self._folder.pid_file(id).unlink(missing_ok=True)
         try:
             await asyncio.to_thread(shutil.rmtree, self._folder.data_dir(id))
         except OSError as error:
             events.warning("process.folder_left", id=id, reason=str(error))
+        self._change(lambda spec: spec.without(id))  # last, so that an interrupted removal can be finished
+        self._watched.pop(id, None)
+        self._folder.pid_file(id).unlink(missing_ok=True)
         events.info("process.removed", id=id)
 
     async def end_all(self) -> None:

@@ -22,6 +22,8 @@ class Wanted(StrEnum):
     RUNNING = "running"
     PAUSED = "paused"
     KILLED = "killed"
+    STOPPED = "stopped"
+    """Its cluster is stopped. Only the control plane sets this, and ends the process cleanly."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -171,6 +171,8 @@ class Cluster(_message.Message):
     READER_ENDPOINT_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
     INSTANCE_FIELD_NUMBER: _builtins.int
+    STOPPING_FIELD_NUMBER: _builtins.int
+    DELETING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -191,6 +193,9 @@ class Cluster(_message.Message):
     endpoint: _builtins.str
     """HOST:PORT, also while there is no instance"""
     reader_endpoint: _builtins.str
+    stopping: _builtins.bool
+    """its processes are still ending, for a stop or for another port"""
+    deleting: _builtins.bool
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
@@ -214,10 +219,12 @@ class Cluster(_message.Message):
         reader_endpoint: _builtins.str = ...,
         options: Global___Options | None = ...,
         instance: _abc.Iterable[Global___Instance] | None = ...,
+        stopping: _builtins.bool = ...,
+        deleting: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_s", b"created_s", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "source", b"source", "stopped", b"stopped", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_s", b"created_s", "deleting", b"deleting", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -239,6 +246,7 @@ class Instance(_message.Message):
     APPLYING_FIELD_NUMBER: _builtins.int
     NEEDS_RESTART_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    LEAVING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     az: _builtins.str
     tier: _builtins.int
@@ -254,6 +262,8 @@ class Instance(_message.Message):
     """it has not applied the newest options yet"""
     failure: _builtins.str
     """why its engine did not start, or did not take the options"""
+    leaving: _builtins.bool
+    """it is being dropped"""
     @_builtins.property
     def needs_restart(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """settings that wait for the next start of its engine"""
@@ -273,10 +283,11 @@ class Instance(_message.Message):
         applying: _builtins.bool = ...,
         needs_restart: _abc.Iterable[_builtins.str] | None = ...,
         failure: _builtins.str = ...,
+        leaving: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "applying", b"applying", "az", b"az", "failure", b"failure", "has_served", b"has_served", "name", b"name", "needs_restart", b"needs_restart", "restarting", b"restarting", "serves", b"serves", "sql", b"sql", "tier", b"tier", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "applying", b"applying", "az", b"az", "failure", b"failure", "has_served", b"has_served", "leaving", b"leaving", "name", b"name", "needs_restart", b"needs_restart", "restarting", b"restarting", "serves", b"serves", "sql", b"sql", "tier", b"tier", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -297,7 +308,7 @@ class Record(_message.Message):
     json: _builtins.str
     """in a request, an empty one removes the record"""
     version: _builtins.int
-    """in a request: the version that must be there, 0 for none; else nothing is changed"""
+    """in a request: the version that must be there, 0 for none; else RecordChanged"""
     cluster: _builtins.str
     """the record goes when this cluster or snapshot goes"""
     instance: _builtins.str
@@ -321,7 +332,7 @@ Global___Record: _TypeAlias = Record  # noqa: Y015
 
 @_typing.final
 class MakeClusterRequest(_message.Message):
-    """Make a cluster without instances: an empty one, or a copy of a cluster or snapshot."""
+    """Make a cluster, usually without instances: an empty one, or a copy of a cluster or snapshot."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -334,6 +345,7 @@ class MakeClusterRequest(_message.Message):
     WINDOW_S_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
+    WITH_WRITER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     """of an empty one"""
@@ -344,10 +356,14 @@ class MakeClusterRequest(_message.Message):
     """0: it stays"""
     window_s: _builtins.int
     """0: the default"""
+    with_writer: _builtins.bool
+    """it gets the instance NAME-db1 in the same step"""
     @_builtins.property
     def at(self) -> _control_pb2.Moment: ...
     @_builtins.property
-    def options(self) -> Global___Options: ...
+    def options(self) -> Global___Options:
+        """what is empty here, a copy has from its source"""
+
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
     def __init__(
@@ -362,10 +378,11 @@ class MakeClusterRequest(_message.Message):
         window_s: _builtins.int = ...,
         options: Global___Options | None = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
+        with_writer: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "engine", b"engine", "name", b"name", "options", b"options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "engine", b"engine", "name", b"name", "options", b"options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -376,16 +393,20 @@ class MakeClusterReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     LANDED_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    instance: _builtins.str
+    """with `with_writer`"""
     @_builtins.property
     def landed(self) -> _control_pb2.Moment: ...
     def __init__(
         self,
         *,
         landed: _control_pb2.Moment | None = ...,
+        instance: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["landed", b"landed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["landed", b"landed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "landed", b"landed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -419,7 +440,7 @@ Global___MakeSnapshotRequest: _TypeAlias = MakeSnapshotRequest  # noqa: Y015
 
 @_typing.final
 class ChangeClusterRequest(_message.Message):
-    """What is not set stays as it is."""
+    """What is not set stays as it is. The answer to a stop comes when the processes have ended."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -470,6 +491,7 @@ class ChangeClusterRequest(_message.Message):
     WINDOW_S_FIELD_NUMBER: _builtins.int
     PORT_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     password: _builtins.str
     tokens: _builtins.bool
@@ -478,6 +500,9 @@ class ChangeClusterRequest(_message.Message):
     """from now; 0: it stays"""
     window_s: _builtins.int
     port: _builtins.int
+    """its instances start again"""
+    user: _builtins.str
+    """with `password`, if the cluster has no admin yet: it gets this one"""
     @_builtins.property
     def settings(self) -> Global___ChangeClusterRequest.Settings: ...
     @_builtins.property
@@ -494,10 +519,11 @@ class ChangeClusterRequest(_message.Message):
         window_s: _builtins.int | None = ...,
         port: _builtins.int | None = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
+        user: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "password", b"password", "port", b"port", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "name", b"name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "name", b"name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__password: _TypeAlias = _typing.Literal["password"]  # noqa: Y015
     _WhichOneofArgType__password: _TypeAlias = _typing.Literal["_password", b"_password"]  # noqa: Y015

@@ -375,7 +375,7 @@ Global___SetWindowReply: _TypeAlias = SetWindowReply  # noqa: Y015
 
 @_typing.final
 class GetClustersRequest(_message.Message):
-    """A cluster is a volume with instances, and has the volume's name. A volume without instances is a snapshot."""
+    """A cluster has the name of its volume. Other volumes are snapshots, or a cluster's past."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -400,6 +400,9 @@ class ClusterFacts(_message.Message):
     PAST_UNTIL_S_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int
+    IS_CLUSTER_FIELD_NUMBER: _builtins.int
+    STOPPED_FIELD_NUMBER: _builtins.int
+    EXPIRES_S_FIELD_NUMBER: _builtins.int
     past_of: _builtins.str
     """the cluster that used the volume before a backtrack"""
     past_until_s: _builtins.int
@@ -408,12 +411,15 @@ class ClusterFacts(_message.Message):
     """where clients reach the writer"""
     member: _builtins.str
     """the member of the first cluster's writer group whose volume this is"""
+    is_cluster: _builtins.bool
+    """also without instances"""
+    stopped: _builtins.bool
+    expires_s: _builtins.float
+    """when it is deleted, in seconds since 1970; 0: never"""
     @_builtins.property
     def volume(self) -> Global___VolumeFacts: ...
     @_builtins.property
-    def instance(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """none: a snapshot"""
-
+    def instance(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -423,10 +429,13 @@ class ClusterFacts(_message.Message):
         past_until_s: _builtins.int = ...,
         endpoint: _builtins.str = ...,
         member: _builtins.str = ...,
+        is_cluster: _builtins.bool = ...,
+        stopped: _builtins.bool = ...,
+        expires_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "instance", b"instance", "member", b"member", "past_of", b"past_of", "past_until_s", b"past_until_s", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "expires_s", b"expires_s", "instance", b"instance", "is_cluster", b"is_cluster", "member", b"member", "past_of", b"past_of", "past_until_s", b"past_until_s", "stopped", b"stopped", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

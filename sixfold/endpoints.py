@@ -14,7 +14,7 @@ from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.region_status import follows
-from volume.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.ids import MAIN_VOLUME
 
 ADDED_PORTS: Final = range(2, 10)
@@ -86,7 +86,7 @@ def _table(cluster: str, client: ControlClient) -> Table:
         "cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer
     )
     for endpoint in endpoints:
-        if endpoint.cluster == cluster and endpoint.name != WRITER_ENDPOINT:
+        if endpoint.cluster == cluster and endpoint.name not in (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT):
             readers = readers_or_writer(in_order(endpoint, here, {}))
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
     for target in here:

@@ -60,7 +60,7 @@ def _want(dir: Path, control: str | None, target: str, wanted: Wanted, done: str
 
 def _want_here(folder: ClusterFolder, target: str, wanted: Wanted) -> list[str]:
     spec = folder.load()
-    processes = spec.matching(target)
+    processes = spec.for_faults(target)
     if not processes:
         names = [*(process.id for process in spec.processes), *spec.zones]
         raise CommandFailed(f"no process or AZ is called {target!r}; there are {', '.join(names)}")

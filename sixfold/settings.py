@@ -118,7 +118,7 @@ def changes(spec: ClusterSpec, settings: Settings) -> bool:
 
 
 def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
-    """The same processes, all of them wanted, with the new settings."""
+    """The same processes, all of them wanted but those of stopped clusters, with the new settings."""
     writers = settings.writers or writers_of(before)
     here = with_readers(
         moved(before, settings.base_port or before.base_port), max(settings.readers, writers - 1)
@@ -126,7 +126,10 @@ def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
     return replace(
         here,
         is_group=writers > 1,
-        processes=tuple(replace(process, wanted=Wanted.RUNNING) for process in here.processes),
+        processes=tuple(
+            each if each.wanted is Wanted.STOPPED else replace(each, wanted=Wanted.RUNNING)
+            for each in here.processes
+        ),
         postgres=before.postgres if settings.postgres is None else settings.postgres,
         mysql=before.mysql if settings.mysql is None else settings.mysql,
         local_cache_mib=before.local_cache_mib

@@ -6,6 +6,9 @@ from typing import Final
 from volume.ids import MAIN_VOLUME
 
 READER_ENDPOINT: Final = "reader"
+SAME_PORT_READER_ENDPOINT: Final = "~reader"
+"""The reader endpoint once more, on another host and the cluster endpoint's port: Aurora's clients know only one port."""
+
 WRITER_ENDPOINT: Final = "~writer"
 """The name of the cluster endpoint. The writer listens there itself. Only a writer group needs a relay there."""
 

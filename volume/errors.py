@@ -70,6 +70,10 @@ class VolumeBusy(VolumeError):
     """The request is refused for now, because a limit is reached."""
 
 
+class RecordChanged(VolumeBusy):
+    """A record has another version than the request expects, so nothing was changed: read it again."""
+
+
 class StoreUnavailable(VolumeError):
     """An object store cannot be reached, or refuses the request."""
 

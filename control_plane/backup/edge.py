@@ -28,7 +28,7 @@ class BackupEdge:
 
     async def set_backup(self, request: pb.SetBackupRequest) -> None:
         cluster = request.cluster or MAIN_VOLUME
-        if all(each.cluster != cluster for each in await self.backups.parts.metadata.instances()):
+        if not (await self.backups.parts.metadata.state()).is_cluster(cluster):
             raise InvalidRequest(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
         if 0 < request.bytes_per_s < MIB:
             raise InvalidRequest("choose a rate of at least 1MiB a second")

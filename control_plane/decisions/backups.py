@@ -70,10 +70,15 @@ def snapshots_to_archive(state: State, cluster: str, index: ArchiveIndex) -> lis
     sources = {each.id for each in state.volumes() if each.name in names} | {
         span.volume for span in index.spans
     }
-    in_use = {*present, *(each.cluster for each in state.instances), *(each.volume for each in state.past())}
+    in_use = {*present, *(each.volume for each in state.past())}
     found = []
     for volume in state.volumes():
-        is_snapshot = not (volume.writer or volume.name in in_use or UNFINISHED in volume.name)
+        is_snapshot = not (
+            volume.writer
+            or volume.name in in_use
+            or state.is_cluster(volume.name)
+            or UNFINISHED in volume.name
+        )
         if is_snapshot and volume.origin and volume.origin.source in sources:
             sources.add(volume.id)  # a snapshot of a snapshot counts, too
             found.append(volume)

@@ -95,7 +95,9 @@ def decide(
     newest = history[0]
     writer = next((each for each in instances if each.id == newest.writer), None)
     if writer is None:
-        writer = Candidate(newest.writer, Sight.LOST, why="it was removed")
+        # Without a writer no instance gets orders, so none may have answered.
+        best = (promotion_order(instances) or sorted(instances, key=lambda each: (each.tier, each.id)))[0]
+        return Appoint(best.id, f"{newest.writer}: it was removed")
     if writer.sight is not Sight.LOST:
         return Stay()
     why = f"{writer.id}: {writer.why}"

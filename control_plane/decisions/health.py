@@ -56,7 +56,7 @@ def answers(answered_ago_s: float | None) -> bool:
 def process_state(facts: ProcessFacts, answered_ago_s: float | None) -> str:
     if facts.pid is None:
         if facts.wanted is not Wanted.RUNNING:
-            return "killed"
+            return "stopped" if facts.wanted is Wanted.STOPPED else "killed"
         return "crashed" if facts.crashes else "starting"
     if facts.paused:
         return "paused"

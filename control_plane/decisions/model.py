@@ -14,6 +14,7 @@ from proto import instance_pb2
 from volume.database import Database, EngineName
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import MIB, TIER_USUAL
+from volume.options import NO_OPTIONS, Options, Sibling
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
@@ -60,6 +61,66 @@ class Instance:
     """The machine on which the control plane has placed it; empty if it was configured."""
     engine: EngineName = EngineName.POSTGRES
     """That of its cluster."""
+    restarts: int = 0
+    """How often an operator has asked it to start its engine again."""
+    is_new: bool = False
+    """It was placed, and has not answered clients yet."""
+    leaving: bool = False
+    """It is being dropped."""
+
+
+@dataclass(frozen=True, slots=True)
+class Profile:
+    """What a cluster or snapshot has besides its volume. After a backtrack, the new volume has it."""
+
+    is_cluster: bool = False
+    """It is no snapshot, even without instances."""
+    number: int = 0
+    """Set by a backtrack: the id of the cluster's first volume."""
+    created_s: float = 0.0
+    moment_s: float = 0.0
+    """Of a copy: the commit of its source that it begins after."""
+    expires_s: float = 0.0
+    """When it is deleted; 0: never."""
+    port: int = 0
+    """0: that of the first cluster."""
+    options: Options = NO_OPTIONS
+    stopped: bool = False
+    halting: bool = False
+    """Its processes must end, and may not have ended yet."""
+    deleting: bool = False
+
+    @property
+    def runs(self) -> bool:
+        return not (self.stopped or self.halting or self.deleting)
+
+    def is_over(self, now_s: float) -> bool:
+        return self.deleting or 0 < self.expires_s <= now_s
+
+
+NO_PROFILE: Final = Profile()
+
+
+@dataclass(frozen=True, slots=True)
+class Memo:
+    """A Record of proto/clusters.proto, which explains the fields."""
+
+    key: str
+    json: str
+    version: int = 0
+    cluster: str = ""
+    instance: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """As in proto/clusters.proto."""
+
+    time_s: float
+    kind: str
+    subject: str
+    category: str
+    message: str
 
 
 class Reason(StrEnum):
@@ -256,6 +317,15 @@ class WriterGroup:
 
 
 @dataclass(frozen=True, slots=True)
+class Setup:
+    """What all instances of a cluster apply to their engine."""
+
+    options: Options = NO_OPTIONS
+    siblings: tuple[Sibling, ...] = ()
+    reached_at: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterOrders:
     """What every instance is told: who writes the volume."""
 
@@ -268,6 +338,7 @@ class ClusterOrders:
     database: Database
     writer_serves: bool = False
     group: GroupOrders | None = None
+    setup: Setup = Setup()
 
 
 @dataclass(frozen=True, slots=True)

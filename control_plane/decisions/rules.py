@@ -1,9 +1,8 @@
 """How the state may change. Each rule returns the next state, or raises InvalidRequest unless it says otherwise. Pure."""
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from control_plane.decisions.kept_history import Moment, is_pending
 from control_plane.decisions.model import (
@@ -15,11 +14,12 @@ from control_plane.decisions.model import (
     NodeId,
     Origin,
     PlacedVolume,
+    Profile,
     Reason,
     SlotHolder,
     segments_by_node,
 )
-from control_plane.decisions.state import State, VolumeRecord
+from control_plane.decisions.state import NAME, State, VolumeRecord
 from volume.database import EngineName
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
@@ -78,7 +78,11 @@ def remove_instance(state: State, id: str) -> State:
     left = tuple(each for each in state.instances if each.id != id)
     if left == state.instances:
         raise InvalidRequest(f"remove {id}: there is no instance of that name")
-    return replace(state, instances=left)
+    if state.has_volume(cluster := state.instance(id).cluster):
+        state = change_profile(state, cluster, is_cluster=True)
+    return replace(
+        state, instances=left, memos={it.key: it for it in state.memos.values() if it.instance != id}
+    )
 
 
 def put_endpoints(state: State, rows: Sequence[Endpoint]) -> State:
@@ -102,7 +106,7 @@ def remove_endpoint(state: State, name: str, cluster: str = MAIN_VOLUME) -> Stat
 
 def check_name(name: str, action: str) -> None:
     """May a user give this name to a cluster or a snapshot?"""
-    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", name):
+    if not NAME.fullmatch(name):
         raise InvalidRequest(f"{action}: {name!r} is no name; use up to 63 letters, digits, `_`, `.` and `-`")
 
 
@@ -119,7 +123,12 @@ def create_volume(
 
 
 def create_fork(
-    state: State, name: str, source: PlacedVolume, origin: Origin, groups: Sequence[Group]
+    state: State,
+    name: str,
+    source: PlacedVolume,
+    origin: Origin,
+    groups: Sequence[Group],
+    moment_s: float = 0.0,
 ) -> State:
     """A volume that begins as the source was. Its epoch is that of its first timeline."""
     check_free(state, name, f"copy {source.name}")
@@ -135,16 +144,28 @@ def create_fork(
         source.window_s,
         engine=source.engine,
     )
-    return _with(state, VolumeRecord(fork, owner=id))
+    inherited = state.profile(_cluster_of(state.records[source.id])).options
+    return _with(state, VolumeRecord(fork, owner=id, profile=Profile(moment_s=moment_s, options=inherited)))
+
+
+def _cluster_of(record: VolumeRecord) -> str:
+    """A volume that a cluster has left, and that of a writer group's member, have no options of their own."""
+    return (record.left[0] if record.left else record.volume.name).partition("@")[0]
+
+
+def change_profile(state: State, name: str, **fields: Any) -> State:
+    record = state.record(name)
+    return _with(state, replace(record, profile=replace(record.profile, **fields)))
 
 
 def begin_cluster(
-    state: State, fork: str, name: str, instance: Instance, endpoints: Sequence[Endpoint]
+    state: State, fork: str, name: str, instance: Instance | None, endpoints: Sequence[Endpoint]
 ) -> State:
     """Make a cluster of a fork: give it its name, its first instance and its endpoints."""
     origin = state.volume(fork).origin
     check_free(state, name, f"copy {state.records[origin.source].volume.name}" if origin else "create")
-    return put_endpoints(put_nodes(rename(state, fork, name), (), [instance]), endpoints)
+    state = change_profile(rename(state, fork, name), name, is_cluster=True)
+    return put_endpoints(put_nodes(state, (), [instance] if instance else []), endpoints)
 
 
 def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: float) -> State:
@@ -153,11 +174,13 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
     old, new = state.record(old_name), state.record(name)
     new = replace(new, appointments=old.appointments, owner=old.owner, before=old.volume.id)
     new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNHEARD)
-    return _with(state, new, replace(old, appointments=(), left=(name, until_s)))
+    new = replace(new, profile=replace(old.profile, number=old.number, created_s=old.created_s))
+    left = replace(old, appointments=(), left=(name, until_s), profile=Profile(number=old.number))
+    return _with(state, new, left)
 
 
 def delete_volume(state: State, name: str) -> State:
-    """Make the name free again. Remove the cluster's endpoints, and all members of the volume's groups."""
+    """Make the name free again. Remove the cluster's endpoints and memos, and all members of the volume's groups."""
     old = state.record(name)
     for other in state.volumes():
         if is_pending(other, old.volume):
@@ -165,7 +188,8 @@ def delete_volume(state: State, name: str) -> State:
     groups = tuple(_next_membership(group, ()) for group in old.volume.groups)
     gone = replace(old.volume, name=f"~{old.volume.id}", groups=groups)  # no user can choose such a name
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
-    state = _with(state, *later, VolumeRecord(gone, deleted=True))
+    state = _with(state, *later, VolumeRecord(gone, deleted=True, profile=Profile(number=old.profile.number)))
+    state = replace(state, memos={it.key: it for it in state.memos.values() if it.cluster != name})
     state = replace(state, backups=tuple(each for each in state.backups if each.cluster != name))
     return replace(state, endpoints=tuple(each for each in state.endpoints if each.cluster != name))
 

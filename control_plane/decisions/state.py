@@ -1,17 +1,23 @@
 """All that the control plane must remember, as one value, and the questions that it answers. Pure."""
 
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 from control_plane.decisions.kept_history import Moment
 from control_plane.decisions.model import (
+    NO_PROFILE,
     Appointment,
     Backup,
+    Event,
     GroupMember,
     Instance,
+    Memo,
     Node,
     Past,
     PlacedVolume,
+    Profile,
     WriterGroup,
 )
 from control_plane.decisions.usage import MeterState
@@ -20,6 +26,9 @@ from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
 from volume.regions import NO_STANDING, Standing
+
+NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+"""Of a cluster or snapshot. All other volumes have names that do not match."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +48,16 @@ class VolumeRecord:
     """The cluster's previous volume, as long as its writer may still answer."""
     left: tuple[str, float] | None = None
     """The cluster that has left the volume in a backtrack, and when."""
+    profile: Profile = NO_PROFILE
+
+    @property
+    def number(self) -> int:
+        """Tells a cluster or snapshot from all others that have ever had its name."""
+        return self.profile.number or self.volume.id
+
+    @property
+    def created_s(self) -> float:
+        return self.profile.created_s or self.volume.first_opened_us / 1e6
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +74,9 @@ class State:
     """Of the first cluster, among the regions of a global database."""
     writer_group: WriterGroup | None = None
     """Of the first cluster, if it has several writers."""
+    memos: Mapping[str, Memo] = field(default_factory=dict)
+    events: Mapping[int, Event] = field(default_factory=dict)
+    """By a number that grows."""
 
     def record(self, name: str) -> VolumeRecord:
         for each in self.records.values():
@@ -73,6 +95,37 @@ class State:
         if self.has_volume(cluster):
             return self.volume(cluster).engine
         return next((each.engine for each in self.instances if each.cluster == cluster), EngineName.POSTGRES)
+
+    def named(self) -> dict[str, VolumeRecord]:
+        """The clusters and snapshots."""
+        return {it.volume.name: it for it in self.records.values() if NAME.fullmatch(it.volume.name)}
+
+    def profile(self, name: str) -> Profile:
+        return next((it.profile for it in self.records.values() if it.volume.name == name), NO_PROFILE)
+
+    def is_cluster(self, name: str) -> bool:
+        return name == MAIN_VOLUME or self.profile(name).is_cluster or bool(self.instances_of(name))
+
+    def source_of(self, name: str) -> str:
+        """The cluster or snapshot that this one is a copy of; empty if there is none, or if it is deleted."""
+        origin = self.records[VolumeId(self.record(name).number)].volume.origin
+        if origin is None:
+            return ""
+        source = self.records[origin.source]
+        found = source.left[0] if source.left else source.volume.name
+        if source.deleted:  # it may be a volume that the source has left in a backtrack
+            found = next((it for it, each in self.named().items() if each.number == source.number), "")
+        found = found.partition("@")[0]  # a writer group's member stands for the group
+        return "" if found == name else found
+
+    def instances_of(self, cluster: str) -> tuple[Instance, ...]:
+        return tuple(each for each in self.instances if each.cluster == cluster)
+
+    def instance(self, id: str) -> Instance:
+        for each in self.instances:
+            if each.id == id:
+                return each
+        raise InvalidRequest(f"no instance is called {id!r}")
 
     def has_group(self, cluster: str) -> bool:
         return cluster == MAIN_VOLUME and self.writer_group is not None
@@ -111,3 +164,10 @@ class State:
             before.append(earlier.volume.name)
         standing = self.standing if name == MAIN_VOLUME else NO_STANDING
         return Database(record.volume.id, record.owner, record.histories_used, tuple(before), standing)
+
+
+Rule = Callable[[State], State]
+
+
+def unchanged(state: State) -> State:
+    return state

@@ -1,4 +1,4 @@
-"""The state in a store: JSON under the keys `nodes`, `instances`, `endpoints` and `volume/ID`.
+"""The state in a store: JSON under the keys `nodes`, `instances`, `endpoints`, `volume/ID`, `memo/KEY`, `event/NUMBER` and others.
 
 A dataclass is stored by the names of its fields. So a new field with a default needs no migration; a renamed one does.
 """
@@ -8,32 +8,47 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from control_plane.decisions.model import Event, Memo
 from control_plane.decisions.state import State, VolumeRecord
 from volume.errors import UnknownFormat
 from volume.typed_json import MALFORMED, as_json, as_object, typed
 
-_VOLUME: Final = "volume/"
+_ONE_KEY_EACH: Final = {
+    "records": ("volume/", int, VolumeRecord),
+    "memos": ("memo/", str, Memo),
+    "events": ("event/", int, Event),
+}
+"""The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 
 
-def encode_changes(old: State, new: State) -> dict[str, bytes]:
-    before = _by_key(old)
-    return {
-        key: as_json(value)
-        for key, value in _by_key(new).items()
-        if value is not before.get(key) and value != before.get(key)
+def encode_changes(old: State, new: State) -> dict[str, bytes | None]:
+    changed: dict[str, bytes | None] = {}
+    for part, after in as_object(new).items():
+        if (before := getattr(old, part)) is after:
+            continue
+        if part in _ONE_KEY_EACH:
+            changed |= _changes_of(_ONE_KEY_EACH[part][0], before, after)
+        elif before != after:
+            changed[part] = as_json(after)
+    return changed
+
+
+def _changes_of(prefix: str, before: Mapping[Any, Any], after: Mapping[Any, Any]) -> dict[str, bytes | None]:
+    return {f"{prefix}{id}": None for id in before.keys() - after.keys()} | {
+        f"{prefix}{id}": as_json(value)
+        for id, value in after.items()
+        if value is not before.get(id) and value != before.get(id)
     }
 
 
 def decode(stored: Mapping[str, bytes]) -> State:
     try:
         found = {key: json.loads(value) for key, value in stored.items()}
-        records = [typed(VolumeRecord, found.pop(key)) for key in stored if key.startswith(_VOLUME)]
+        mappings: dict[str, Any] = {}
+        for part, (prefix, id_type, kind) in _ONE_KEY_EACH.items():
+            keys = {id_type(key.removeprefix(prefix)): key for key in stored if key.startswith(prefix)}
+            mappings[part] = {id: typed(kind, found.pop(keys[id])) for id in sorted(keys)}
         state: State = typed(State, found)
     except MALFORMED as error:
         raise UnknownFormat(f"read the metadata: damaged, or of a later release: {error!r}") from error
-    return replace(state, records=dict(sorted((each.volume.id, each) for each in records)))
-
-
-def _by_key(state: State) -> dict[str, Any]:
-    parts = as_object(state)
-    return {f"{_VOLUME}{id}": record for id, record in parts.pop("records").items()} | parts
+    return replace(state, **mappings)

@@ -45,7 +45,9 @@ def _changes_and_reads(
 
 
 class Metadata:
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, annotate: Callable[[State, State], State] = lambda _, new: new) -> None:
+        """`annotate`: gets the state before and after each change, and returns what is stored."""
+        self._annotate = annotate
         self._store = store
         self._state: State | None = None
         self._revision = 0
@@ -59,7 +61,7 @@ class Metadata:
             if self._state is None:
                 stored, self._revision = await self._store.read()
                 self._state = decode(stored)
-            state = rule(self._state)
+            state = self._annotate(self._state, rule(self._state))
             try:
                 if changed := encode_changes(self._state, state):
                     self._revision = await self._store.write(changed, self._revision)

@@ -73,6 +73,8 @@ PROTO_EDGES: Final = {
     "volume_client/control_client.py",
     "control_plane/server.py",
     "control_plane/volume_edge.py",
+    "control_plane/cluster_edge.py",
+    "control_plane/cluster_report.py",
     "control_plane/agents.py",
     "control_plane/meter_edge.py",
     "control_plane/region_edge.py",

@@ -22,10 +22,11 @@ async def test_instances_spread_over_the_zones_of_machines_that_answer() -> None
         assert not (await machines.report_machine(report)).wanted
     wish = Instance("", "", "", cluster="dev")
     for _ in range(3):
-        instance, endpoints = machines.place(wish, placed, [Endpoint("reader", "e:5441")])
+        instance = machines.place(wish, placed, [])
         machines.start(instance)
         placed.append(instance)
     assert [each.sql for each in placed] == ["h1:5500", "h2:5500", "h1:5503"]
+    endpoints = machines.endpoints_for("dev", 0, [Endpoint("reader", "e:5441")])
     assert endpoints == [Endpoint("reader", "e:6441", cluster="dev")]
     assert [each.instance for each in (await machines.report_machine(reports[0])).wanted] == [
         "dev-db1",

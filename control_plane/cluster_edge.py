@@ -1,0 +1,206 @@
+"""The gRPC edge of proto/clusters.proto: what operators choose. A change runs to its end even if its caller goes away."""
+
+import os
+from collections.abc import Iterable
+from dataclasses import asdict, replace
+
+from clients.clusters import CLUSTERS
+from control_plane.cluster_report import describe_all
+from control_plane.clusters import Clusters
+from control_plane.decisions import profiles, rules
+from control_plane.decisions.memos import put_memos
+from control_plane.decisions.model import Memo
+from control_plane.decisions.state import State
+from control_plane.machines import Beginning, Machines, start_instance
+from control_plane.metadata.metadata import Metadata
+from control_plane.observer import Observer
+from control_plane.upkeep import Upkeep
+from control_plane.volume_edge import bound_of, moment_of
+from proto import clusters_pb2 as pb
+from runtime.clock import Clock
+from runtime.transport import Handlers
+from runtime.uninterrupted import uninterrupted
+from volume.database import EngineName, engine_called
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+from volume.limits import TIER_USUAL
+from volume.options import NO_OPTIONS, Options, check_tokens, checked_settings, new_admin
+from volume.verifiers import SALT_BYTES
+
+
+class ClusterEdge:
+    def __init__(
+        self,
+        metadata: Metadata,
+        observer: Observer,
+        clusters: Clusters,
+        upkeep: Upkeep,
+        machines: Machines,
+        clock: Clock,
+    ) -> None:
+        self._metadata = metadata
+        self._observer = observer
+        self._clusters = clusters
+        self._upkeep = upkeep
+        self._machines = machines
+        self._clock = clock
+
+    def beside(self, others: Handlers, *more: object) -> Handlers:
+        """`more`: servers of further methods."""
+        return Handlers({**others.unary, **CLUSTERS.answered_by(self, *more).unary}, others.stream)
+
+    async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
+        return describe_all(await self._metadata.state(), self._observer, self._clusters.directory.targets())
+
+    async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
+        name, source, state = request.name, request.source, await self._metadata.state()
+        rules.check_name(name, f"copy {source}" if source else "create")
+        profiles.check_ttl(request.ttl_s)
+        engine = _engine_for(state, request)
+        options = _first_options(
+            engine, state.profile(source).options if source else NO_OPTIONS, request.options
+        )
+
+        def finish(state: State) -> State:
+            state = rules.change_profile(state, name, port=request.port)
+            state = profiles.set_options(state, name, options)
+            state = profiles.set_end(state, name, request.ttl_s, self._clock.now())
+            state = rules.set_window(state, name, request.window_s) if request.window_s else state
+            return with_records(state, request.record)
+
+        start = Beginning(request.with_writer, request.port, finish)
+        if not source:
+            instance = await uninterrupted(self._clusters.create_empty(name, engine, start))
+            return pb.MakeClusterReply(instance=instance)
+        landing, instance = await uninterrupted(
+            self._clusters.create(source, name, bound_of(request.at), start)
+        )
+        return pb.MakeClusterReply(landed=moment_of(landing), instance=instance)
+
+    async def make_snapshot(self, request: pb.MakeSnapshotRequest) -> pb.MakeClusterReply:
+        source = request.source or MAIN_VOLUME
+        rules.check_name(request.name, f"copy {source}")
+        landing = await uninterrupted(
+            self._clusters.snapshot(source, request.name, lambda state: with_records(state, request.record))
+        )
+        return pb.MakeClusterReply(landed=moment_of(landing))
+
+    async def change_cluster(self, request: pb.ChangeClusterRequest) -> None:
+        name = request.name
+
+        def rule(state: State) -> State:
+            options = _changed_options(state.engine_of(name), state.profile(name).options, request)
+            state = profiles.set_options(state, name, options)
+            if request.HasField("stopped"):
+                self._check_stoppable(state, name)
+                state = profiles.set_stopped(state, name, request.stopped)
+            if request.HasField("ttl_s"):
+                state = profiles.set_end(state, name, request.ttl_s, self._clock.now())
+            if request.HasField("window_s"):
+                state = rules.set_window(state, name, request.window_s)
+            if request.HasField("port"):
+                state = self._with_port(state, name, request.port)
+            return with_records(state, request.record)
+
+        await uninterrupted(self._upkeep.change(name, rule))
+
+    def _check_stoppable(self, state: State, name: str) -> None:
+        for each in state.instances_of(name):
+            if not (each.machine or self._machines.has("instance", each.id)):
+                raise InvalidRequest(
+                    f"{each.id} is configured elsewhere: stop and start its container instead"
+                )
+
+    def _with_port(self, state: State, name: str, port: int) -> State:
+        self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port cannot be had
+        if name == MAIN_VOLUME or not self._machines.first_port:
+            return state
+        return profiles.set_port(state, name, port, self._machines.first_port)
+
+    async def make_instance(self, request: pb.MakeInstanceRequest) -> None:
+        await uninterrupted(self._make_instance(request))
+
+    async def _make_instance(self, request: pb.MakeInstanceRequest) -> None:
+        name, tier = request.cluster or MAIN_VOLUME, request.tier if request.HasField("tier") else TIER_USUAL
+        async with self._clusters.turn(name):
+            self._clusters.refuse_group(await self._metadata.state(), name)
+            await start_instance(
+                *(self._metadata, self._machines, name, request.az, tier),
+                id=request.name,
+                finish=lambda state: with_records(state, request.record),
+            )
+        self._clusters.wake()
+
+    async def change_instance(self, request: pb.ChangeInstanceRequest) -> None:
+        id = request.name
+        profiles.check_tier(request.tier)
+
+        def rule(state: State) -> State:
+            if request.HasField("tier"):
+                state = profiles.change_instance(state, id, tier=request.tier)
+            if request.restart:
+                state = profiles.restart_instance(state, id)
+            return with_records(state, request.record)
+
+        await uninterrupted(self._upkeep.change((await self._metadata.state()).instance(id).cluster, rule))
+
+    async def drop_instance(self, request: pb.DropInstanceRequest) -> None:
+        await uninterrupted(self._upkeep.drop(request.name))
+
+    async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
+        memos = (await self._metadata.state()).memos
+        keys = sorted(key for key in memos if key.startswith(request.prefix))
+        return pb.GetRecordsReply(record=[pb.Record(**asdict(memos[key])) for key in keys])
+
+    async def put_records(self, request: pb.PutRecordsRequest) -> None:
+        await self._metadata.change(lambda state: with_records(state, request.record))
+
+    async def get_events(self, request: pb.GetEventsRequest) -> pb.GetEventsReply:
+        found = (
+            each for each in (await self._metadata.state()).events.values() if each.time_s >= request.since_s
+        )
+        return pb.GetEventsReply(event=[pb.Event(**asdict(each)) for each in found])
+
+
+def with_records(state: State, records: Iterable[pb.Record]) -> State:
+    return put_memos(state, (Memo(it.key, it.json, it.version, it.cluster, it.instance) for it in records))
+
+
+def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
+    if not request.source:
+        if bound_of(request.at):
+            raise InvalidRequest(f"create {request.name}: only a copy begins at a moment")
+        return engine_called(request.engine)
+    engine = state.volume(request.source).engine
+    if request.engine and engine_called(request.engine) is not engine:
+        raise InvalidRequest(
+            f"copy {request.source}: a copy has the engine of its source, here {engine.label}"
+        )
+    return engine
+
+
+def _first_options(engine: EngineName, inherited: Options, wish: pb.Options) -> Options:
+    """What the request leaves empty is inherited."""
+    check_tokens(engine, wish.tokens)
+    admin, told = inherited.admin, wish.admin
+    if told.user or told.password or told.database:
+        admin = new_admin(engine, told.user, told.database, told.password, os.urandom(SALT_BYTES))
+    settings = checked_settings(engine, wish.settings) or inherited.settings
+    return Options(settings=settings, admin=admin, tokens=wish.tokens or inherited.tokens)
+
+
+def _changed_options(engine: EngineName, options: Options, request: pb.ChangeClusterRequest) -> Options:
+    if request.HasField("settings"):
+        options = replace(options, settings=checked_settings(engine, request.settings.all))
+    if request.HasField("tokens"):
+        check_tokens(engine, request.tokens)
+        options = replace(options, tokens=request.tokens)
+    if request.HasField("password"):
+        user, database = (options.admin.user, options.admin.database) if options.admin else (request.user, "")
+        if not user:
+            raise InvalidRequest(
+                f"{request.name} has no admin account; `ALTER USER` sets the passwords of its users"
+            )
+        admin = new_admin(engine, user, database, request.password, os.urandom(SALT_BYTES))
+        options = replace(options, admin=admin)
+    return options

@@ -1,0 +1,40 @@
+"""What programs keep in the metadata: the records of proto/clusters.proto. Pure."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from control_plane.decisions.model import Memo
+from control_plane.decisions.state import State
+from volume.errors import InvalidRequest, RecordChanged
+from volume.ids import MAIN_VOLUME
+
+MEMOS_MAX: Final = 10_000
+KEY_LENGTH_MAX: Final = 1024
+JSON_LENGTH_MAX: Final = 256 * 1024
+
+
+def put_memos(state: State, wishes: Iterable[Memo]) -> State:
+    """Each wish has the version that must be there, and an empty text removes the memo. Raises RecordChanged, too."""
+    memos = dict(state.memos)
+    for wish in wishes:
+        found = memos.pop(wish.key).version if wish.key in memos else 0
+        if found != wish.version:
+            raise RecordChanged(f"change {wish.key} after version {wish.version}: it has version {found}")
+        if wish.json:
+            _check(state, wish)
+            memos[wish.key] = replace(wish, version=found + 1)
+    if len(memos) > MEMOS_MAX:
+        raise InvalidRequest(f"there is room for {MEMOS_MAX} records; delete something first")
+    return replace(state, memos=memos)
+
+
+def _check(state: State, memo: Memo) -> None:
+    if not 0 < len(memo.key) <= KEY_LENGTH_MAX or len(memo.json) > JSON_LENGTH_MAX:
+        raise InvalidRequest(
+            f"a record has a key of 1 to {KEY_LENGTH_MAX} characters, and at most {JSON_LENGTH_MAX} of JSON"
+        )
+    if memo.cluster not in ("", MAIN_VOLUME) and not state.has_volume(memo.cluster):
+        raise InvalidRequest(f"keep {memo.key}: no cluster or snapshot is called {memo.cluster!r}")
+    if memo.instance:
+        state.instance(memo.instance)

@@ -1,0 +1,160 @@
+"""How operators may change a cluster and its instances. Each rule returns the next state, or raises InvalidRequest. Pure."""
+
+import re
+from dataclasses import replace
+from typing import Any, Final
+
+from control_plane.decisions.model import Instance, Setup
+from control_plane.decisions.rules import change_profile, put_endpoints, put_nodes
+from control_plane.decisions.state import State
+from volume.endpoint import READER_ENDPOINT
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+from volume.limits import TIER_LAST
+from volume.options import Options, Sibling
+
+TTL_S_MAX: Final = 10 * 365 * 24 * 3600
+PORTS: Final = range(1024, 65535)
+"""The reader endpoint also takes the port after the cluster's."""
+
+_KEPT_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
+"""Of processes, zones and folders, including those that may come later."""
+
+
+def check_cluster(state: State, name: str) -> None:
+    """Raises InvalidRequest unless it is a cluster, and stays one."""
+    if not state.is_cluster(name):
+        raise InvalidRequest(f"no cluster is called {name!r}; `sixfold clusters` lists them")
+    if state.profile(name).deleting:
+        raise InvalidRequest(f"{name} is being deleted")
+
+
+def check_runs(state: State, name: str) -> None:
+    check_cluster(state, name)
+    if state.profile(name).stopped:
+        raise InvalidRequest(why_idle(state, name))
+
+
+def refuse_idle(state: State, name: str) -> None:
+    if why := why_idle(state, name):
+        raise InvalidRequest(why)
+
+
+def why_idle(state: State, name: str) -> str:
+    """Why the cluster is not meant to answer clients, and what to do; empty if it is."""
+    if not state.is_cluster(name):
+        return ""
+    if state.profile(name).stopped:
+        return f"{name} is stopped; `sixfold start-cluster {name}` starts it"
+    if not state.instances_of(name):
+        return f"{name} has no instance; `sixfold add-reader --cluster {name}` gives it a writer"
+    return ""
+
+
+def set_stopped(state: State, name: str, stopped: bool) -> State:
+    if stopped and name == MAIN_VOLUME and state.standing.others:
+        raise InvalidRequest(f"stop {name}: it is a region of a global database; `sixfold leave` first")
+    if stopped == state.profile(name).stopped:
+        return state
+    return change_profile(state, name, stopped=stopped, halting=stopped or state.profile(name).halting)
+
+
+def check_ttl(ttl_s: int) -> None:
+    if ttl_s > TTL_S_MAX:
+        raise InvalidRequest("a time to live is at most ten years")
+
+
+def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
+    """With `ttl_s` 0 the cluster stays. A copy with an end ends no later than a source with an end."""
+    check_ttl(ttl_s)
+    if not ttl_s:
+        return change_profile(state, name, expires_s=0.0)
+    if name == MAIN_VOLUME:
+        raise InvalidRequest("the first cluster stays, so it has no time to live")
+    source = state.source_of(name)
+    return _end_at(state, name, min(now_s + ttl_s, state.profile(source).expires_s or now_s + ttl_s))
+
+
+def _end_at(state: State, name: str, end_s: float) -> State:
+    state = change_profile(state, name, expires_s=end_s)
+    for copy, record in state.named().items():
+        if record.profile.expires_s > end_s and state.source_of(copy) == name:
+            state = _end_at(state, copy, end_s)
+    return state
+
+
+def set_options(state: State, name: str, options: Options) -> State:
+    """They get the next version, if they differ."""
+    old = state.profile(name).options
+    if replace(options, version=old.version) == old:
+        return state
+    return change_profile(state, name, options=replace(options, version=old.version + 1))
+
+
+def set_port(state: State, name: str, port: int, first_port: int) -> State:
+    """Give the cluster a port of its own, or with 0 the first cluster's. Its instances must start again for that."""
+    moved = move_to_port(state, name, port or first_port)
+    halting = moved.instances != state.instances or state.profile(name).halting
+    return change_profile(moved, name, port=port, halting=halting)
+
+
+def move_to_port(state: State, name: str, port: int) -> State:
+    """The endpoints and instances of a clone keep their hosts."""
+
+    def at(address: str, port: int) -> str:
+        return f"{address.rpartition(':')[0]}:{port}"
+
+    endpoints = [
+        replace(each, address=at(each.address, port + (each.name == READER_ENDPOINT)))
+        for each in state.endpoints
+        if each.cluster == name
+    ]
+    instances = [replace(each, sql=at(each.sql, port)) for each in state.instances_of(name)]
+    return put_nodes(put_endpoints(state, endpoints), (), instances)
+
+
+# Instances
+
+
+def check_instance_name(state: State, id: str) -> None:
+    if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", id):
+        raise InvalidRequest(
+            f"{id[:80]!r} is no name for an instance; use a letter, then up to 62 letters, digits and hyphens"
+        )
+    if any(each.id == id for each in state.instances):
+        raise InvalidRequest(f"{id!r} is already the name of an instance")
+    if _KEPT_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
+        raise InvalidRequest(f"the name {id!r} is kept for Sixfold's processes and zones; choose another one")
+
+
+def check_tier(tier: int) -> None:
+    if tier > TIER_LAST:
+        raise InvalidRequest(f"there is no tier {tier}: the last one is {TIER_LAST}")
+
+
+def change_instance(state: State, id: str, **fields: Any) -> State:
+    return put_nodes(state, (), [replace(state.instance(id), **fields)])
+
+
+def restart_instance(state: State, id: str) -> State:
+    instance = state.instance(id)
+    check_runs(state, instance.cluster)
+    return change_instance(state, id, restarts=instance.restarts + 1)
+
+
+def as_configured(state: State, configured: Instance) -> Instance:
+    """An instance from cluster.json or the command line, with what only the metadata knows about it."""
+    known = next((each for each in state.instances if each.id == configured.id), configured)
+    return replace(
+        configured, tier=known.tier, restarts=known.restarts, is_new=known.is_new, leaving=known.leaving
+    )
+
+
+def setup_of(state: State, name: str) -> Setup:
+    instances = state.instances_of(name)
+    endpoints = (each.address for each in state.endpoints if each.cluster == name)
+    return Setup(
+        state.profile(name).options,
+        tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
+        (*endpoints, *(each.sql for each in instances)),
+    )

@@ -1,0 +1,120 @@
+"""Makes the processes of clusters match their profiles: stops and starts them, drops instances, and deletes what is due.
+
+Each wish is in the metadata before any process is touched. So the next control plane finishes what this one has begun.
+"""
+
+from typing import Final
+
+from control_plane.clusters import Clusters
+from control_plane.decisions import profiles
+from control_plane.decisions.rules import change_profile
+from control_plane.decisions.state import Rule, State
+from control_plane.machines import Machines
+from control_plane.metadata.metadata import Metadata
+from launcher.local_cluster import LocalClusterError
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from volume.errors import InvalidRequest, VolumeBusy, VolumeError
+
+events = get_logger("control.upkeep")
+
+_LOOK_S: Final = 1.0
+
+
+class Upkeep:
+    def __init__(self, metadata: Metadata, clusters: Clusters, machines: Machines, clock: Clock) -> None:
+        self._metadata = metadata
+        self._clusters = clusters
+        self._machines = machines
+        self._clock = clock
+        self._unsettled: set[str] = set()
+        """Clusters whose processes may not match the metadata."""
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        state = await self._metadata.state()
+        self._unsettled |= {name for name in state.named() if state.is_cluster(name)}
+        while True:
+            for name in self._due(await self._metadata.state()):
+                try:
+                    await self._look_after(name)
+                except (VolumeError, OSError, LocalClusterError) as error:
+                    events.warning("upkeep.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
+            await self._clock.sleep(until_tick(_LOOK_S))
+
+    def _due(self, state: State) -> list[str]:
+        now_s = self._clock.now()
+        over = {each.volume.name for each in state.records.values() if each.profile.is_over(now_s)}
+        return [name for name in sorted(over | self._unsettled) if not self._clusters.turn(name).locked()]
+
+    async def _look_after(self, name: str) -> None:
+        if self._machines.ending:
+            return
+        if (await self._metadata.state()).profile(name).is_over(self._clock.now()):
+            await self._clusters.delete(name)
+        async with self._clusters.turn(name):
+            await self._settle(name)
+
+    async def change(self, name: str, rule: Rule) -> None:
+        """Change a cluster or its instances, and return once its processes are started or have ended."""
+        async with self._clusters.turn(name):
+            profiles.check_cluster(await self._metadata.state(), name)
+            await self._metadata.change(rule)
+            await self._settle(name)
+
+    async def drop(self, id: str) -> None:
+        """Remove an instance. If it writes, another one takes over first."""
+        name = (await self._metadata.state()).instance(id).cluster
+        async with self._clusters.turn(name):
+            state = await self._metadata.state()
+            self._check_droppable(state, name, id)
+            if [each.writer for each in state.appointments(name)[:1]] == [id] and state.profile(name).runs:
+                await self._hand_over(state, name)
+            await self._metadata.change(lambda now: profiles.change_instance(now, id, leaving=True))
+            await self._settle(name)
+
+    def _check_droppable(self, state: State, name: str, id: str) -> None:
+        self._clusters.refuse_group(state, name)
+        if not (state.instance(id).machine or self._machines.has("instance", id)):
+            raise InvalidRequest(
+                f"remove {id}: it is configured elsewhere; stop it there, then `sixfold remove-reader {id}`"
+            )
+        if state.database(name).standing.others and len(state.instances_of(name)) == 1:
+            raise InvalidRequest(
+                f"remove {id}: a region of a global database needs an instance; `sixfold leave` first"
+            )
+
+    async def _hand_over(self, state: State, name: str) -> None:
+        """If no other instance answers now, the Failover appoints one once the writer is gone."""
+        if len(state.instances_of(name)) > 1:
+            await self._clusters.follow()
+            try:
+                await self._clusters.failover_of(name).hand_over("")
+            except VolumeBusy as error:
+                events.info("writer.not_handed_over", cluster=name, reason=str(error))
+
+    async def _settle(self, name: str) -> None:
+        self._unsettled.add(name)
+        self._clusters.wake()
+        state = await self._metadata.state()
+        instances, profile = state.instances_of(name), state.profile(name)
+        for id in (each.id for each in instances if each.leaving):
+            await self._machines.stop([id])
+            await self._machines.remove(id)
+            await self._metadata.remove_instance(id)
+        if not profile.runs:
+            await self._clusters.end(name)
+            await self._machines.stop([each.id for each in instances])
+        if profile.halting:
+            await self._metadata.change(lambda now: change_profile(now, name, halting=False))
+        start_known(await self._metadata.state(), self._machines, name)
+        self._clusters.directory.note_change()
+        self._clusters.wake()
+        self._unsettled.discard(name)
+
+
+def start_known(state: State, machines: Machines, name: str) -> None:
+    """Tell the machines about the cluster's instances, but for those that somebody else runs."""
+    for each in state.instances_of(name):
+        if each.machine or machines.has("instance", each.id):
+            machines.start(each, state.profile(name))

@@ -1,0 +1,102 @@
+"""proto/clusters.proto against real processes, and the commands for what it makes."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from clients.clusters import CLUSTERS
+from proto import clusters_pb2 as pb
+from runtime.socket_transport import SocketTransport
+from tests.cluster.dialects import ERRORS
+from tests.harness.ports import free_ports
+from volume.errors import InvalidRequest, RecordChanged, VolumeError
+
+LONGEST = "plane-" + "x" * 57
+
+
+class Plane:
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    def ask(self, request, reply=pb.ChangeReply):
+        async def call():
+            transport = SocketTransport()
+            try:
+                return await CLUSTERS.ask(transport, self.cluster.spec().control.address, request, reply, 60)
+            finally:
+                await transport.close()
+
+        return asyncio.run(call())
+
+    def find(self, name):
+        return next(
+            (it for it in self.ask(pb.DescribeRequest(), pb.DescribeReply).cluster if it.name == name), None
+        )
+
+    def keys(self):
+        return [it.key for it in self.ask(pb.GetRecordsRequest(prefix="plane:"), pb.GetRecordsReply).record]
+
+    def serving(self, name, count):
+        def serve():
+            with suppress(VolumeError):
+                return [it.serves for it in self.find(name).instance] == [True] * count
+
+        self.cluster.until(serve)
+        return self.find(name)
+
+    def value(self, address, statement):
+        found = []
+
+        def answers():
+            with suppress(*ERRORS), self.cluster.connect(address) as connection:
+                found.append(connection.execute(statement).fetchone()[0])
+            return found
+
+        self.cluster.until(answers)
+        return found[0]
+
+
+def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cluster):
+    plane, port = Plane(cluster), free_ports(4)
+    record = pb.Record(key="plane:a", json="{}", cluster="plane-a")
+    plane.ask(pb.MakeClusterRequest(name="plane-empty"))
+    with pytest.raises(RecordChanged):
+        plane.ask(
+            pb.MakeSnapshotRequest(
+                name="plane-s", source="plane-empty", record=[pb.Record(key="k", version=3)]
+            )
+        )
+    plane.ask(pb.MakeSnapshotRequest(name="plane-s", source="plane-empty"))
+    plane.ask(pb.MakeClusterRequest(name="plane-a", source="plane-s", port=port, record=[record]))
+    made = plane.find("plane-a")
+    assert (made.is_snapshot, made.source, plane.find("plane-s").is_snapshot) == (False, "plane-s", True)
+    assert made.endpoint.endswith(f".1:{port}") and made.reader_endpoint.endswith(f".2:{port}")
+
+    for name in ("s1", "az2", "api", "db1", "../x", LONGEST + "x"):
+        with pytest.raises(InvalidRequest, match="name"):
+            plane.ask(pb.MakeInstanceRequest(cluster="plane-a", name=name))
+    for name in ("plane-first", LONGEST):
+        record = pb.Record(key=f"plane:{name}", json="{}", instance=name)
+        plane.ask(pb.MakeInstanceRequest(cluster="plane-a", name=name, record=[record]))
+    plane.serving("plane-a", 2)
+    with cluster.connect(made.endpoint) as connection:
+        connection.execute("CREATE TABLE t AS SELECT 7 AS n")
+    assert plane.value(made.reader_endpoint, "SELECT pg_is_in_recovery() FROM t")
+
+    plane.ask(pb.DropInstanceRequest(name="plane-first"))
+    assert plane.serving("plane-a", 1).instance[0].writes
+    assert plane.keys() == ["plane:a", f"plane:{LONGEST}"]
+    plane.ask(pb.ChangeClusterRequest(name="plane-a", port=port + 2))
+    moved = plane.serving("plane-a", 1).endpoint
+    assert moved == made.endpoint.replace(str(port), str(port + 2))
+    plane.ask(pb.DropInstanceRequest(name=LONGEST))
+    assert not cluster.folder.data_dir(LONGEST).exists()
+    plane.ask(pb.MakeInstanceRequest(cluster="plane-a", name="plane-last"))
+    assert plane.value(moved, "SELECT n FROM t") == 7
+
+    for name in ("plane-a", "plane-s", "plane-empty"):
+        cluster.must("delete", name)
+    assert plane.keys() == []
+    told = plane.ask(pb.GetEventsRequest(), pb.GetEventsReply).event
+    assert {it.category for it in told if it.subject == "plane-a"} >= {"creation", "failover", "deletion"}
