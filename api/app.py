@@ -10,9 +10,9 @@ from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from api.console.routes import BrowserConsole
 from api.errors import ApiError, from_plane
 from api.plane import Plane
 from api.query import error_xml
@@ -31,11 +31,12 @@ SignedService = Callable[[Request, bytes, Signed], Awaitable[Response]]
 
 
 def make_app(plane: Plane, keys: KeyPair) -> Starlette:
+    console = BrowserConsole(plane, read_body)
     services: dict[str, SignedService] = {
+        "console": console.new_code,
         "rds": partial(dispatch.answer, plane),
     }
-    unsigned: list[BaseRoute] = []
-    return Starlette(routes=unsigned, middleware=[Middleware(_SignedRequests, keys, services)])
+    return Starlette(routes=console.routes(), middleware=[Middleware(_SignedRequests, keys, services)])
 
 
 class _SignedRequests:

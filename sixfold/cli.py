@@ -21,6 +21,7 @@ COMMANDS: Final = {
         "stop": ["down"],
         "status": ["status"],
         "top": ["top"],
+        "console": ["console"],
         "sql": ["sql"],
         "reindex": ["reindex"],
     },

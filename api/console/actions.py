@@ -1,0 +1,145 @@
+"""Everything that the page may ask for, in one table. An action's keyword parameters are the fields of its request."""
+
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+from api.console.history import history
+from api.console.sql import run_sql
+from api.console.state import state
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from proto import clusters_pb2
+from proto import control_pb2 as pb
+from runtime import events
+from volume.limits import TIER_USUAL
+
+log = events.get_logger("console")
+
+SLOW_S_MAX: Final = 40.0
+"""The longest calls end processes, search for a moment, or wait for a writer's last checkpoint."""
+
+_TIME_S_MAX: Final = 2**32
+
+Answer = dict[str, Any]
+
+
+async def _add_reader(plane: Plane, *, cluster: str, az: str = "") -> Answer:
+    added = await plane.ask(
+        pb.AddInstanceRequest(cluster=cluster, az=az, tier=TIER_USUAL), pb.AddInstanceReply
+    )
+    return {"instance": added.instance, "az": added.az}
+
+
+async def _remove_reader(plane: Plane, *, instance: str) -> Answer:
+    await plane.ask(pb.RemoveInstanceRequest(instance=instance), pb.RemoveInstanceReply, SLOW_S_MAX)
+    return {}
+
+
+async def _failover(plane: Plane, *, cluster: str, to: str = "") -> Answer:
+    done = await plane.ask(pb.FailoverRequest(cluster=cluster, to=to), pb.FailoverReply, SLOW_S_MAX)
+    return {"writer": done.writer}
+
+
+def _moment(time_s: float) -> pb.Moment:
+    """0 stands for the newest moment."""
+    return pb.Moment(time_us=round(time_s * 1e6))
+
+
+async def _find_moment(plane: Plane, *, cluster: str, time_s: float) -> Answer:
+    found = await plane.ask(pb.FindPointRequest(volume=cluster, at=_moment(time_s)), pb.FindPointReply)
+    return {"landed_s": found.landed.time_us / 1e6}
+
+
+async def _clone(plane: Plane, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+    fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
+    await plane.ask(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
+    return {}
+
+
+async def _snapshot(plane: Plane, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+    fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
+    await plane.ask(fork, pb.ForkVolumeReply, SLOW_S_MAX)
+    return {}
+
+
+async def _backtrack(plane: Plane, *, cluster: str, time_s: float) -> Answer:
+    request = pb.BacktrackRequest(cluster=cluster, time_us=_moment(time_s).time_us)
+    return {"left_s": (await plane.ask(request, pb.BacktrackReply, SLOW_S_MAX)).left_s}
+
+
+async def _delete(plane: Plane, *, cluster: str) -> Answer:
+    await plane.ask(pb.DeleteClusterRequest(name=cluster), pb.DeleteClusterReply, SLOW_S_MAX)
+    return {}
+
+
+async def _start_cluster(plane: Plane, *, cluster: str) -> Answer:
+    await plane.ask(clusters_pb2.ChangeClusterRequest(name=cluster, stopped=False), clusters_pb2.ChangeReply)
+    return {}
+
+
+async def _kill(plane: Plane, *, target: str) -> Answer:
+    if target in ("control", "api"):
+        raise invalid(f"The console could not start {target} again: use `sixfold kill {target}`.")
+    return await _want(plane, target, "killed")
+
+
+async def _start(plane: Plane, *, target: str) -> Answer:
+    return await _want(plane, target, "running")
+
+
+async def _want(plane: Plane, target: str, wanted: str) -> Answer:
+    done = await plane.ask(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply)
+    return {"processes": list(done.process)}
+
+
+class ConsoleAction(NamedTuple):
+    run: Callable[..., Awaitable[Answer]]
+    changes: bool
+
+
+ACTIONS: Final = {
+    "state": ConsoleAction(state, changes=False),
+    "history": ConsoleAction(history, changes=False),
+    "find-moment": ConsoleAction(_find_moment, changes=False),
+    "add-reader": ConsoleAction(_add_reader, changes=True),
+    "remove-reader": ConsoleAction(_remove_reader, changes=True),
+    "failover": ConsoleAction(_failover, changes=True),
+    "clone": ConsoleAction(_clone, changes=True),
+    "snapshot": ConsoleAction(_snapshot, changes=True),
+    "backtrack": ConsoleAction(_backtrack, changes=True),
+    "delete": ConsoleAction(_delete, changes=True),
+    "start-cluster": ConsoleAction(_start_cluster, changes=True),
+    "kill": ConsoleAction(_kill, changes=True),
+    "start": ConsoleAction(_start, changes=True),
+    "sql": ConsoleAction(run_sql, changes=True),
+}
+
+
+async def perform(plane: Plane, name: str, fields: Mapping[str, Any]) -> Answer:
+    """Raises ApiError and VolumeError."""
+    if name not in ACTIONS:
+        raise ApiError("NotFound", f"The console has no action {name!a}.", 404)
+    action = ACTIONS[name]
+    _check(name, inspect.signature(action.run), fields)
+    if action.changes:
+        about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
+        log.info("console.action", action=name, about=about)
+    return await action.run(plane, **fields)
+
+
+def _check(name: str, signature: inspect.Signature, fields: Mapping[str, Any]) -> None:
+    known = {key: each for key, each in signature.parameters.items() if each.kind is each.KEYWORD_ONLY}
+    if unknown := fields.keys() - known.keys():
+        raise invalid(f"{name} has no field {min(unknown)!a}, only {', '.join(known)}.")
+    for key, parameter in known.items():
+        value = fields.get(key)
+        if not value and parameter.default is parameter.empty:
+            raise invalid(f"{name} needs a value for {key}.")
+        if key not in fields:
+            continue
+        if parameter.annotation is float:
+            if type(value) not in (int, float) or not 0 <= fields[key] < _TIME_S_MAX:
+                raise invalid("Choose a moment within the window.")
+        elif not isinstance(value, str) or "\0" in value or value.encode(errors="ignore").decode() != value:
+            raise invalid(f"{key} must be text, without the character NUL.")

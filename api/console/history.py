@@ -1,0 +1,45 @@
+"""The lines of the page's charts, from the meter's samples."""
+
+import time
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from api.console.state import LOOK_S_MAX
+from api.plane import Plane
+from proto import meter_pb2 as pb
+
+SPAN_S: Final = 900
+
+_Line = dict[float, float]
+"""Values by time."""
+
+
+async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
+    """For each chart its lines by name. A line has a value or None for each of `time_s`."""
+    request = pb.GetSeriesRequest(cluster=cluster, since_s=time.time() - SPAN_S, fine=True)
+    series = sorted(
+        (await plane.ask(request, pb.GetSeriesReply, LOOK_S_MAX)).series, key=lambda it: it.instance
+    )
+    times = sorted({time_s for each in series for time_s in each.time_s})
+
+    def by_instance(value: Callable[[pb.Series, int], float | None]) -> dict[str, _Line]:
+        found = {each.instance: _line([each], value) for each in series}
+        return {name: line for name, line in found.items() if line}
+
+    charts = {
+        "transactions": by_instance(
+            lambda it, at: it.transactions[at] / it.seconds[at] if it.seconds[at] else None
+        ),
+        "lag_ms": by_instance(lambda it, at: None if it.is_writer[at] else it.lag_ms[at]),
+        "connections": by_instance(lambda it, at: it.connections[at]),
+        "bytes": {"used": _line(series, lambda it, at: it.used_bytes[at] if it.is_writer[at] else None)},
+    }
+    return {"time_s": times} | {
+        chart: {name: [line.get(time_s) for time_s in times] for name, line in lines.items()}
+        for chart, lines in charts.items()
+    }
+
+
+def _line(series: Iterable[pb.Series], value: Callable[[pb.Series, int], float | None]) -> _Line:
+    pairs = ((time_s, value(each, at)) for each in series for at, time_s in enumerate(each.time_s))
+    return {time_s: round(found, 1) for time_s, found in pairs if found is not None}

@@ -1,0 +1,160 @@
+"""The console's HTTP: the page's files, signing in and out, and the way to the table of actions.
+
+The files say nothing about the cluster. Every other request is a POST of JSON, and needs a session or a code.
+"""
+
+import json
+import re
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any, Final
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import BaseRoute, Route
+
+from api.console.actions import perform
+from api.console.sessions import CODE_S, SESSION_S, ConsoleSession, ConsoleSessions
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from runtime import events
+from runtime.aws_signature import Signed
+from volume.errors import DeadlineExceeded, LsnCollected, PeerUnavailable, VolumeError
+
+log = events.get_logger("console")
+
+REQUEST_BYTES_MAX: Final = 256 * 1024
+
+_STATIC: Final = Path(__file__).with_name("static")
+_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+_HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self';"
+    " connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
+    " require-trusted-types-for 'script'",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",
+    "Cache-Control": "no-store",
+}
+_HOST: Final = re.compile(r"(?:\[(?P<v6>[0-9a-f:]+)\]|(?P<name>[\w.-]+))(?::(?P<port>\d{1,5}))?", re.ASCII)
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+
+_Handler = Callable[[Request], Awaitable[Response]]
+
+
+class BrowserConsole:
+    def __init__(self, plane: Plane, read_body: Callable[[Request, int], Awaitable[bytes]]) -> None:
+        self._plane = plane
+        self._read_body = read_body
+        self._sessions = ConsoleSessions()
+        self._files = {
+            str(path.relative_to(_STATIC)): (path.read_bytes(), _TYPES[path.suffix])
+            for path in _STATIC.rglob("*")
+            if path.suffix in _TYPES
+        }
+
+    def routes(self) -> list[BaseRoute]:
+        return [
+            Route("/", _guarded(self._file)),
+            Route("/console/sign-in", _guarded(self._sign_in), methods=["POST"]),
+            Route("/console/sign-out", _guarded(self._sign_out), methods=["POST"]),
+            Route("/console/do/{action}", _guarded(self._do), methods=["POST"]),
+            Route("/console/{file:path}", _guarded(self._file)),
+        ]
+
+    async def new_code(self, request: Request, body: bytes, signed: Signed) -> Response:
+        """The signed service `console`: the owner of the key pair gets a code."""
+        return JSONResponse({"code": self._sessions.new_code(time.time()), "valid_s": CODE_S})
+
+    async def _file(self, request: Request) -> Response:
+        found = self._files.get(request.path_params.get("file", "index.html"))
+        if found is None:
+            raise ApiError("NotFound", "The console has no such file.", 404)
+        return Response(found[0], media_type=found[1])
+
+    async def _sign_in(self, request: Request) -> Response:
+        session = self._sessions.begin(str((await self._fields(request)).get("code")), time.time())
+        if session is None:
+            raise ApiError("BadCode", "That link was used before, or is too old. Get a new one:", 401)
+        response = JSONResponse({"proof": session.proof})
+        response.set_cookie(
+            _cookie_name(request), session.cookie, SESSION_S, httponly=True, samesite="strict"
+        )
+        return response
+
+    async def _sign_out(self, request: Request) -> Response:
+        self._sessions.end(_session_of(request))
+        response = JSONResponse({})
+        response.delete_cookie(_cookie_name(request), httponly=True, samesite="strict")
+        return response
+
+    async def _do(self, request: Request) -> Response:
+        if not self._sessions.admits(_session_of(request), time.time()):
+            raise ApiError("SignedOut", "This browser is not signed in. On the cluster's machine, run:", 401)
+        fields = await self._fields(request)
+        return JSONResponse(await perform(self._plane, request.path_params["action"], fields))
+
+    async def _fields(self, request: Request) -> dict[str, Any]:
+        body = await self._read_body(request, REQUEST_BYTES_MAX)
+        try:
+            fields = json.loads(body)
+        except (ValueError, RecursionError):
+            fields = None
+        if not isinstance(fields, dict):
+            raise invalid("The request must be a JSON object.")
+        return fields
+
+
+def _guarded(handler: _Handler) -> _Handler:
+    """Refuses requests of other sites, turns errors into answers, and adds the headers."""
+
+    async def answer(request: Request) -> Response:
+        try:
+            _check_site(request)
+            response = await handler(request)
+        except Exception as error:
+            status, message = _explained(error)
+            response = JSONResponse({"error": message}, status)
+        response.headers.update(_HEADERS)
+        return response
+
+    return answer
+
+
+def _explained(error: Exception) -> tuple[int, str]:
+    match error:
+        case ApiError():
+            return error.status, error.message
+        case PeerUnavailable() | DeadlineExceeded():
+            return 503, "The control plane does not answer; `sixfold up` starts it."
+        case LsnCollected():
+            return 400, "That moment is before the kept history."
+        case VolumeError():
+            return 400, str(error)
+    log.exception("request.failed")
+    return 500, "This is a bug: see api/log/api.log in the cluster's folder."
+
+
+def _check_site(request: Request) -> None:
+    """Another site can point its own name at our address, so only addresses count as hosts. A tunnel may change the port."""
+    host = request.headers.get("host", "").lower()
+    found = _HOST.fullmatch(host)
+    if found is None or (found["v6"] or found["name"]) not in (*_LOOPBACK, request.scope["server"][0]):
+        raise ApiError("ForeignHost", "Open the console by the link that `sixfold console` prints.", 403)
+    if request.headers.get("origin", f"http://{host}") != f"http://{host}":
+        raise ApiError("ForeignOrigin", "The console takes no requests from other sites.", 403)
+
+
+def _cookie_name(request: Request) -> str:
+    """Cookies ignore ports, and two clusters may share a host."""
+    found = _HOST.fullmatch(request.headers["host"].lower())
+    assert found is not None
+    return f"sixfold-{found['port'] or 80}"
+
+
+def _session_of(request: Request) -> ConsoleSession:
+    return ConsoleSession(
+        request.cookies.get(_cookie_name(request), ""), request.headers.get("x-sixfold-proof", "")
+    )

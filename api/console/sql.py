@@ -1,0 +1,63 @@
+"""Runs the statements that the user has typed, on a connection of their own, with bounds on time and rows."""
+
+import asyncio
+import time
+from dataclasses import asdict
+from typing import Any, Final
+
+from api.console.sql_output import RUN_S_MAX, SqlOutput
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from proto import control_pb2 as pb
+from proto.status_pb2 import ClusterStatus, Instance
+from volume.database import EngineName, Login
+
+RUNS_MAX: Final = 8
+
+_runs: Final = asyncio.Semaphore(RUNS_MAX)
+
+
+async def run_sql(
+    plane: Plane, *, cluster: str, sql: str, instance: str = "", database: str = ""
+) -> dict[str, Any]:
+    """An error of a statement is part of the answer, since statements before it may have results."""
+    if _runs.locked():
+        raise ApiError(
+            "Busy", f"The console already runs {RUNS_MAX} scripts: try again when one has ended.", 429
+        )
+    async with _runs:
+        status = (await plane.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply)).status
+        chosen = _instance(status, instance)
+        login = Login(chosen.report.login.user, database or chosen.report.login.database)
+        # A driver takes long to load, and a cluster needs only one.
+        run = await asyncio.to_thread(_driver, status.engine)
+        output, began_s = SqlOutput(), time.monotonic()
+        try:
+            async with asyncio.timeout(RUN_S_MAX):
+                await run(chosen.report.sql_address, login, sql, output)
+        except TimeoutError:
+            output.error = f"Cancelled after {RUN_S_MAX} s. `sixfold sql` has no such limit."
+    return {
+        "results": [asdict(each) for each in output.results],
+        "notes": output.notes,
+        "error": output.error,
+        "instance": chosen.id,
+        "took_s": time.monotonic() - began_s,
+    }
+
+
+def _instance(status: ClusterStatus, name: str) -> Instance:
+    for each in status.instances:
+        if each.report.serves and (each.id == name if name else each.report.role == "writer"):
+            return each
+    raise invalid(f"{name or 'The writer'} does not answer now. Try again in a moment.")
+
+
+def _driver(engine: str) -> Any:
+    if engine == EngineName.MYSQL:
+        from api.console.sql_mysql import run_on_mysql
+
+        return run_on_mysql
+    from api.console.sql_postgres import run_on_postgres
+
+    return run_on_postgres

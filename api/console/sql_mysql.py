@@ -1,0 +1,82 @@
+"""Runs a script on MySQL. aiomysql's cursors stream only the first result, so this reads from the connection itself."""
+
+import asyncio
+from contextlib import suppress
+from typing import Any, Final
+
+import aiomysql
+
+from api.console.sql_output import ROLLED_BACK, SqlOutput
+from runtime.addresses import host_and_port
+from volume.database import Login
+
+_CANCEL_S_MAX: Final = 2.0
+_ROWS_PER_TURN: Final = 200
+
+
+async def run_on_mysql(address: str, login: Login, script: str, output: SqlOutput) -> None:
+    try:
+        connection = await _connect(address, login)
+        try:
+            await _run(connection, script, output)
+        except asyncio.CancelledError:
+            await _kill(address, login, connection.thread_id())
+            raise
+        finally:
+            connection.close()
+    except (aiomysql.MySQLError, OSError) as error:
+        output.error = "ERROR " + ": ".join(map(str, error.args))
+
+
+async def _connect(address: str, login: Login) -> Any:
+    """Without conversions, every value arrives as bytes."""
+    host, port = host_and_port(address)
+    return await aiomysql.connect(
+        host,
+        login.user,
+        port=port,
+        db=login.database or None,
+        charset="utf8mb4",
+        autocommit=True,
+        conv={},
+        use_unicode=False,
+    )
+
+
+async def _run(connection: Any, script: str, output: SqlOutput) -> None:
+    await connection.query(script.encode(), unbuffered=True)
+    await _read(connection._result, output)
+    while connection._result.has_next:
+        await connection._read_query_result(unbuffered=True)
+        await _read(connection._result, output)
+    if connection.get_transaction_status():
+        output.note(ROLLED_BACK)
+
+
+async def _read(answer: Any, output: SqlOutput) -> None:
+    if not answer.description:
+        output.begin(None, f"OK, rows affected: {answer.affected_rows}")
+        return
+    result = output.begin([column[0] for column in answer.description])
+    while (row := await answer._read_rowdata_packet_unbuffered()) is not None:
+        output.add_row(result, map(_text, row))
+        if result.count % _ROWS_PER_TURN == 0:
+            await asyncio.sleep(0)
+
+
+async def _kill(address: str, login: Login, thread: int) -> None:
+    """MySQL goes on with a statement whose client has left."""
+    with suppress(aiomysql.MySQLError, OSError):
+        async with asyncio.timeout(_CANCEL_S_MAX):
+            other = await _connect(address, login)
+            try:
+                await other.query(f"KILL {thread:d}")
+            finally:
+                other.close()
+
+
+def _text(value: bytes | None) -> str | None:
+    try:
+        return None if value is None else value.decode()
+    except UnicodeDecodeError as error:
+        return f"0x{error.object.hex().upper()}"

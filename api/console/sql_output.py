@@ -1,0 +1,63 @@
+"""Collects what a script returns, as text, up to the limits. Rows past a limit are only counted."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+RUN_S_MAX: Final = 30
+ROWS_MAX: Final = 1000
+"""Of one statement."""
+
+VALUE_CHARACTERS_MAX: Final = 2000
+CHARACTERS_MAX: Final = 1_000_000
+"""Of all results together."""
+
+RESULTS_MAX: Final = 100
+NOTES_MAX: Final = 20
+
+ROLLED_BACK: Final = (
+    "The open transaction was rolled back: each run has its own connection. End it with COMMIT."
+)
+
+_CELL_CHARACTERS: Final = 10
+"""What a value costs besides its text, so that empty values have a bound, too."""
+
+
+@dataclass(slots=True)
+class StatementResult:
+    columns: list[str] | None
+    """None for a statement that returns no rows."""
+    tag: str = ""
+    rows: list[list[str | None]] = field(default_factory=list)
+    count: int = 0
+
+
+class SqlOutput:
+    def __init__(self) -> None:
+        self.results: list[StatementResult] = []
+        self.notes: list[str] = []
+        self.error = ""
+        self._characters = 0
+
+    def begin(self, columns: list[str] | None, tag: str = "") -> StatementResult:
+        result = StatementResult(columns, tag)
+        if len(self.results) < RESULTS_MAX:
+            self.results.append(result)
+        else:
+            self._characters = CHARACTERS_MAX
+            self.note(f"Only the results of the first {RESULTS_MAX} statements are shown.")
+        return result
+
+    def add_row(self, result: StatementResult, values: Iterable[str | None]) -> None:
+        result.count += 1
+        if len(result.rows) < ROWS_MAX and self._characters < CHARACTERS_MAX:
+            result.rows.append(row := [each and _shortened(each) for each in values])
+            self._characters += sum(len(each or "") + _CELL_CHARACTERS for each in row)
+
+    def note(self, text: str) -> None:
+        if len(self.notes) < NOTES_MAX and _shortened(text) not in self.notes:
+            self.notes.append(_shortened(text))
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= VALUE_CHARACTERS_MAX else f"{text[:VALUE_CHARACTERS_MAX]}…"

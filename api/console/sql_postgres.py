@@ -1,0 +1,81 @@
+"""Runs a script on PostgreSQL. libpq delivers it row by row and as text, which psycopg's cursors do only for one query."""
+
+import asyncio
+from contextlib import suppress
+from typing import Any, Final
+
+import psycopg
+from psycopg import generators
+from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.pq.abc import PGresult
+
+from api.console.sql_output import ROLLED_BACK, RUN_S_MAX, SqlOutput, StatementResult
+from runtime.addresses import host_and_port
+from volume.database import Login
+
+_CANCEL_S_MAX: Final = 2.0
+_ROWS_PER_TURN: Final = 200
+
+
+async def run_on_postgres(address: str, login: Login, script: str, output: SqlOutput) -> None:
+    host, port = host_and_port(address)
+    try:
+        connection = await psycopg.AsyncConnection.connect(
+            host=host,
+            port=port,
+            user=login.user,
+            dbname=login.database,
+            autocommit=True,
+            client_encoding="UTF8",
+            application_name="sixfold console",
+            options=f"-c statement_timeout={RUN_S_MAX + 5}s",  # in case this process dies
+        )
+        try:
+            await _run(connection, script, output)
+        finally:
+            await _close(connection)
+    except psycopg.Error as error:
+        output.error = output.error or str(error)
+
+
+async def _run(connection: psycopg.AsyncConnection[Any], script: str, output: SqlOutput) -> None:
+    connection.add_notice_handler(lambda notice: output.note(f"{notice.severity}: {notice.message_primary}"))
+    connection.pgconn.send_query(script.encode())
+    connection.pgconn.set_single_row_mode()
+    await connection.wait(generators.send(connection.pgconn))
+    result: StatementResult | None = None
+    while (part := await connection.wait(generators.fetch(connection.pgconn))) is not None:
+        match part.status:
+            case ExecStatus.SINGLE_TUPLE:
+                result = result or output.begin(_columns(part))
+                output.add_row(result, (_text(part.get_value(0, at)) for at in range(part.nfields)))
+                if result.count % _ROWS_PER_TURN == 0:
+                    await asyncio.sleep(0)
+            case ExecStatus.TUPLES_OK:
+                if result is None:
+                    output.begin(_columns(part))
+                result = None
+            case ExecStatus.COMMAND_OK:
+                output.begin(None, _text(part.command_status) or "")
+            case ExecStatus.FATAL_ERROR:
+                output.error = part.get_error_message()
+            case ExecStatus.COPY_IN | ExecStatus.COPY_OUT | ExecStatus.COPY_BOTH:
+                output.error = "COPY with STDIN or STDOUT needs `sixfold sql`."
+                return
+    if connection.pgconn.transaction_status == TransactionStatus.INTRANS:
+        output.note(ROLLED_BACK)
+
+
+async def _close(connection: psycopg.AsyncConnection[Any]) -> None:
+    if connection.pgconn.transaction_status == TransactionStatus.ACTIVE:
+        with suppress(psycopg.Error):
+            await connection.cancel_safe(timeout=_CANCEL_S_MAX)
+    await connection.close()
+
+
+def _columns(part: PGresult) -> list[str]:
+    return [_text(part.fname(at)) or "" for at in range(part.nfields)]
+
+
+def _text(value: bytes | None) -> str | None:
+    return None if value is None else value.decode(errors="replace")

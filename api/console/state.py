@@ -1,0 +1,81 @@
+"""What the page shows. It is gathered when a browser asks, and never otherwise."""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from api.errors import ApiError
+from api.plane import Plane
+from clients.as_json import json_object
+from proto import clusters_pb2
+from proto import control_pb2 as pb
+from proto.status_pb2 import ClusterStatus
+from volume.ids import MAIN_VOLUME
+from volume.quorum import WRITE_QUORUM
+
+LOOK_S_MAX: Final = 3.0
+FAILOVERS_MAX: Final = 5
+
+
+async def state(plane: Plane, *, cluster: str = "") -> dict[str, Any]:
+    """All clusters and snapshots, and the details of one: of the first cluster, if `cluster` does not exist."""
+    described, volumes = await asyncio.gather(
+        plane.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply, LOOK_S_MAX),
+        plane.ask(pb.GetClustersRequest(), pb.GetClustersReply, LOOK_S_MAX),
+    )
+    clusters = {each.name: _cluster(each, volumes.cluster) for each in described.cluster}
+    chosen = clusters.get(cluster) or clusters.get(MAIN_VOLUME)
+    if chosen is None:
+        raise ApiError("NoCluster", "There is no cluster yet; `sixfold status` says why.", 503)
+    found: dict[str, Any] = {"clusters": list(clusters.values()), "cluster": chosen}
+    if chosen["ready"] and not chosen["is_snapshot"]:
+        status, writers = await asyncio.gather(
+            plane.ask(pb.StatusRequest(cluster=chosen["name"]), pb.StatusReply, LOOK_S_MAX),
+            plane.ask(pb.GetWritersRequest(cluster=chosen["name"]), pb.GetWritersReply, LOOK_S_MAX),
+        )
+        found |= {"status": _status(status.status), "failovers": _failovers(writers.writer)}
+    return found | {"now_s": time.time()}
+
+
+def _fields(message: Message, *names: str) -> dict[str, Any]:
+    return {name: getattr(message, name) for name in names}
+
+
+def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) -> dict[str, Any]:
+    """The volumes that the cluster used before a backtrack belong to its space and its history."""
+    own = [each.volume for each in volumes if cluster.name in (each.volume.name, each.past_of)]
+    return {
+        **_fields(
+            cluster, "name", "engine", "is_snapshot", "ready", "stopped", "endpoint", "reader_endpoint"
+        ),
+        **_fields(cluster, "source", "created_s", "moment_s", "expires_s", "window_s"),
+        "is_first": cluster.name == MAIN_VOLUME,
+        "instances": [_fields(each, "name", "az", "writes", "serves") for each in cluster.instance],
+        "since_s": min((each.readable_since_s for each in own if each.readable_since_s), default=0),
+        "own_bytes": sum(each.own_bytes for each in own),
+        "shared_bytes": max((each.shared_bytes for each in own), default=0),
+    }
+
+
+def _status(status: ClusterStatus) -> dict[str, Any]:
+    """As `sixfold status --json`, but with counts for segments and changes: a large volume has thousands."""
+    slots: dict[int, set[int]] = defaultdict(set)
+    for each in status.segments:
+        slots[each.group] |= {each.slot} if each.state in ("ok", "behind") else set()
+    counts = {
+        "copies": min(map(len, slots.values()), default=None),
+        "copies_needed": WRITE_QUORUM,
+        "changes": len(status.changes),
+    }
+    del status.segments[:], status.changes[:]
+    return json_object(status) | counts
+
+
+def _failovers(writers: Sequence[pb.Writer]) -> list[dict[str, Any]]:
+    """The last changes of the writer, the newest first."""
+    pairs = zip(writers[:FAILOVERS_MAX], writers[1:], strict=False)
+    return [json_object(writer) | {"before": before.instance} for writer, before in pairs]

@@ -1,0 +1,47 @@
+// Makes and updates elements. Strings always become text nodes, so users' text stays text.
+
+export const byId = (id) => document.getElementById(id);
+
+const present = (children) => children.flat(Infinity).filter((each) => each || each === 0);
+
+/** An element. Attributes and children that are false, null or undefined are left out. */
+export function h(tag, { onclick, ...attributes } = {}, ...children) {
+  const element = document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) {
+    if (value !== false && value != null) element.setAttribute(name, value === true ? "" : value);
+  }
+  element.onclick = onclick ?? null;
+  element.append(...present(children));
+  return element;
+}
+
+/** Give `parent` these children. Elements that stay are changed in place, so they keep focus and selection. */
+export function show(parent, ...children) {
+  const wanted = present(children).map((each) => (each instanceof Node ? each : new Text(each)));
+  const left = [...parent.childNodes];
+  const nodes = wanted.map((node) => {
+    const at = left.findIndex((old) => old.nodeName === node.nodeName && old.dataset?.key === node.dataset?.key);
+    return at < 0 ? node : update(left.splice(at, 1)[0], node);
+  });
+  left.forEach((old) => old.remove());
+  nodes.forEach((node, at) => {
+    if (parent.childNodes[at] !== node) parent.insertBefore(node, parent.childNodes[at] ?? null);
+  });
+}
+
+function update(old, node) {
+  if (old instanceof Text) {
+    if (old.data !== node.data) old.data = node.data;
+    return old;
+  }
+  old.getAttributeNames().filter((name) => !node.hasAttribute(name)).forEach((name) => old.removeAttribute(name));
+  for (const { name, value } of node.attributes) {
+    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  }
+  old.onclick = node.onclick;
+  show(old, [...node.childNodes]);
+  return old;
+}
+
+/** A word with a dot. `tone`: "good", "warn" or "bad". */
+export const stateWord = (tone, text) => h("span", { class: `state ${tone}` }, text);

@@ -1,0 +1,96 @@
+// Signs in, then asks for the state each second and draws it. A hidden page asks for nothing.
+
+import { toast } from "./actions.js";
+import { drawCharts, refreshCharts } from "./charts.js";
+import { byId, h, show } from "./dom.js";
+import { drawPast } from "./past.js";
+import { Refused, look, signIn, signOut } from "./server.js";
+import { drawSql } from "./sql.js";
+import { drawFailovers, drawSummary, troubles } from "./summary.js";
+import { drawTree } from "./tree.js";
+import { moment } from "./words.js";
+import { drawZones } from "./zones.js";
+
+const EVERY_MS = 1000;
+const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
+
+let timer = 0;
+let round = 0; // only the newest request may draw
+let seen_s = 0;
+
+const inAddress = (name) => new URLSearchParams(location.hash.slice(1)).get(name) ?? "";
+
+async function refresh(whyLocked = "") {
+  clearTimeout(timer);
+  const own = ++round;
+  if (document.hidden) return;
+  const answer = await look("state", { cluster: inAddress("cluster") }).catch((error) => error);
+  if (own !== round) return;
+  if (answer.status === 401) return lock(whyLocked || answer.message);
+  timer = setTimeout(refresh, EVERY_MS);
+  byId("locked").hidden = true;
+  byId("console").hidden = byId("sign-out").hidden = false;
+  if (answer instanceof Refused) drawAway(answer);
+  else draw(answer);
+}
+
+function draw(state) {
+  seen_s = state.now_s;
+  document.title = `${state.cluster.name} · Sixfold`;
+  drawLink("good", "live", troubles(state));
+  drawTree(state);
+  drawSummary(state);
+  byId("of-cluster").hidden = !state.status;
+  if (state.status) [drawZones, refreshCharts, drawPast, drawFailovers, drawSql].forEach((part) => part(state));
+}
+
+function drawAway(error) {
+  const shown = seen_s ? ` This is the state of ${moment(seen_s)}.` : "";
+  byId("of-cluster").hidden ||= !seen_s;
+  drawLink("bad", "not live", [`${error.message}${shown} The console keeps trying.`]);
+}
+
+function drawLink(tone, word, notices) {
+  Object.assign(byId("link"), { className: `state ${tone}`, textContent: word });
+  document.body.classList.toggle("stale", tone === "bad");
+  show(byId("notices"), notices.map((each) => h("p", { class: "notice bad" }, each)));
+}
+
+function lock(why) {
+  if (seen_s) return location.reload(); // so nothing of the cluster stays in the page
+  byId("console").hidden = byId("sign-out").hidden = true;
+  byId("locked").hidden = false;
+  byId("locked-why").textContent = why;
+  drawLink("", "", []);
+}
+
+/** Use the code in the address, if there is one. It leaves the address at once. */
+async function enter() {
+  const code = inAddress("code");
+  if (!code) return refresh();
+  history.replaceState(null, "", "/");
+  refresh(await signIn(code).catch((error) => error.message));
+}
+
+/** The theme is the system's, unless the user has chosen the other one. */
+function applyTheme() {
+  const theme = localStorage.getItem("theme") ?? (systemIsDark.matches ? "dark" : "light");
+  document.documentElement.dataset.theme = theme;
+  byId("theme").textContent = theme === "dark" ? "Light" : "Dark";
+  byId("theme").ariaLabel = `${byId("theme").textContent} theme`;
+  drawCharts();
+}
+
+byId("theme").onclick = () => {
+  const wantsDark = document.documentElement.dataset.theme !== "dark";
+  if (wantsDark === systemIsDark.matches) localStorage.removeItem("theme");
+  else localStorage.setItem("theme", wantsDark ? "dark" : "light");
+  applyTheme();
+};
+byId("sign-out").onclick = () => signOut().then(() => location.reload(), (error) => toast(error.message, { bad: true }));
+systemIsDark.onchange = applyTheme;
+document.onvisibilitychange = () => refresh();
+window.onhashchange = enter;
+
+applyTheme();
+enter();

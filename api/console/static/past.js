@@ -1,0 +1,56 @@
+// The slider over the window, and what can be done with the chosen moment.
+
+import * as actions from "./actions.js";
+import { byId } from "./dom.js";
+import { look } from "./server.js";
+import { length, localTime, moment } from "./words.js";
+
+const SETTLE_MS = 300;
+const [slider, field, lands] = ["slider", "moment", "lands"].map(byId);
+
+let state = null;
+let chosen_s = 0; // 0: now
+let timer = 0;
+
+export function drawPast(newest) {
+  const isOther = state?.cluster.name !== newest.cluster.name;
+  state = newest;
+  if (isOther) choose(0);
+  draw();
+}
+
+function draw() {
+  const { since_s, window_s } = state.cluster;
+  const now_s = Math.floor(state.now_s);
+  const first_s = Math.min(Math.ceil(since_s || now_s), now_s);
+  // The scale stands still while the user drags.
+  if (!slider.matches(":active")) Object.assign(slider, { min: first_s, max: now_s, value: chosen_s || now_s });
+  slider.disabled = first_s === now_s;
+  slider.ariaValueText = chosen_s ? moment(chosen_s) : "now";
+  if (document.activeElement !== field) field.value = localTime(chosen_s || now_s);
+  byId("earliest").textContent = moment(first_s);
+  byId("window").textContent = window_s ? `the window is ${length(window_s)}` : "no history is kept";
+  for (const id of ["backtrack", "clone-then", "snapshot-then"]) byId(id).disabled = !chosen_s;
+}
+
+function choose(time_s) {
+  chosen_s = time_s;
+  lands.textContent = time_s ? "Looking for the last commit…" : "Choose a moment with the slider, or type one.";
+  clearTimeout(timer);
+  if (time_s) timer = setTimeout(findCommit, SETTLE_MS, time_s);
+  draw();
+}
+
+async function findCommit(time_s) {
+  const text = await look("find-moment", { cluster: state.cluster.name, time_s }).then(
+    ({ landed_s }) => (landed_s ? `The last commit before this moment was at ${moment(landed_s)}.` : "There is no commit before this moment."),
+    (error) => error.message,
+  );
+  if (chosen_s === time_s) lands.textContent = text;
+}
+
+slider.oninput = () => choose(slider.value === slider.max ? 0 : slider.valueAsNumber);
+field.oninput = () => choose(new Date(field.value) / 1000 || 0);
+byId("backtrack").onclick = () => actions.backtrack(state.cluster.name, chosen_s);
+byId("clone-then").onclick = () => actions.clone(state.cluster.name, chosen_s);
+byId("snapshot-then").onclick = () => actions.snapshot(state.cluster.name, chosen_s);

@@ -1,0 +1,80 @@
+// The chosen cluster or snapshot: its facts and buttons, what is wrong with it, and its last failovers.
+
+import * as actions from "./actions.js";
+import { byId, h, show, stateWord } from "./dom.js";
+import { ENGINES, counted, moment, size } from "./words.js";
+import { zonesOf } from "./zones.js";
+
+export function drawSummary({ cluster, status }) {
+  const title = h("div", { class: "row" }, h("h1", {}, cluster.name), h("span", { class: "tag" }, ENGINES[cluster.engine]),
+    status ? whoWrites(cluster, status) : h("span", { class: "tag" }, cluster.ready ? "snapshot" : "being made"));
+  show(byId("summary"),
+    h("div", { class: "heading" }, title, h("div", { class: "row" }, buttons(cluster, status))),
+    h("dl", {}, facts(cluster, status).map(([name, value]) => value && h("div", { "data-key": name }, h("dt", {}, name), h("dd", {}, value)))));
+}
+
+function whoWrites(cluster, status) {
+  const writing = cluster.instances.filter((each) => each.writes && each.serves).map((each) => each.name);
+  if (cluster.stopped) return stateWord("warn", "stopped");
+  if (!cluster.instances.length) return stateWord("warn", "no instances");
+  if (!writing.length) return stateWord("bad", "no writer answers");
+  if (status.instances.some((each) => each.follows)) return stateWord("good", "follows another region");
+  if (status.copies < status.copies_needed) return stateWord("bad", "commits wait for storage");
+  return stateWord("good", `${writing.join(", ")} ${writing.length === 1 ? "writes" : "write"}`);
+}
+
+function buttons({ name, is_first, stopped, instances }, status) {
+  const button = (text, onclick, more) => h("button", { "data-key": text, onclick, ...more }, text);
+  const readers = instances.filter((each) => !each.writes).map((each) => each.name);
+  const hasOneWriter = status && !status.writer_group && !stopped;
+  return [
+    stopped && button("Start", () => actions.startCluster(name), { class: "primary" }),
+    hasOneWriter && button("Add reader", () => actions.addReader(name, zonesOf(status))),
+    hasOneWriter && button("Fail over", () => actions.failOver(name, readers), readers.length ? {} : { disabled: true, title: "Add a reader first" }),
+    button("Clone", () => actions.clone(name)),
+    status && button("Snapshot", () => actions.snapshot(name)),
+    !is_first && button("Delete", () => actions.remove(name), { class: "danger" }),
+  ];
+}
+
+function facts(cluster, status) {
+  const address = (text) => status && text && h("code", {}, text);
+  return [
+    ["Writer endpoint", address(cluster.endpoint)],
+    ["Reader endpoint", address(cluster.reader_endpoint)],
+    ["Copy of", cluster.source],
+    ["As of", cluster.moment_s > 0 && moment(cluster.moment_s)],
+    ["Ends", cluster.expires_s > 0 && moment(cluster.expires_s)],
+    ["Own space on disks", size(cluster.own_bytes)],
+    ["Shared with copies", size(cluster.shared_bytes)],
+    ["Backup", status && backupState(status.backup)],
+  ];
+}
+
+function backupState(backup) {
+  if (!backup?.url) return "none";
+  return backup.restorable ? `restorable from ${moment(backup.earliest_s)}` : "not restorable yet";
+}
+
+/** What is wrong with the cluster, in sentences. */
+export function troubles({ status }) {
+  if (!status) return [];
+  const lost = status.without_read_quorum.length;
+  return [
+    status.trouble,
+    lost && `No read quorum in ${counted(lost, "protection group")}. Start the storage nodes that are down.`,
+    status.backup?.held_by && `The backup is held up: ${status.backup.held_by}`,
+    ...status.instances.map((each) => each.failure && `${each.id}: ${each.failure}`),
+  ].filter(Boolean);
+}
+
+export function drawFailovers({ failovers }) {
+  const gap = (each) => Math.max(0, each.served_at_s - each.lost_at_s);
+  const longest = Math.max(2, ...failovers.map(gap));
+  const row = (each) =>
+    h("li", { class: "failover" },
+      h("div", {}, h("b", {}, `${each.before} → ${each.instance}`), h("span", { class: "muted small" }, ` ${moment(each.lost_at_s)} · ${each.reason}`)),
+      h("progress", { max: longest, value: gap(each), "aria-hidden": "true" }),
+      h("span", {}, each.served_at_s ? `${gap(each).toFixed(1)} s` : "–"));
+  show(byId("failovers"), failovers.length ? failovers.map(row) : h("li", { class: "muted" }, "None so far. Kill the writer's zone to see one."));
+}

@@ -1,0 +1,28 @@
+// Clusters, clones and snapshots as a tree: each copy stands below its source.
+
+import { byId, h, show } from "./dom.js";
+import { ENGINES, moment } from "./words.js";
+
+export const kindOf = (each) => (each.is_snapshot ? "snapshot" : each.source ? "clone" : ENGINES[each.engine]);
+
+export function drawTree({ clusters, cluster: chosen }) {
+  // A source that was deleted may have a younger namesake, which is not the source.
+  const sourceOf = (copy) => clusters.find((each) => each !== copy && each.name === copy.source && each.created_s <= copy.created_s);
+  const below = Map.groupBy(clusters.toSorted((a, b) => a.moment_s - b.moment_s), sourceOf);
+  const branch = (each) =>
+    h("li", { "data-key": each.name }, link(each, each.name === chosen.name),
+      below.has(each) && h("ul", {}, below.get(each).map(branch)));
+  show(byId("tree"), below.get(undefined).map(branch));
+}
+
+function link(each, isChosen) {
+  const notes = [
+    each.moment_s ? `as of ${moment(each.moment_s)}` : "",
+    each.ready ? "" : "being made",
+    each.stopped ? "stopped" : "",
+    each.expires_s ? `ends ${moment(each.expires_s)}` : "",
+  ];
+  return h("a", { href: `#${new URLSearchParams({ cluster: each.name })}`, "aria-current": isChosen && "page" },
+    h("span", { class: "heading" }, h("b", {}, each.name), h("span", { class: "muted small" }, kindOf(each))),
+    h("span", { class: "muted small" }, notes.filter(Boolean).join(" · ")));
+}

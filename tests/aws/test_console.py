@@ -1,0 +1,244 @@
+"""The console of a real cluster: over plain HTTP, and in one session of Chromium."""
+
+import json
+import math
+import stat
+import time
+from http.client import HTTPConnection
+
+import pytest
+from selenium.webdriver import Keys
+
+from api.console.actions import ACTIONS
+from tests.aws.aws_tools import url_of
+from tests.aws.browser import Browser
+
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+def link_of(cluster):
+    return cluster.must("console", "--print").strip()
+
+
+def send(cluster, path, fields=None, headers=None):
+    connection = HTTPConnection(cluster.spec().process("api").address, timeout=60)
+    body = None if fields is None else json.dumps(fields)
+    connection.request("GET" if fields is None else "POST", path, body, headers or {})
+    response = connection.getresponse()
+    text = response.read().decode()
+    connection.close()
+    return response.status, json.loads(text) if text.startswith("{") else text, response.headers
+
+
+def sign_in(cluster, link):
+    status, answer, headers = send(cluster, "/console/sign-in", {"code": link.partition("#code=")[2]})
+    assert status == 200, answer
+    return {"Cookie": headers["Set-Cookie"].partition(";")[0], "X-Sixfold-Proof": answer["proof"]}
+
+
+@pytest.fixture(scope="module")
+def session(cluster):
+    return sign_in(cluster, link_of(cluster))
+
+
+@pytest.fixture(scope="module")
+def do(cluster, session):
+    return lambda action, **fields: send(cluster, f"/console/do/{action}", fields, session)[1]
+
+
+@pytest.fixture(scope="module")
+def page(cluster, tmp_path_factory):
+    browser = Browser(tmp_path_factory.mktemp("chromium"))
+    try:
+        browser.driver.get(url_of(cluster))
+        browser.sees("#locked", "sixfold console")
+        assert "az1" not in browser.driver.page_source
+        browser.driver.get(link_of(cluster))
+        browser.sees("#link", "live")
+        assert "code" not in browser.driver.current_url
+        yield browser
+        # A refused request is logged, too. A script's error or a breach of the policy has another source.
+        assert [each for each in browser.driver.get_log("browser") if each["source"] != "network"] == []
+    finally:
+        browser.driver.quit()
+
+
+def test_nothing_without_both_secrets(cluster, session):
+    for headers in ({}, *({name: value} for name, value in session.items())):
+        for action in ACTIONS:
+            assert send(cluster, f"/console/do/{action}", {}, headers)[0] == 401
+    assert send(cluster, "/console/do/state", {}, session)[0] == 200
+    assert send(cluster, "/console/do/state", headers=session)[0] == 404
+    assert send(cluster, "/console/../routes.py")[0] == 404
+
+
+def test_other_sites_are_refused(cluster, session):
+    port = url_of(cluster).rpartition(":")[2]
+    for foreign in ({"Host": f"example.test:{port}"}, {"Origin": "http://127.0.0.1:1"}, {"Origin": "null"}):
+        assert send(cluster, "/console/do/state", {}, session | foreign)[0] == 403
+        assert send(cluster, "/", headers=foreign)[0] == 403
+    assert "default-src 'none'" in send(cluster, "/")[2]["Content-Security-Policy"]
+
+
+def test_a_code_works_once_and_stays_private(cluster, tmp_path, monkeypatch):
+    opener, opened = tmp_path / "opener", tmp_path / "opened"
+    opener.write_text(f'#!/bin/sh\necho "$@" > {opened}.new && mv {opened}.new {opened}\n')
+    opener.chmod(0o700)
+    monkeypatch.setenv("BROWSER", str(opener))
+    link = cluster.must("console").split()[-1]
+    cluster.until(opened.exists)
+    file, code = cluster.folder.data_dir("api") / "console.html", link.partition("#code=")[2]
+    assert opened.read_text().strip() == file.as_uri()
+    assert link in file.read_text() and stat.S_IMODE(file.stat().st_mode) == 0o600
+
+    session = sign_in(cluster, link)
+    assert send(cluster, "/console/sign-in", {"code": code})[0] == 401
+    assert code not in "".join(cluster.logs().values())
+    send(cluster, "/console/sign-out", {}, session)
+    assert send(cluster, "/console/do/state", {}, session)[0] == 401
+
+
+def test_bad_requests_say_what_is_wrong(do):
+    assert "no field 'nme'" in do("clone", cluster="main", nme="x")["error"]
+    assert "needs a value for time_s" in do("backtrack", cluster="main")["error"]
+    assert "within the window" in do("backtrack", cluster="main", time_s=math.inf)["error"]
+    assert "must be text" in do("delete", cluster=["main"])["error"]
+    assert "sixfold kill control" in do("kill", target="control")["error"]
+    assert "at most" in do("sql", cluster="main", sql="x" * 300_000)["error"]
+
+
+def check_sql(do, cluster, many_rows):
+    answer = do(
+        "sql", cluster=cluster, sql=f"SELECT 'é%s' AS a, NULL AS b, repeat('x', 9999) AS c; {many_rows}"
+    )
+    first, second = answer["results"]
+    assert first["columns"] == ["a", "b", "c"] and first["rows"] == [["é%s", None, "x" * 2000 + "…"]]
+    assert (len(second["rows"]), second["count"], answer["error"]) == (1000, 1001, "")
+    answer = do("sql", cluster=cluster, sql="SELECT 1; SELECT * FROM nowhere")
+    assert answer["results"][0]["rows"] == [["1"]] and "nowhere" in answer["error"]
+    assert "rolled back" in do("sql", cluster=cluster, sql="BEGIN; SELECT 1")["notes"][0]
+    assert "absent" in do("sql", cluster=cluster, sql="SELECT 1", database="absent")["error"]
+
+
+def test_sql_on_postgres(do):
+    check_sql(do, "main", "SELECT generate_series(0, 1000)")
+    assert "sixfold sql" in do("sql", cluster="main", sql="COPY (SELECT 1) TO STDOUT")["error"]
+
+
+def test_sql_on_mysql(cluster, do):
+    cluster.must("create", "console-my", "--engine", "mysql")
+    numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT * FROM n"
+    check_sql(do, "console-my", f"{numbers} UNION ALL SELECT 0")
+    assert do("delete", cluster="console-my") == {}
+
+
+def run_sql(page, statement, expected):
+    page.type("#statement", statement, Keys.CONTROL, Keys.ENTER)
+    page.sees("#results", expected)
+
+
+def choose(page, name):
+    page.one(f'#tree [data-key="{name}"] > a').send_keys(Keys.ENTER)
+    page.sees("#summary h1", name)
+
+
+def test_the_cookie_is_kept_from_scripts(cluster, page):
+    (cookie,) = page.driver.get_cookies()
+    assert cookie["httpOnly"] and cookie["sameSite"] == "Strict"
+    assert cookie["name"].endswith(url_of(cluster).rpartition(":")[2])
+
+
+def test_text_stays_text(page):
+    run_sql(page, f"""SELECT '{MARKUP}' AS "{MARKUP}"; SELECT '{MARKUP}'::int""", "invalid input")
+    assert page.one("#results").text.count(MARKUP) >= 3
+    page.press("Snapshot")
+    assert "name" in page.confirm(MARKUP)
+    page.one("dialog input").send_keys(Keys.ESCAPE)
+    assert not page.all("main img, dialog img")
+
+
+def test_copies_and_the_way_back(page):
+    page.press("Clone")
+    assert not page.confirm("console-dev")
+    choose(page, "console-dev")
+    page.sees("#summary .state", "writes")
+    run_sql(page, "CREATE TABLE orders AS SELECT 4711 AS id", "SELECT 1")
+    page.press("Snapshot")
+    assert not page.confirm("console-kept")
+    page.sees('#tree [data-key="main"] [data-key="console-dev"] [data-key="console-kept"]', "as of")
+
+    before_s = math.ceil(time.time())
+    slider = page.one("#slider")
+    page.until(lambda: int(slider.get_attribute("max")) > before_s)
+    run_sql(page, "DROP TABLE orders", "DROP TABLE")
+    page.until(lambda: slider.send_keys(Keys.LEFT) or int(slider.get_attribute("value")) <= before_s)
+    page.sees("#lands", "The last commit")
+    page.one("#backtrack").click()
+    assert not page.confirm()
+    page.sees("#failovers", "backtrack")
+    page.sees("#summary .state", "writes")
+    run_sql(page, "TABLE orders", "4711")
+
+    for name in ("console-kept", "console-dev"):
+        choose(page, name)
+        page.press("Delete")
+        assert "Type" in page.confirm("main")
+        assert not page.confirm(name)
+        page.sees("#summary h1", "main")
+    assert "console-" not in page.one("#tree").text
+
+
+def test_readers_and_a_killed_zone(cluster, page):
+    before = cluster.status()
+    page.press("Add reader")
+    assert not page.confirm()
+    added = page.one("#toasts span").text.split()[0]
+    page.sees(f'#zones [data-key="{added}"]', "lag")
+    page.press("Fail over")
+    page.one("dialog select").send_keys(added)
+    assert not page.confirm()
+    page.sees("#summary .state", f"{added} writes")
+    page.sees("#charts figure:last-child .value", "MiB")
+    page.sees("#charts figure:first-child", added)
+    page.screenshot("light")
+
+    az = cluster.spec().process(added).az
+    page.press(f"Kill zone {az}")
+    assert page.driver.switch_to.active_element.text == "Cancel"
+    assert not page.confirm()
+    try:
+        page.sees("#copies", "4 of 6")
+        page.sees("#failovers li:first-child", f"{added} →")
+        page.sees("#summary .state", "writes")
+        page.press("Dark theme")
+        page.screenshot("dark")
+        page.resize(360, 2400)
+        page.until(lambda: page.driver.execute_script("return document.documentElement.scrollWidth <= 360"))
+        page.screenshot("phone")
+        page.press(f"Start zone {az}")
+        page.sees("#copies", "6 of 6")
+    finally:
+        cluster.start(az)
+        page.resize(1360, 1000)
+    page.press(f"Remove {added}")
+    assert not page.confirm()
+    assert len(cluster.status()["instances"]) == len(before["instances"])
+
+
+def test_it_goes_on_after_the_control_plane_was_away(cluster, page):
+    cluster.kill("control")
+    try:
+        page.sees("#notices", "The control plane does not answer")
+        page.sees("#zones", "az1")
+        page.screenshot("away")
+    finally:
+        cluster.start("control")
+    page.one("#link.good")
+    page.sees("#summary .state", "writes")
+
+
+def test_signing_out(page):
+    page.press("Sign out")
+    page.sees("#locked", "not signed in")
+    page.screenshot("locked")
+    assert "az1" not in page.driver.page_source
