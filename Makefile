@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -71,13 +71,23 @@ mysql: $(VENV)/ready
 test: $(VENV)/dev-ready mysql ## unit tests, simulation seeds, and real clusters on loopback
 	@$(BIN)/python -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --ignore tests/aws
 
+$(VENV)/aws-ready: $(VENV)/dev-ready
+	@umask 022 && $(INSTALL) '.[aws-tests]'
+	@install deploy/sixfold $(BIN)
+	@touch $@
+
+# Terraform mostly waits, so it runs beside the other tests.
+test-aws: $(VENV)/aws-ready mysql ## Terraform, boto3 and AWS's drivers against real clusters
+	@$(BIN)/python -m tests.aws.terraform
+	@$(BIN)/python -m pytest tests/aws --numprocesses 3 --dist loadfile $(ARGS)
+
 test-long: $(VENV)/dev-ready mysql ## the tests that take too long for `make test`
 	@$(BIN)/python -m pytest -m long $(ARGS)
 
 docs: $(VENV)/dev-ready ## write the tables of docs/ that come from the code
 	@$(BIN)/python -m tests.docs_tables
 
-check: fmt-check lint types proto-check test   ## exactly what CI runs
+check: fmt-check lint types proto-check test test-aws ## exactly what CI runs
 
 fmt: $(VENV)/dev-ready ## format the code
 	@$(BIN)/ruff format . && $(BIN)/ruff check --fix .

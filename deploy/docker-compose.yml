@@ -50,6 +50,13 @@ services:
     networks: {region: {ipv4_address: 172.28.0.11}}
     command: endpoints --id endpoints --dir /data --control control:5450 --names 0.0.0.0:53
 
+  # AWS's tools and the console (docs/aws.md). It writes its key pair to /data/credentials.
+  api:
+    <<: *process
+    volumes: ["api:/data"]
+    networks: {region: {ipv4_address: 172.28.0.12}}
+    command: api --id api --dir /data --listen 0.0.0.0:5457 --control control:5450
+
   s1:
     <<: *process
     volumes: ["s1:/data"]
@@ -139,7 +146,7 @@ networks:
   region:
     ipam: {config: [{subnet: 172.28.0.0/16}]}
 
-volumes: {control: , endpoints: , s1: , s2: , s3: , s4: , s5: , s6: , db1: , db2: , db3: , machine1: , machine2: , machine3: }
+volumes: {control: , endpoints: , api: , s1: , s2: , s3: , s4: , s5: , s6: , db1: , db2: , db3: , machine1: , machine2: , machine3: }
 
 secrets:
   password: {file: ./password}

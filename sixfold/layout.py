@@ -79,7 +79,7 @@ def with_readers(spec: ClusterSpec, readers: int) -> ClusterSpec:
 def next_storage(spec: ClusterSpec, az: str, is_free: Callable[[int], bool]) -> ProcessSpec:
     """One more storage node. It gets the next name, and free ports after those of all other processes."""
     numbers = [int(process.id[1:]) for process in spec.processes if re.fullmatch(r"s\d+", process.id)]
-    after = max(host_and_port(address)[1] for address, _, _ in listeners(spec))
+    after = max(host_and_port(address)[1] for address, _, what in listeners(spec) if what != "api")
     free = list(islice(filter(is_free, range(after + 1, PORT_MAX + 1)), 2))
     if len(free) < 2:
         raise CommandFailed(f"no two ports above {after} are free")
@@ -94,7 +94,7 @@ def moved(spec: ClusterSpec, base_port: int) -> ClusterSpec:
     def shifted(address: str) -> str:
         if not address:
             return ""
-        host, port = host_and_port(address)
+        host, port = address.rpartition(":")[0], host_and_port(address)[1]
         if port + by > PORT_MAX:
             raise CommandFailed(f"{address} would move to port {port + by}: the highest is {PORT_MAX}")
         return f"{host}:{port + by}"

@@ -14,7 +14,7 @@ from runtime.installation import module_name
 from sixfold.engines import CLIENTS, bindir_of, fetch
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
-from sixfold.layout import BASE_PORTS, cluster_spec, listeners, moved, with_readers
+from sixfold.layout import BASE_PORTS, cluster_spec, listeners, moved, with_api, with_readers
 from sixfold.stop import running
 from sixfold.writers import check_writers, writers_of
 from volume.database import EngineName
@@ -39,6 +39,8 @@ class Settings:
     mysql: str | None = None
     """The folder of MySQL's binaries."""
     writers: int | None = None
+    api: str | None = None
+    """Where the api process listens."""
 
     def bindir(self, engine: EngineName) -> str | None:
         return self.mysql if engine is EngineName.MYSQL else self.postgres
@@ -123,6 +125,7 @@ def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
     here = with_readers(
         moved(before, settings.base_port or before.base_port), max(settings.readers, writers - 1)
     )
+    here = with_api(here, settings.api)
     return replace(
         here,
         is_group=writers > 1,
@@ -148,16 +151,31 @@ def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -
 
 
 def check_ports(spec: ClusterSpec, alive: Collection[str]) -> None:
-    """Raise CommandFailed if another program uses an address that a process needs."""
+    """Raise CommandFailed if another program uses an address that the database needs."""
     for address, id, what in listeners(spec):
-        if id not in alive and is_taken(address):
+        if id not in alive and what != "api" and is_taken(address):
             raise CommandFailed(
                 f"{address} ({what} of {id}) is in use by another program; choose other ports with --base-port"
             )
 
 
+def check_api(folder: ClusterFolder, settings: Settings) -> None:
+    """Raise CommandFailed if the api process cannot listen where --api says. The cluster remembers only a good address."""
+    if settings.api is None:
+        return
+    before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
+    port = host_and_port(settings.api)[1]
+    for address, id, what in listeners(_renewed(before, settings)):
+        if what != "api" and host_and_port(address)[1] == port:
+            raise CommandFailed(
+                f"the cluster needs port {port} ({what} of {id}): choose another one with --api"
+            )
+    if "api" not in running(folder, before) and is_taken(settings.api):
+        raise CommandFailed(f"{settings.api} is in use by another program: choose another address with --api")
+
+
 def is_taken(address: str) -> bool:
-    with socket.socket() as probe:
+    with socket.socket(socket.AF_INET6 if address.count(":") > 1 else socket.AF_INET) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind(host_and_port(address))

@@ -184,6 +184,13 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
     lines += [without_read_quorum(group) for group in found.without_read_quorum]
     lines += [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
     texts = [Text(line, style="red") for line in lines]
+    for process in found.processes:
+        if process.role == "api" and process.state == "crashed":
+            line = (
+                f"The API and the console are off: api/log/api.stderr says why. If another program uses {process.address},"
+                " choose an address with `sixfold down` and `sixfold up --api PORT`."
+            )
+            texts.append(Text(line, style="yellow"))
     texts += region_notes(found.regions)
     texts += _restore_lines(found.restore)
     for each in found.instances:

@@ -15,6 +15,8 @@ from launcher import pids
 from launcher.local_cluster import ClusterFolder, ClusterSpec, command_line
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
+from runtime.aws_signature import KEY_FILE, ensure_key_pair
+from sixfold.api_access import lines_to_paste, parse_api
 from sixfold.client_programs import how_to_type
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS, EngineOption, how_to_connect, login_of
@@ -26,7 +28,7 @@ from sixfold.options import DEFAULT_DIR, Dir
 from sixfold.output import console
 from sixfold.ready import did_not_start, problem_of, until_others_serve
 from sixfold.region_status import follows
-from sixfold.settings import Settings, changes, check_engines, check_ports, engine_for, prepare
+from sixfold.settings import Settings, changes, check_api, check_engines, check_ports, engine_for, prepare
 from sixfold.status import status_of, warnings
 from sixfold.stop import kill_moved, running, stop
 from sixfold.writers import writers_of
@@ -141,6 +143,15 @@ def up(
         ),
     ] = None,
     base_port: BasePort = None,
+    api: Annotated[
+        str | None,
+        typer.Option(
+            parser=parse_api,
+            metavar="ADDRESS",
+            help="Where AWS's tools and the console are served: a port, or HOST:PORT."
+            " It is remembered; by default on loopback, 17 above the base port.",
+        ),
+    ] = None,
 ) -> None:
     """Start a local cluster: six storage nodes in three zones, a control plane and a writer.
 
@@ -157,6 +168,7 @@ def up(
         writers=writers,
         locale=locale and parse_locale(locale),
         local_cache_mib=local_cache,
+        api=api,
     )
     started = start(folder, settings)
     spec = folder.load()
@@ -209,7 +221,9 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
         wait(folder, None)
         return False
     check_engines(folder, settings)
+    check_api(folder, settings)
     spec = prepare(folder, settings)
+    ensure_key_pair(folder.data_dir("api") / KEY_FILE)
     ran_before = running(folder, spec)
     check_ports(spec, ran_before)
     control = pids.start(folder, spec.control.id, command_line(folder, spec, spec.control))
@@ -268,7 +282,9 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                 if spec.awaits_restore:
                     _check_restored(folder, found)
                 CLIENTS[spec.engine].preload()  # this takes a moment, in which the other processes start
-                problems = {each.id: problem_of(folder, each, found) for each in found.processes}
+                # The database works without the api process. `warnings` says if that does not start.
+                needed = (each for each in found.processes if each.role != "api" or not each.crashes)
+                problems = {each.id: problem_of(folder, each, found) for each in needed}
             for process in spec.processes:
                 if problems.get(process.id) == "" and process.id not in shown:
                     shown.add(process.id)
@@ -310,6 +326,7 @@ def what_next(spec: ClusterSpec, folder: ClusterFolder, login: Login) -> list[st
         f'  {how_to_type(Path(sys.argv[0]))} sql{where} "SELECT 1"',
         f"  {how_to_type(Path(sys.argv[0]))} status{where}",
         f"  {how_to_type(Path(sys.argv[0]))} down{where}",
+        *lines_to_paste(spec, folder),
     ]
 
 

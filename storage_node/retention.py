@@ -10,7 +10,7 @@ had time to renew its pin. The manifest names the LSNs that earlier pins have ke
 
 from collections.abc import Iterable
 
-from storage_node.layers.coverage import NEWEST, Kept
+from storage_node.layers.coverage import NEWEST, KeptHistory
 from storage_node.layers.layer_map import LayerMap
 from volume.ids import LSN_ZERO, Lsn
 
@@ -62,6 +62,8 @@ class Retention:
         return begins
 
     @property
-    def kept(self) -> Kept:
+    def kept(self) -> KeptHistory:
         since = min(self.read_floor, max(self.window_from, self._pressed_from))
-        return Kept(since if self._knows_pins else LSN_ZERO, frozenset(lsn for lsn, _ in self._pins.values()))
+        return KeptHistory(
+            since if self._knows_pins else LSN_ZERO, frozenset(lsn for lsn, _ in self._pins.values())
+        )

@@ -8,6 +8,7 @@ from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
 _CLIENTS: Final = "tests/clients/"
+_AWS: Final = "tests/aws/"
 _SLOW_FIRST: Final = ("tests/testing/", "tests/cluster/", _CLIENTS, "tests/simulation/")
 
 # On a busy machine any example may be slow, and that is no failure.
@@ -29,9 +30,11 @@ def pytest_collection_finish() -> None:
 
 
 class _ClientsTogether(LoadFileScheduling):
-    """One process runs all tests of clients, so their shared cluster starts only once."""
+    """One process runs all tests of clients, so their shared cluster starts only once. So it is with tests/aws."""
 
     def _split_scope(self, nodeid: str) -> str:
+        if nodeid.startswith(_AWS) and "terraform" not in nodeid.partition("::")[0]:
+            return _AWS
         return _CLIENTS if nodeid.startswith(_CLIENTS) else super()._split_scope(nodeid)
 
 

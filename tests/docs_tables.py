@@ -59,6 +59,7 @@ def port_rows() -> Rows:
     yield "cluster endpoint: the writer", spec.endpoint, "", ""
     yield "reader endpoint", spec.of_role("endpoints")[0].address, "", ""
     yield "endpoints that you add", f"{layout.HOST}:{first} to {last}", "", ""
+    yield "[API](aws.md) and console: HTTP", "", spec.process("api").address, ""
     for process in (*spec.instances, spec.control, *spec.of_role("storage")):
         yield process.id, process.sql, process.address, process.metrics
     yield f"{added_node.id}, if added: the next free ports", "", added_node.address, added_node.metrics

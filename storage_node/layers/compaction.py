@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import groupby, islice
 from typing import Final
 
-from storage_node.layers.coverage import NEWEST, Kept, LayerInfo, base_of, seen_at, unneeded
+from storage_node.layers.coverage import NEWEST, KeptHistory, LayerInfo, base_of, seen_at, unneeded
 from storage_node.layers.layer_file import BLOCKS_FORMAT, LayerWriter
 from storage_node.layers.layer_map import LayerMap
 from storage_node.layers.page_search import PageSearch
@@ -51,7 +51,7 @@ def plan(
     layers: tuple[LayerInfo, ...],
     counted_end: Callable[[LayerInfo], Lsn],
     vdl: Lsn,
-    kept: Kept,
+    kept: KeptHistory,
     inherited_end: Lsn = LSN_ZERO,
 ) -> Plan | None:
     """The most useful step now; None if there is none.
@@ -89,7 +89,7 @@ def _much_is_empty(newer: Sequence[LayerInfo], older: Sequence[LayerInfo] = ()) 
     return emptied * _EMPTIED > sum(info.page_count for info in (*newer, *older))
 
 
-def _with_waste(images: list[LayerInfo], kept: Kept, inherited_end: Lsn) -> list[LayerInfo]:
+def _with_waste(images: list[LayerInfo], kept: KeptHistory, inherited_end: Lsn) -> list[LayerInfo]:
     """The images that can be removed right after they are merged, if merging them frees much space.
 
     Images inside the window must wait: the disk would hold their pages twice until the window has passed. Images that a

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from storage_node.layers import coverage, delta_writing
 from storage_node.layers.compaction import DELTAS_MAX, Plan, plan
-from storage_node.layers.coverage import Kept, LayerInfo
+from storage_node.layers.coverage import KeptHistory, LayerInfo
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.layers.layer_map import LayerMap
 from storage_node.segment.page_changes import changes_up_to
@@ -86,7 +86,7 @@ class Layered:
 
     async def compact(self, floor: int) -> Plan | None:
         """One step of what is worth doing, for readers at or above the floor."""
-        kept = Kept(Lsn(min(floor, self.vdl)), self.pins)
+        kept = KeptHistory(Lsn(min(floor, self.vdl)), self.pins)
         wanted = plan(self.map.layers, self._counted_end, self.vdl, kept)
         if wanted is None:
             return None
@@ -385,7 +385,7 @@ def _deltas(*ends: int) -> list[LayerInfo]:
 def test_what_is_worth_doing(
     why: str, layers: list[LayerInfo], vdl: int, floor: int, kind: str | None, inputs: int
 ) -> None:
-    wanted = plan(tuple(layers), lambda info: info.lsn_to, Lsn(vdl), Kept(Lsn(floor)))
+    wanted = plan(tuple(layers), lambda info: info.lsn_to, Lsn(vdl), KeptHistory(Lsn(floor)))
     assert (wanted.kind if wanted else None, len(wanted.inputs) if wanted else 0) == (kind, inputs)
 
 
@@ -394,7 +394,9 @@ def test_layers_that_are_mostly_waste_are_written_anew() -> None:
         return replace(_info(kind, lsn_from, lsn_to), page_count=pages, emptied=emptied)
 
     def wanted(layers: list[LayerInfo], since: int = 9, inherited_end: int = 0) -> tuple[str, int] | None:
-        found = plan(tuple(layers), lambda info: info.lsn_to, Lsn(9), Kept(Lsn(since)), Lsn(inherited_end))
+        found = plan(
+            tuple(layers), lambda info: info.lsn_to, Lsn(9), KeptHistory(Lsn(since)), Lsn(inherited_end)
+        )
         return (found.kind, len(found.inputs)) if found else None
 
     image = layer("image", 0, 5, pages=100)

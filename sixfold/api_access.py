@@ -1,0 +1,40 @@
+"""Where the api process listens, and what AWS's tools need to reach it."""
+
+import re
+import shlex
+
+import typer
+
+from launcher import pids
+from launcher.local_cluster import ClusterFolder, ClusterSpec
+from runtime.addresses import PORT_MAX, host_and_port
+from runtime.aws_signature import KEY_FILE, REGION
+from sixfold.layout import HOST
+
+
+def parse_api(text: str) -> str:
+    """Takes HOST:PORT, a URL, or a port on loopback. Raises typer.BadParameter."""
+    found = re.fullmatch(r"(?:http://)?(?:([\w.-]+|\[[\da-f:]+\]):)?(\d{1,5})/?", text.strip().lower())
+    if found is None or not 0 < int(found[2]) <= PORT_MAX:
+        raise typer.BadParameter(f"{text!r} is neither a port nor HOST:PORT, as in 0.0.0.0:5457")
+    return f"{found[1] or HOST}:{int(found[2])}"
+
+
+def url_of(address: str) -> str:
+    """For clients on this machine."""
+    host, port = host_and_port(address)
+    host = {"0.0.0.0": HOST, "::": "::1"}.get(host, host)
+    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
+
+
+def lines_to_paste(spec: ClusterSpec, folder: ClusterFolder) -> list[str]:
+    """Nothing if the api process does not run. The secret stays in its file."""
+    lines = []
+    for api in spec.of_role("api"):
+        if pids.find(folder, api.id) is not None:
+            lines += [
+                "For Terraform, boto3 and aws:",
+                f"  export AWS_SHARED_CREDENTIALS_FILE={shlex.quote(str(folder.data_dir(api.id) / KEY_FILE))}",
+                f"  export AWS_ENDPOINT_URL={shlex.quote(url_of(api.address))} AWS_REGION={REGION} AWS_DEFAULT_REGION={REGION}",
+            ]
+    return lines

@@ -1,0 +1,85 @@
+"""Runs Terraform against a cluster of the tests. `python -m tests.aws.terraform` fetches it from conda-forge, once."""
+
+import asyncio
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+from tests.aws.aws_tools import environment_of
+from tests.cluster.real_cluster import Cluster
+
+EXAMPLE: Final = Path(__file__).parents[2] / "examples/terraform/main.tf"
+
+_FOLDER: Final = Path(sys.prefix, "terraform")
+_PACKAGES: Final = ("terraform >=1.5,<2", "terraform-provider-aws >=5.100,<6")
+_RUN_S_MAX: Final = 600
+
+
+def fetch() -> None:
+    """Always conda-forge's, so that every machine tests the same. The folder appears whole or not at all."""
+    if not _FOLDER.exists():
+        print(f"fetching Terraform and AWS's provider into {_FOLDER} (only once)")
+        unfinished = _FOLDER.with_suffix(".unfinished")
+        shutil.rmtree(unfinished, ignore_errors=True)
+        asyncio.run(asyncio.wait_for(_download(unfinished), _RUN_S_MAX))
+        unfinished.rename(_FOLDER)
+
+
+async def _download(folder: Path) -> None:
+    from rattler import Platform, VirtualPackage, install, solve
+
+    platforms = [Platform.current(), Platform("noarch")]
+    packages = await solve(
+        ["conda-forge"], _PACKAGES, platforms=platforms, virtual_packages=VirtualPackage.detect()
+    )
+    await install(packages, folder, alternative_target_prefix=_FOLDER, show_progress=False)
+
+
+class Terraform:
+    def __init__(self, cluster: Cluster, folder: Path, text: str) -> None:
+        fetch()
+        self._folder = folder
+        folder.mkdir(exist_ok=True)
+        (folder / "main.tf").write_text(text)
+        (folder / "empty.tfrc").touch()
+        own = {name: value for name, value in environment_of(cluster).items() if not name.startswith("TF_")}
+        self._environment = own | {
+            "CHECKPOINT_DISABLE": "1",
+            "TF_CLI_ARGS": "-no-color",
+            "TF_CLI_CONFIG_FILE": str(folder / "empty.tfrc"),
+            "TF_INPUT": "0",
+        }
+        mirror = next(_FOLDER.rglob("registry.terraform.io")).parent
+        self.run("init", f"-plugin-dir={mirror}")
+
+    def set(self, **variables: Any) -> None:
+        (self._folder / "terraform.tfvars.json").write_text(json.dumps(variables))
+
+    def run(self, *words: str) -> str:
+        """Run a command that has to succeed. Returns what it prints."""
+        done = subprocess.run(
+            [_FOLDER / "bin/terraform", *words],
+            cwd=self._folder,
+            env=self._environment,
+            capture_output=True,
+            text=True,
+            timeout=_RUN_S_MAX,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def apply(self) -> str:
+        """Apply, and check that a plan then finds nothing to do."""
+        printed = self.run("apply", "-auto-approve")
+        self.run("plan", "-detailed-exitcode")
+        return printed
+
+    def outputs(self) -> dict[str, Any]:
+        return {name: each["value"] for name, each in json.loads(self.run("output", "-json")).items()}
+
+
+if __name__ == "__main__":
+    fetch()
