@@ -33,6 +33,7 @@ class InstanceConfig:
     local_cache_bytes: int = LOCAL_CACHE_BYTES
     engine: EngineName = EngineName.POSTGRES
     mysql: Path | None = None
+    key_file: Path | None = None
 
 
 def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
@@ -119,6 +120,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="FILE",
         help="file with the first password of the user `sixfold`; clients and instances on other machines need it",
     )
+    parser.add_argument("--key-file", type=Path, metavar="FILE", help="the key pair that signs IAM tokens")
     return parser
 
 

@@ -11,6 +11,7 @@ ends, and the next one begins in the same process.
 import asyncio
 import random
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from db_instance.config import InstanceConfig
@@ -24,6 +25,7 @@ from db_instance.reader import Reader
 from db_instance.served_files import NewMount
 from db_instance.tally import Tally
 from db_instance.tasks import until_first_ends
+from db_instance.tuning import Tuning
 from db_instance.writer import Writer
 from runtime.clock import Clock
 from runtime.transport import Transport
@@ -52,7 +54,7 @@ class DbInstance:
         """The newest ones."""
         self.life: Life | None = None
         self.version = 1
-        """Grows whenever the role or the phase changes."""
+        """Grows whenever the role, the phase or the applied options change."""
         self._failure_file = config.dir / "failure"
         self.failure = self._failure_file.read_text() if self._failure_file.exists() else ""
         """Why the engine did not start, which has ended this instance's last process. Empty once the engine serves."""
@@ -60,6 +62,7 @@ class DbInstance:
         self._ordered = asyncio.Event()
         programs = kind.find_programs(config.mysql if config.engine is EngineName.MYSQL else config.postgres)
         kind.check_settings(programs, config.settings)
+        self.tuning = Tuning(partial(kind.check_settings, programs), clock, self._on_change)
         lease = LeaseFile(config.dir / "lease")
         self._around = Surroundings(
             config,
@@ -73,6 +76,7 @@ class DbInstance:
             self.local_cache,
             self.tally,
             self._on_change,
+            self.tuning,
         )
 
     @property
@@ -100,6 +104,7 @@ class DbInstance:
             return
         if orders.term >= self.orders.term and orders != self.orders:
             self.orders = orders
+            self.tuning.take(orders.wishes_for(self.config.id), orders.restarts)
             self._ordered.set()
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:

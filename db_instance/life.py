@@ -15,6 +15,8 @@ from db_instance.orders import Orders, Role
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.start_pages import StartPages
 from db_instance.tally import Tally
+from db_instance.tasks import until_first_ends
+from db_instance.tuning import Tuning
 from db_instance.volume_files import PageStore
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, until_tick
@@ -44,6 +46,7 @@ class Surroundings:
     tally: Tally
     on_change: Callable[[], None]
     """Called when `phase` has changed."""
+    tuning: Tuning
 
 
 class Life(ABC):
@@ -114,12 +117,20 @@ class Life(ABC):
             locale=config.locale,
             device=served.mount.device,
             abort_mount=served.mount.abort,
+            key_file=config.key_file,
         )
 
     async def until_engine_ended(self) -> None:
         """Await this only after the files are unmounted: until then, a process that waits for a file cannot end."""
         if self.engine is not None:
             await self.engine.ended
+
+    async def stay_tuned(self, engine: Engine) -> None:
+        """Apply the options to an engine that is ready. Returns when the engine must start again."""
+        tuning = self.around.tuning
+        await until_first_ends(tuning.keep_applied(engine), tuning.until_restart())
+        events.info("instance.restarts")
+        self.phase = f"restarting: {self.around.kind.name} ends"
 
     async def watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         """Return when the engine or one of `others` has ended. Raises the error that ended it."""

@@ -3,7 +3,9 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
+from db_instance.engines.engine import Wishes
 from volume.database import NO_DATABASE, Database
+from volume.options import NO_OPTIONS, Options, Sibling
 from volume.writer_group import GroupOrders
 
 
@@ -33,3 +35,21 @@ class Orders:
     database: Database = NO_DATABASE
     group: GroupOrders | None = None
     """Set if the instance is one of several writers. Then `writer` is the instance itself."""
+    options: Options = NO_OPTIONS
+    restarts: int = 0
+    """When this grows, the engine starts again."""
+    siblings: tuple[Sibling, ...] = ()
+    reached_at: tuple[str, ...] = ()
+
+    def wishes_for(self, instance: str) -> Wishes:
+        # Of several writers only one makes accounts: the same statement on two members would conflict.
+        maker = self.group.peers[0].id if self.group and self.group.peers else self.writer
+        return Wishes(
+            self.options,
+            instance,
+            self.writer,
+            self.siblings,
+            self.reached_at,
+            makes_accounts=maker == instance,
+            awaits_accounts=not self.database.standing.follows,
+        )

@@ -9,7 +9,7 @@ import asyncio
 from typing import Final
 
 from clients.instance import WriterNews, ask_writer
-from db_instance.engines.engine import Engine, EngineKilled, NotYet, Upstream
+from db_instance.engines.engine import Engine, EngineError, EngineKilled, NotYet, Upstream
 from db_instance.following import Following
 from db_instance.life import Life, Surroundings, events
 from db_instance.orders import Orders, Role
@@ -96,7 +96,10 @@ class Reader(Life):
                 self.phase = "opening: a new view of the volume"
             except _DoesNotFollow as error:
                 events.warning("reader.does_not_follow", reason=str(error))
-            except (VolumeError, NotYet, EngineKilled) as error:
+            except (VolumeError, EngineError) as error:
+                gives_way = isinstance(error, EngineError) and self.around.tuning.gives_way(error)
+                if not gives_way and not isinstance(error, VolumeError | NotYet | EngineKilled):
+                    raise
                 self.phase = f"opening: {error}"
                 await self.around.clock.sleep(_RETRY_S * self.around.dice.uniform(0.5, 1.0))
 
@@ -117,15 +120,18 @@ class Reader(Life):
             renewing = start(stack, self._renew(view))
             engine = self.new_engine(served, (config.sql,))
             stack.callback(engine.kill)  # a reader's own changes are not needed any more
+            await self.around.tuning.prepare(engine)
             await engine.start_reader(self._upstream, config.id)
             following = start(stack, self._follow(engine))
             await engine.ready()
+            self.around.tuning.note_ready()
             await self.ask_activity(engine)
             self.start_pages.remember(view.pages_in_memory())
             events.info("reader.ready", lsn=view.at.lsn, sql=config.sql)
             self.phase = "ok"
             large = start(stack, self._until_its_turn())
-            await self.watch(engine, (view.ended, served.flushing, renewing, following, large))
+            tuned = start(stack, self.stay_tuned(engine))
+            await self.watch(engine, (view.ended, served.flushing, renewing, following, large, tuned))
 
     async def _renew(self, view: View) -> None:
         """Renew the lease while the writer or storage answers."""

@@ -3,7 +3,7 @@
 import asyncio
 import os
 
-from clients.instance import INSTANCE, group_from
+from clients.instance import INSTANCE, group_from, options_from
 from clients.regions import standing_from
 from db_instance.engines.engine import EngineError
 from db_instance.instance import DbInstance
@@ -19,6 +19,7 @@ from volume.database import Database
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import VolumeId
 from volume.limits import PAGE_SIZE_BYTES
+from volume.options import Sibling
 from volume.regions import Progress
 from volume.typed_json import as_object
 from volume.writer_group import MemberState
@@ -56,6 +57,10 @@ class InstanceService:
                 request.renews,
                 database,
                 group_from(request.group) if request.HasField("group") else None,
+                options_from(request.options),
+                request.restarts,
+                tuple(Sibling(each.name, each.host) for each in request.sibling),
+                tuple(request.reached_at),
             )
         )
         if request.writer_serves and isinstance(self._instance.life, Reader):
@@ -142,6 +147,10 @@ class InstanceService:
             failure=instance.failure,
             counts=pb.Counts(**as_object(instance.tally.counts)),
             local_cache=_cache_status(instance.local_cache),
+            options_version=instance.tuning.applied.version,
+            needs_restart=instance.tuning.applied.needs_restart,
+            options_problem=instance.tuning.applied.problem,
+            restarts=instance.tuning.restarts,
         )
         if (life := instance.life) is not None:
             reply.serves = instance.serves

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from db_instance.emptying import empty_free_pages
-from db_instance.engines.engine import Engine, EngineKilled, Upstream
+from db_instance.engines.engine import Engine, EngineError, EngineKilled, Upstream
 from db_instance.life import Life, Surroundings, events
 from db_instance.orders import Orders, Role
 from db_instance.region import RegionDuties
@@ -160,12 +160,7 @@ class Writer(Life):
             follows = self.database.standing.follows  # then the cluster endpoint leads to the primary
             engine = self.new_engine(served, filter(None, (config.sql, "" if follows else config.endpoint)))
             stack.push_async_callback(self._end, engine, volume, served)
-            try:
-                await self._start(engine, volume)
-                await engine.ready()
-            except EngineKilled as error:
-                events.warning("engine.killed", reason=str(error))
-                await self.around.clock.sleep(_KILLED_S)
+            if not await self._gets_ready(engine, volume):
                 return
             served.mount.refuses_growth = not follows  # an error would end the replay
             await self.ask_activity(engine)
@@ -173,7 +168,28 @@ class Writer(Life):
             emptying = start(stack, empty_free_pages(volume, served.files, self.around.clock))
             steps_down = start(stack, self._steps_down.wait())
             duty = start(stack, self.on_duty(engine))
-            await self.watch(engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, duty))
+            tuned = start(stack, self.stay_tuned(engine))
+            await self.watch(
+                engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, duty, tuned)
+            )
+
+    async def _gets_ready(self, engine: Engine, volume: Volume) -> bool:
+        """False if the start has failed, and the next one may succeed."""
+        tuning = self.around.tuning
+        await tuning.prepare(engine)
+        try:
+            await self._start(engine, volume)
+            await engine.ready()
+        except EngineError as error:
+            if tuning.gives_way(error):
+                return False
+            if not isinstance(error, EngineKilled):
+                raise
+            events.warning("engine.killed", reason=str(error))
+            await self.around.clock.sleep(_KILLED_S)
+            return False
+        tuning.note_ready()
+        return True
 
     async def on_duty(self, engine: Engine) -> None:
         """Runs once the engine is ready. If it returns, the engine starts again."""

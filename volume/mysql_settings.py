@@ -52,7 +52,9 @@ _PREFIX: Final = re.compile(r"(loose|maximum|skip|disable|enable)_")
 
 
 def normal(name: str) -> str:
-    return name.strip().lstrip("-").lower().replace("-", "_")
+    """The name on the server's command line."""
+    found = name.strip().lstrip("-").lower().replace("-", "_")
+    return "default_time_zone" if found == "time_zone" else found
 
 
 def refused(name: str, value: str) -> str | None:

@@ -1,5 +1,6 @@
 """What operators choose for the engine of a cluster. The control plane keeps it, and every instance applies it."""
 
+import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -17,7 +18,10 @@ _SETTING: Final = re.compile(r"[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?")
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
 _RESERVED_USERS: Final = re.compile(rf"{Login().user}(_replica)?|(pg|rds)_.*|rdsadmin|public|none|all")
 _RESERVED_DATABASES: Final = re.compile(r"template[01]|mysql|sys|(information|performance)_schema")
-_OWN_SETTINGS: Final = re.compile(r"include(_dir|_if_exists)?|sixfold\..*|ssl|primary_slot_name")
+_OWN_SETTINGS: Final = re.compile(
+    r"include(_dir|_if_exists)?|sixfold\..*|rds\.extensions|ssl|primary_slot_name|unix_socket_\w+|archive_\w+"
+    r"|recovery_(end_command|min_apply_delay)|synchronous_standby_names|synchronized_standby_slots"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +33,19 @@ class Admin:
     """Empty for none."""
     verifier: str = field(repr=False)
     """From verifiers.py. The writer sets the password when this changes. So a password that SQL has set stays until then."""
+
+    @property
+    def mark(self) -> str:
+        """The engine keeps this with its accounts, to tell which options they were made from."""
+        return f"{_digest(f'{self.user} {self.database}')} {_digest(self.verifier)}"
+
+    def was_made(self, mark: str) -> bool:
+        """Does an engine with this mark have the account and the database, perhaps with another password?"""
+        return mark.split()[:1] == self.mark.split()[:1]
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +91,11 @@ def _refusal(engine: EngineName, name: str, value: str) -> str | None:
         return "only `sixfold up --set` can name a file"
     if engine is EngineName.MYSQL:
         return mysql_settings.refused(name, value)
-    return "Sixfold sets it" if _OWN_SETTINGS.fullmatch(name) else postgres_settings.refused(name)
+    return (
+        "readers, regions and clones rely on Sixfold's own value"
+        if _OWN_SETTINGS.fullmatch(name)
+        else postgres_settings.refused(name)
+    )
 
 
 def new_admin(engine: EngineName, user: str, database: str, password: str, salt: bytes) -> Admin:

@@ -12,6 +12,7 @@ from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
 from volume.database import Login, StaleIndex
 from volume.limits import GIB, MIB
+from volume.options import NO_OPTIONS, Options, Sibling
 from volume.regions import Progress
 from volume.writer_group import GroupOrders, MemberState
 
@@ -78,6 +79,30 @@ class Upstream(NamedTuple):
     position: int = 0
 
 
+class Wishes(NamedTuple):
+    """The cluster's options, and what an engine must know about its cluster to apply them."""
+
+    options: Options = NO_OPTIONS
+    own: str = ""
+    """The name of this instance."""
+    writer: str = ""
+    siblings: tuple[Sibling, ...] = ()
+    reached_at: tuple[str, ...] = ()
+    """HOST:PORT of the cluster's endpoints and instances."""
+    makes_accounts: bool = False
+    """Else they arrive with the writer's log."""
+    awaits_accounts: bool = True
+    """False in a following region: it has the accounts of the primary, whatever its own options say."""
+
+
+class Applied(NamedTuple):
+    """Clients can rely on the options of this version, but for those named here."""
+
+    version: int = 0
+    needs_restart: tuple[str, ...] = ()
+    problem: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class Place:
     """Where an engine runs."""
@@ -106,6 +131,8 @@ class Place:
     """The open /dev/fuse of the volume's mount; -1 if the volume is a folder on disk."""
     abort_mount: Callable[[], None] = lambda: None
     """Let all requests that wait for the mount fail, as soon as the kernel has killed the engine."""
+    key_file: Path | None = None
+    """The key pair that signs IAM tokens."""
 
 
 def buffer_mib(memory_bytes: int) -> int:
@@ -154,6 +181,12 @@ class Engine(Protocol):
 
     @property
     def shipping(self) -> Shipping: ...
+
+    async def prepare(self, wishes: Wishes) -> None:
+        """First of all: the options that the server starts with. `Kind.check_settings` has passed their settings."""
+
+    async def apply(self, wishes: Wishes) -> Applied:
+        """Once the server is ready. Raises NotYet or another EngineError: then call it again."""
 
     async def initialise(self) -> None:
         """Create the database if the volume is empty. After an interruption, call it again."""

@@ -46,9 +46,10 @@ class LocalFolder:
         return f"{LOCAL}/{setting}"
 
     def write(self, name: str, content: bytes) -> Path:
-        path = self.path / name
-        path.unlink(missing_ok=True)
-        path.touch(mode=0o600)
-        os.chown(path, *self._owner)
-        path.write_bytes(content)
-        return path
+        """A running server sees the old content or the new one."""
+        draft = self.path / "draft"
+        draft.unlink(missing_ok=True)
+        draft.touch(mode=0o600)
+        os.chown(draft, *self._owner)
+        draft.write_bytes(content)
+        return draft.replace(self.path / name)

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from db_instance.engines.engine import Activity, Ended, EngineKilled, Kind, Place, Upstream
+from db_instance.engines.engine import Activity, Applied, Ended, EngineKilled, Kind, Place, Upstream, Wishes
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.private_layer import PrivateLayer
 from db_instance.volume_files import VolumeFiles
@@ -107,6 +107,11 @@ class LogServer:
         return self._store._view.id if isinstance(self._store, PrivateLayer) else self._store.id
 
     # For its instance
+
+    async def prepare(self, wishes: Wishes) -> None: ...
+
+    async def apply(self, wishes: Wishes) -> Applied:
+        return Applied(wishes.options.version)
 
     async def initialise(self) -> None:
         await self._load()

@@ -39,6 +39,7 @@ PURE: Final = (
     "db_instance/mount/read_ahead.py",
     "db_instance/mount/requests.py",
     "db_instance/engines/postgres/settings.py",
+    "db_instance/engines/postgres/access.py",
     "db_instance/engines/postgres/copies.py",
     "db_instance/engines/mysql/settings.py",
     "db_instance/engines/mysql/gtids.py",

@@ -2,7 +2,7 @@
 
     root               the instance itself, through a socket that no client can reach
     sixfold_replica    readers and other regions; its random password is in a file on the volume
-    sixfold            the users' administrator
+    sixfold            the users' administrator. The admin of the cluster's options has the same rights
 
 The administrator cannot change the first two, because they have SYSTEM_USER. It can neither change settings nor write
 without the binary log, and it cannot give itself these rights by writing to the schema `mysql`.
@@ -13,11 +13,17 @@ from typing import Final
 from pymysql.converters import escape_str
 
 from volume.database import Login
+from volume.options import Admin
 
 ROOT: Final = "root"
 REPLICA: Final = "sixfold_replica"
 PASSWORD_NOTE: Final = "replica-password"
 """The name of the file in the data directory."""
+
+ADMIN_MARK: Final = (
+    f"(SELECT max(user_attributes->>'$.metadata.comment') FROM mysql.user WHERE user = '{REPLICA}')"
+)
+"""Says which options the admin was made from. No user can change it, and it reaches readers after the account."""
 
 _WRITING: Final = (
     "INSERT, UPDATE, DELETE, CREATE, DROP, ALTER, INDEX, REFERENCES, CREATE VIEW, CREATE ROUTINE, ALTER ROUTINE,"
@@ -47,9 +53,28 @@ def first_statements(password: str, replica_password: str) -> list[str]:
         f"ALTER USER {ROOT}@localhost PASSWORD EXPIRE NEVER",
     ]
     for account, proof in accounts.items():
-        statements += [
-            f"CREATE USER {account} {proof}",
-            f"GRANT {_ADMINISTERING} ON *.* TO {account} WITH GRANT OPTION",
-            f"REVOKE {_WRITING} ON mysql.* FROM {account}",
-        ]
+        statements += [f"CREATE USER {account} {proof}", *_rights(account)]
     return statements
+
+
+def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
+    """They may run again after an interruption. volume/options.py has checked the names."""
+    account, proof = (
+        f"`{admin.user}`@'%'",
+        f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}",
+    )
+    statements = [f"CREATE USER IF NOT EXISTS {account} {proof}", *_rights(account)] if is_new else []
+    if is_new and admin.database:
+        statements.append(f"CREATE DATABASE IF NOT EXISTS `{admin.database}`")
+    return [
+        *statements,
+        f"ALTER USER {account} {proof} ACCOUNT UNLOCK",
+        f"ALTER USER {REPLICA} COMMENT {escape_str(admin.mark)}",
+    ]
+
+
+def _rights(account: str) -> list[str]:
+    return [
+        f"GRANT {_ADMINISTERING} ON *.* TO {account} WITH GRANT OPTION",
+        f"REVOKE {_WRITING} ON mysql.* FROM {account}",
+    ]

@@ -25,12 +25,21 @@ _REFUSED_S: Final = 10.0
 """How long MySQL may refuse its instance's first connection."""
 
 
+def of_machine() -> dict[str, str]:
+    """Defaults that depend on memory and processors."""
+    return {
+        "innodb_buffer_pool_size": f"{buffer_mib(usable_bytes())}M",
+        "replica_parallel_workers": str(min(max(len(os.sched_getaffinity(0)) // 2, 1), 4)),
+    }
+
+
 class Mysqld:
     def __init__(self, place: Place, sandbox: MysqlSandbox, clock: Clock) -> None:
         self.ended: Final[asyncio.Future[Ended]] = asyncio.get_running_loop().create_future()
         self.session: Final = root_session(sandbox.folder)
         self.is_open = False
         """The server has passed the gate."""
+        self.of_role: Mapping[str, str] = {}
         self._place = place
         self._sandbox = sandbox
         self._clock = clock
@@ -42,6 +51,7 @@ class Mysqld:
     ) -> None:
         """The server recovers, and then waits for `open`. `chosen`: the user's settings. `fixed`: those of the role."""
         place, folder = self._place, self._sandbox.folder
+        self.of_role = fixed
         if listens:
             await until_free(place.addresses, place.port, self._clock)
         self._gate.unlink(missing_ok=True)
@@ -49,8 +59,7 @@ class Mysqld:
         os.chown(self._gate, *place.owner)
         settings = {
             "plugin_load": "",  # first, because it drops the plugins that an earlier `plugin_load_add` has named
-            "innodb_buffer_pool_size": f"{buffer_mib(usable_bytes())}M",
-            "replica_parallel_workers": str(min(max(len(os.sched_getaffinity(0)) // 2, 1), 4)),
+            **of_machine(),
             **{
                 name: folder.copy(name, value) if name in FILES else value
                 for name, value in with_defaults(chosen).items()

@@ -5,16 +5,27 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from db_instance.engines.engine import Activity, Alone, EngineError, EngineKilled, NotYet, Place, Upstream
+from db_instance.engines.engine import (
+    Activity,
+    Alone,
+    Applied,
+    EngineError,
+    EngineKilled,
+    NotYet,
+    Place,
+    Upstream,
+    Wishes,
+)
 from db_instance.engines.mysql.accounts import REPLICA, ROOT
+from db_instance.engines.mysql.applying import MysqlOptions
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
-from db_instance.engines.mysql.process import Mysqld
+from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import SqlError, root_session
-from db_instance.engines.mysql.settings import FOLLOWER, OF_COPY, READER
+from db_instance.engines.mysql.settings import FOLLOWER, OF_COPY, READER, with_defaults
 from db_instance.engines.mysql.shipping import FOLLOWING, BinlogShipping, executed_by
 from runtime.clock import Clock
 from volume.database import Login
@@ -56,15 +67,27 @@ class Mysql:
         self, place: Place, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
     ) -> None:
         self._place = place
-        self._settings = {normal(name): value for name, value in settings.items()}
+        self._chosen = {normal(name): value for name, value in settings.items()}
+        self._of_copy: Mapping[str, str] = {}
         self._clock = clock
         self._data = MysqlData(place.volume / "data", place.read)
         self._sandbox = MysqlSandbox(binaries, place)
         self._server = Mysqld(place, self._sandbox, clock)
         self.ended = self._server.ended
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
+        self._options = MysqlOptions(self._server, self._sandbox.folder, self._chosen)
         self._replication: Replication | None = None
         self._is_reader = False
+
+    @property
+    def _settings(self) -> dict[str, str]:
+        return {**self._of_copy, **self._options.in_effect, **self._chosen}
+
+    async def prepare(self, wishes: Wishes) -> None:
+        self._options.prepare(wishes)
+
+    async def apply(self, wishes: Wishes) -> Applied:
+        return await self._options.apply(wishes, with_defaults({**of_machine(), **self._of_copy}))
 
     async def initialise(self) -> None:
         if not await self._data.replica_password():
@@ -73,7 +96,7 @@ class Mysql:
     async def take_over(self, owner: int, histories_used: int, alone: Alone) -> None:
         """No GTID may name two transactions. So a clone, and a cluster after a backtrack, takes a new UUID."""
         if owner:
-            self._settings = {**OF_COPY, **self._settings}
+            self._of_copy = OF_COPY
         identity = f"{owner} {histories_used}"
         if identity != (await self._data.note(_IDENTITY) or "0 0"):
             await alone()

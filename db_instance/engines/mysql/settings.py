@@ -1,6 +1,6 @@
 """MySQL's settings on a Sixfold volume. Pure.
 
-All of them stand on the server's command line. From weak to strong: DEFAULTS, --set, and FIXED with those of the role.
+All of them stand on the server's command line. From weak to strong: DEFAULTS, the cluster's options, --set, and FIXED with those of the role.
 The server reads no option file, so nothing on the volume can change them.
 """
 

@@ -9,7 +9,7 @@ import mmap
 import re
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -41,6 +41,14 @@ class Binaries:
         raise EngineError(
             f"--postgres {self.folder}: the library {name}.so is not in a folder `lib` beside it"
         )
+
+    def control_files(self, extensions: Iterable[str]) -> list[Path]:
+        """Of those that are installed."""
+        folders = ("share", "share/postgresql", "share/pgsql", f"../../../share/postgresql/{self.major}")
+        files = (
+            self.folder.parent / each / f"extension/{name}.control" for name in extensions for each in folders
+        )
+        return [file.resolve() for file in files if file.exists()]
 
 
 def find_binaries(folder: Path | None) -> Binaries:

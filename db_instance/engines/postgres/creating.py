@@ -9,6 +9,7 @@ from db_instance.engines.engine import Place
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
+from db_instance.engines.postgres.topology import INSTALL, INSTALLED
 from volume.database import Login
 
 
@@ -17,10 +18,12 @@ async def create_database(place: Place, sandbox: PostgresSandbox) -> None:
     # `initdb` runs on local disk, because it writes most of its files several times.
     made, login = f"{LOCAL}/new", Login()
     # The volume need not store the WAL of all this. So a new WAL file begins, and PostgreSQL deletes the old one.
-    statements = f"CREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"
+    statements = f"{INSTALL}\nCREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"
     if place.password:
         statements += f"ALTER ROLE {login.user} PASSWORD {quote(place.password)}\n"
     script = sandbox.folder.write("new.sql", statements.encode())
+    sandbox.folder.write("template.sql", f"{INSTALL}\n".encode())
+    single = f"postgres --single -F -D {made} -c wal_recycle=off -c exit_on_error=on"
     initdb = ["initdb", f"--pgdata={made}", f"--username={login.user}", "--encoding=UTF8", "--auth=trust"]
     # Clients wait while a promotion copies the last WAL file, so WAL files are small.
     initdb += ["--data-checksums", "--no-sync", "--no-instructions", "--wal-segsize=4"]
@@ -28,7 +31,9 @@ async def create_database(place: Place, sandbox: PostgresSandbox) -> None:
     try:
         await sandbox.run(
             f"rm -rf {made} && {shlex.join(initdb)} && "
-            f"postgres --single -F -D {made} -c wal_recycle=off postgres <{LOCAL}/new.sql >/dev/null"
+            f"{single} template0 <{LOCAL}/template.sql >/dev/null && "
+            f"{single} template1 <{LOCAL}/template.sql >/dev/null && "
+            f"{single} postgres <{LOCAL}/new.sql >/dev/null && echo 1 >{made}/{INSTALLED}"
         )
     finally:
         script.unlink()

@@ -3,27 +3,46 @@
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from ipaddress import ip_address
-from typing import Final
+from pathlib import Path
 
 from db_instance.engines.engine import buffer_mib
 from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.owner import Owner
 from db_instance.engines.paths import DATA, LOCAL
-from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, configuration, options
+from db_instance.engines.postgres.access import Access, tightened, usual_rules
+from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, OPTIONS_FILE, configuration, options
 from runtime.memory import usable_bytes
 from volume.postgres_settings import FILES
 
-_ACCESS: Final = """\
-local   all,replication all              trust
-host    all,replication all 127.0.0.0/8  trust
-host    all,replication all ::1/128      trust
-"""
-"""pg_hba.conf: clients on this machine need no password."""
-
-_REMOTE_ACCESS: Final = "hostssl all,replication all all          scram-sha-256\n"
-"""Clients on other machines need TLS and a password."""
-
 
 class PostgresFolder(LocalFolder):
+    def __init__(self, path: Path, owner: Owner) -> None:
+        super().__init__(path, owner)
+        self._access = Access()
+        self._rules = "pg_hba.conf", ""
+        """The file with the rules for logins, and its text without the options."""
+
+    def write_options(self, settings: str, access: Access) -> None:
+        """Before `write_settings`, and whenever the options change."""
+        self._access = access
+        if access.tightens:
+            self.make_certificate()
+            settings += configuration({"ssl": "on"})
+        self._write_rules()
+        self.write(OPTIONS_FILE, settings.encode())
+
+    def _write_rules(self) -> None:
+        name, rules = self._rules
+        self.write(name, tightened(rules, self._access).encode(errors="surrogateescape"))
+
+    def make_certificate(self) -> None:
+        if not (self.path / "server.key").exists():
+            from db_instance.engines.certificate import self_signed  # slow to import, and often not needed
+
+            key, certificate = self_signed()
+            self.write("server.crt", certificate)
+            self.write("server.key", key)
+
     def write_settings(
         self, addresses: tuple[str, ...], port: int, chosen: Mapping[str, str], fixed: Mapping[str, str]
     ) -> list[str]:
@@ -33,28 +52,25 @@ class PostgresFolder(LocalFolder):
         """
         remote = not all(ip_address(address).is_loopback for address in addresses)
         defaults = configuration({**DEFAULTS, "shared_buffers": f"{buffer_mib(usable_bytes())}MB"})
-        defaults += configuration({"include_if_exists": HOLD_FILE})
+        defaults += "".join(configuration({"include_if_exists": name}) for name in (OPTIONS_FILE, HOLD_FILE))
         # The file on the volume contains what `initdb` has found out, such as the time zone.
         self.write("postgresql.conf", f"include = '{DATA}/postgresql.conf'\n{defaults}".encode())
-        self.write("pg_hba.conf", (_ACCESS + _REMOTE_ACCESS * remote).encode())
         self.write("pg_ident.conf", b"")
-        encrypts = remote or any(name.lower() == "ssl" for name in chosen)
-        if encrypts and not (self.path / "server.key").exists():
-            from db_instance.engines.certificate import self_signed  # slow to import, and often not needed
-
-            key, certificate = self_signed()
-            self.write("server.crt", certificate)
-            self.write("server.key", key)
+        if remote or any(name.lower() == "ssl" for name in chosen):
+            self.make_certificate()
+        copied = {name: self.copy(name, value) if name in FILES else value for name, value in chosen.items()}
+        self._rules = "pg_hba.conf", usual_rules(remote=remote)
+        if "hba_file" in chosen:
+            self._rules = "hba_file", (self.path / "hba_file").read_text(errors="surrogateescape")
+        self._write_rules()
         return options(
             {
-                "ssl": "on" if remote else "off",
+                **({"ssl": "on"} if remote else {}),  # else the options may turn it on
                 "ssl_cert_file": f"{LOCAL}/server.crt",
                 "ssl_key_file": f"{LOCAL}/server.key",
                 "hba_file": f"{LOCAL}/pg_hba.conf",
                 "ident_file": f"{LOCAL}/pg_ident.conf",
-                **{
-                    name: self.copy(name, value) if name in FILES else value for name, value in chosen.items()
-                },
+                **copied,
                 **fixed,
                 "config_file": f"{LOCAL}/postgresql.conf",
                 "unix_socket_directories": f"{LOCAL}/run",

@@ -17,23 +17,26 @@ from psycopg.conninfo import make_conninfo
 from db_instance.engines.engine import (
     Activity,
     Alone,
+    Applied,
     Ended,
     EngineError,
     EngineKilled,
     NotYet,
     Place,
     Upstream,
+    Wishes,
 )
 from db_instance.engines.listening import listens, peer_process, until_free
 from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres import copies
+from db_instance.engines.postgres.applying import PostgresOptions
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.creating import create_database
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.monitor import Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import OPEN_A_DOOR, DoorsClosed, Sessions
-from db_instance.engines.postgres.settings import FOLLOWER, READER, WRITER, implied
+from db_instance.engines.postgres.settings import FOLLOWER, READER, WRITER, alters_ssl, implied
 from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS, WalShipping, slot_of
 from db_instance.engines.postgres.single_user import run_alone
 from db_instance.engines.postgres.sorting import mark_stale_indexes
@@ -47,6 +50,7 @@ from db_instance.engines.postgres.start import (
     sizes_of_writer,
     was_standby,
 )
+from db_instance.engines.postgres.topology import INSTALLED, install_everywhere
 from db_instance.engines.postgres.trial import START_FILES
 from db_instance.engines.process import EngineProcess
 from runtime.addresses import host_and_port
@@ -84,6 +88,8 @@ class Postgres:
         self._sessions = Sessions(self._sandbox.folder, self._data, place.port, binaries.major)
         self._monitor = Monitor(self._sessions, clock)
         self.shipping: Final = WalShipping(self._data, self._sandbox, Monitor(self._sessions, clock))
+        self._options = PostgresOptions(place, self._sandbox, self._sessions, settings, clock)
+        self.ended.add_done_callback(lambda _: self._options.close())
         self._is_follower = False
         self._doors_closed = place.local / "doors-closed"
         """This file asks the next start to open a door (sessions.py)."""
@@ -101,6 +107,12 @@ class Postgres:
         """After a backtrack, the start must end with a promotion: that begins a new WAL timeline."""
         self._process: EngineProcess | None = None
         self._chores: list[asyncio.Task[None]] = []
+
+    async def prepare(self, wishes: Wishes) -> None:
+        await self._options.prepare(wishes)
+
+    async def apply(self, wishes: Wishes) -> Applied:
+        return await self._options.apply(wishes)
 
     async def initialise(self) -> None:
         if await self._data.major() is None:
@@ -167,7 +179,7 @@ class Postgres:
         self._upstream, self._sessions.hint = writer, writer.login
         await self._data.prepare_reader(_connection(writer, name, password=self._place.password or None))
         self._sizes = sizes_of_writer(control)
-        await self._start_server({**READER, **like_writer(control, self._settings)})
+        await self._start_server({**READER, **self._like_writer(control)})
 
     async def start_follower(self, primary: Upstream, region: str) -> None:
         control = await self._control()
@@ -185,7 +197,10 @@ class Postgres:
         slot = slot_of(region)
         connection = _connection(primary, slot, passfile=f"{LOCAL}/passfile")
         source = {"primary_conninfo": connection, "primary_slot_name": slot}
-        await self._start_server({**FOLLOWER, **like_writer(control, self._settings), **source})
+        await self._start_server({**FOLLOWER, **self._like_writer(control), **source})
+
+    def _like_writer(self, control: Mapping[str, str]) -> dict[str, str]:
+        return like_writer(control, {**self._options.at_start, **self._settings})
 
     async def follow(self, writer: Upstream, name: str) -> None:
         assert self._upstream is not None and self._process is not None
@@ -200,11 +215,13 @@ class Postgres:
     async def _start_server(self, fixed: Mapping[str, str]) -> EngineProcess:
         place, folder = self._place, self._sandbox.folder
         await until_free(place.addresses, place.port, self._clock)
+        if alters_ssl(await self._data.altered()):
+            folder.make_certificate()
         options = folder.write_settings(place.addresses, place.port, self._settings, fixed)
         if await self._has_new_icu():
             self._precautions.enter_context(folder.clients_refused())
         server = shlex.join([self._binaries.program("postgres"), "-D", DATA, *options])
-        folders = {f"{DATA}/base/pgsql_tmp": folder.temporary}
+        folders = {f"{DATA}/base/pgsql_tmp": folder.temporary, **self._options.trusted_extensions()}
         if self._new_owner:
             folders |= self._hold_back_subscriptions()
         self._process = await self._sandbox.launch(f"exec {server}", folders)
@@ -297,6 +314,17 @@ class Postgres:
         if new_icu:
             await connection.execute("SELECT pg_reload_conf()")
         self._chores.append(asyncio.create_task(self._watch_indexes()))
+        if not await self._data.read(INSTALLED):
+            self._chores.append(asyncio.create_task(self._install_functions()))
+
+    async def _install_functions(self) -> None:
+        while True:
+            try:
+                await install_everywhere(self._sessions)
+                return await self._data.write_note(f"data/{INSTALLED}", "1")
+            except (psycopg.Error, EngineError) as error:
+                events.warning("functions.not_installed", reason=str(error))
+                await self._clock.sleep(_REFUSED_S)
 
     async def _watch_indexes(self) -> None:
         """Look for stale indexes once, and then until all of them are rebuilt."""
@@ -344,6 +372,7 @@ class Postgres:
             self.ended.set_result(Ended(0, "it was not started"))
 
     async def activity(self) -> Activity:
+        await self._options.follow_roles()
         try:
             if self._upstream is None:
                 return (await self._monitor.of_writer())._replace(stale_indexes=self._stale_indexes)

@@ -3,6 +3,7 @@
 Settings, from weak to strong:
 
     DEFAULTS    this instance's postgresql.conf
+                the cluster's options, in OPTIONS_FILE
                 ALTER SYSTEM, which the volume remembers
     --set       the server's command line
     WRITER      the server's command line, or READER; --set refuses those of FIXED
@@ -14,6 +15,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from volume.options import Options
 from volume.postgres_settings import FIXED
 
 WRITER: Final[Mapping[str, str]] = {
@@ -47,6 +49,9 @@ FOLLOWER: Final[Mapping[str, str]] = {**READER, "fsync": "on", "wal_retrieve_ret
 HOLD_FILE: Final = "hold.conf"
 """In LOCAL: the setting that lets commits wait for another region."""
 
+OPTIONS_FILE: Final = "options.conf"
+"""In LOCAL: what the cluster's options ask for."""
+
 DEFAULTS: Final[Mapping[str, str]] = {
     # A block reaches the volume whole or not at all, so WAL needs no copies of whole pages.
     "full_page_writes": "off",
@@ -71,11 +76,26 @@ DEFAULTS: Final[Mapping[str, str]] = {
 }
 
 
+def is_on(chosen: Options, name: str) -> bool:
+    return dict(chosen.settings).get(name, "").lower() in ("1", "on", "true", "yes")
+
+
+def of_options(chosen: Options) -> dict[str, str]:
+    """The settings of the options, and what Aurora's own ones mean to PostgreSQL."""
+    logical = {"wal_level": "logical"} if is_on(chosen, "rds.logical_replication") else {}
+    return {**logical, **dict(chosen.settings)}
+
+
 def implied(chosen: Mapping[str, str], altered: str) -> dict[str, str]:
     """Settings that PostgreSQL demands together with those of the user. `altered`: the file that ALTER SYSTEM writes."""
     levels = ["replica", *re.findall(r"^wal_level = '(\w+)'", altered, re.MULTILINE)]
     levels += [value for name, value in chosen.items() if name.lower() == "wal_level"]
     return {"max_wal_senders": "0"} if levels[-1].lower() == "minimal" else {}
+
+
+def alters_ssl(altered: str) -> bool:
+    """Then the server may not start without a certificate."""
+    return re.search(r"^ssl = ", altered, re.MULTILINE) is not None
 
 
 def own_session(major: int) -> dict[str, str]:

@@ -13,7 +13,7 @@ from db_instance.engines.owner import engine_user
 from db_instance.engines.paths import DATA
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
-from db_instance.engines.postgres.settings import WRITER, implied
+from db_instance.engines.postgres.settings import WRITER, alters_ssl, implied
 from runtime.clock import RealClock
 
 START_FILES: Final = ("PG_VERSION", "postgresql.conf", "postgresql.auto.conf", "global/pg_control")
@@ -33,6 +33,8 @@ async def try_start(
         altered = files["postgresql.auto.conf"].decode(errors="replace")
         # The reader on this machine may hold all huge pages.
         fixed = {**WRITER, **implied(chosen, altered), "huge_pages": "off"}
+        if alters_ssl(altered):
+            sandbox.folder.make_certificate()
         options = shlex.join(["-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed)])
         # The first program loads the libraries. The second one asks for the shared memory.
         await sandbox.run(

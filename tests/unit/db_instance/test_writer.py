@@ -9,6 +9,7 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.life import Surroundings
 from db_instance.orders import Orders
 from db_instance.tally import Tally
+from db_instance.tuning import Tuning
 from db_instance.writer import Writer
 from tests.simulation.log_server import LogServer, Site
 from tests.simulation.process import Process
@@ -60,6 +61,7 @@ def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
             LocalCache(SimCacheFiles(world.dice), 1 << 20),
             Tally(SimClock(), lambda: 0.0),
             lambda: None,
+            Tuning(lambda _: None, SimClock(), lambda: None),
         )  # type: ignore[arg-type]
         orders = Orders(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))
         process.spawn(Writer(around, orders).run)

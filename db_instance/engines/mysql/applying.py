@@ -1,0 +1,91 @@
+"""Applies the cluster's options to one run of MySQL."""
+
+import re
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Final
+
+from db_instance.engines.engine import Applied, NotYet, Wishes
+from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.mysql.accounts import ADMIN_MARK, admin_statements
+from db_instance.engines.mysql.process import Mysqld
+from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session
+from volume.options import Admin
+
+_ONLY_AT_START: Final = (1193, 1238)
+"""MySQL's errors for an option that is no variable, and for a variable that cannot change."""
+_READ_ONLY: Final = 1290
+_NO_ANSWER: Final = (0, 1040, 1053, 2003, 2006, 2013)
+
+
+class MysqlOptions:
+    """`chosen`: the settings of --set."""
+
+    def __init__(self, server: Mysqld, folder: LocalFolder, chosen: Mapping[str, str]) -> None:
+        self.in_effect: dict[str, str] = {}
+        """The settings of the options that the server has."""
+        self._server = server
+        self._folder = folder
+        self._chosen = frozenset(chosen)
+
+    def prepare(self, wishes: Wishes) -> None:
+        self.in_effect = {name: value for name, value in wishes.options.settings if name not in self._chosen}
+
+    async def apply(self, wishes: Wishes, defaults: Mapping[str, str]) -> Applied:
+        """`defaults`: the values of settings that the options do not name any more."""
+        options, wanted = wishes.options, dict(wishes.options.settings)
+        problems = [f"--set overrides {name}" for name in wanted if name in self._chosen]
+        waiting = []
+        with closing(root_session(self._folder)) as session:
+            for name in sorted({*wanted, *self.in_effect} - {*self._chosen, *self._server.of_role}):
+                try:
+                    await self._change(session, name, wanted.get(name), defaults.get(name))
+                except SqlError as error:
+                    if error.number in _ONLY_AT_START:
+                        waiting.append(name)
+                    elif error.number not in _NO_ANSWER:
+                        problems.append(f"{name} is left out: {error}")
+                    else:
+                        raise
+            if options.admin and wishes.awaits_accounts:
+                await _ensure_admin(session, options.admin, makes=wishes.makes_accounts)
+        return Applied(options.version, tuple(waiting), "; ".join(problems))
+
+    async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:
+        if value == self.in_effect.get(name):
+            return
+        variable, text = (
+            "time_zone" if name == "default_time_zone" else name,
+            default if value is None else value,
+        )
+        if text is None:
+            await session.ask(f"SET GLOBAL `{variable}` = DEFAULT")
+        else:
+            await session.ask(f"SET GLOBAL `{variable}` = %s", _typed(text))
+        if value is None:
+            del self.in_effect[name]
+        else:
+            self.in_effect[name] = value
+
+
+def _typed(text: str) -> int | float | str:
+    """SQL takes a number only as a number, and knows no units."""
+    if size := re.fullmatch(r"(-?[0-9]+)([KMGT]?)", text.upper()):
+        return int(size[1]) << 10 * " KMGT".index(size[2] or " ")
+    return float(text) if re.fullmatch(r"[0-9]*\.[0-9]+", text) else text
+
+
+async def _ensure_admin(session: SqlSession, admin: Admin, *, makes: bool) -> None:
+    mark = await session.value(ADMIN_MARK) or ""
+    if mark == admin.mark:
+        return
+    if not makes:
+        raise NotYet("the writer's accounts have not arrived yet")
+    exists = await session.ask("SELECT 1 FROM mysql.user WHERE user = %s AND host = '%%'", admin.user)
+    try:
+        for statement in admin_statements(admin, is_new=not (exists and admin.was_made(mark))):
+            await session.ask(statement)
+    except SqlError as error:
+        if error.number == _READ_ONLY:
+            raise NotYet("this writer has not joined the others yet") from error
+        raise

@@ -1,0 +1,89 @@
+"""The admin account and Aurora's roles in PostgreSQL. The functions raise psycopg.Error.
+
+The comment on `rds_superuser` says which options the account was made from. It changes together with the password, and it
+reaches readers, clones and other regions together with the account.
+"""
+
+from typing import Final
+
+from psycopg import AsyncConnection
+from psycopg.sql import SQL, Identifier, Literal
+
+from db_instance.engines.postgres.access import TOKEN_ROLE
+from db_instance.engines.postgres.sessions import MAINTENANCE
+from volume.options import Admin, Options
+
+EXTENSIONS: Final = (
+    *("amcheck", "bloom", "earthdistance", "pg_buffercache", "pg_freespacemap", "pg_prewarm"),
+    *("pg_stat_statements", "pg_visibility", "pgrowlocks", "pgstattuple", "sslinfo", "vector"),
+)
+"""Aurora's master user may create these, besides those that PostgreSQL trusts."""
+
+_ADMIN_ROLE: Final = "rds_superuser"
+_RIGHTS: Final = (
+    *("pg_monitor", "pg_signal_backend", "pg_checkpoint", "pg_read_all_data", "pg_write_all_data"),
+    *("pg_create_subscription", "pg_use_reserved_connections", "pg_maintain"),
+)
+"""Older versions of PostgreSQL lack the last three."""
+
+_UNLOGGED: Final = (
+    "SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1;"
+    " SET log_min_duration_sample = -1; SET log_transaction_sample_rate = 0; SET pg_stat_statements.track = none"
+)
+
+
+async def has_accounts(session: AsyncConnection, options: Options) -> bool:
+    if options.admin and await _mark(session) != options.admin.mark:
+        return False
+    return not options.tokens or await _has_role(session, TOKEN_ROLE)
+
+
+async def make_accounts(session: AsyncConnection, options: Options) -> None:
+    """After an interruption, call this again."""
+    await _make_role(session, TOKEN_ROLE)
+    admin = options.admin
+    if admin is None or (mark := await _mark(session)) == admin.mark:
+        return
+    await _make_role(session, _ADMIN_ROLE)
+    if not admin.was_made(mark) or not await _has_role(session, admin.user):
+        await _make_admin(session, admin)
+    await session.execute(_UNLOGGED)
+    await session.execute(
+        SQL("ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL 'infinity'; COMMENT ON ROLE {} IS {}").format(
+            Identifier(admin.user), Literal(admin.verifier), Identifier(_ADMIN_ROLE), Literal(admin.mark)
+        )
+    )
+
+
+async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
+    user, role = Identifier(admin.user), Identifier(_ADMIN_ROLE)
+    await _make_role(session, admin.user)
+    statements = [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(role, user)]
+    statements += [SQL("ALTER ROLE {} CREATEDB CREATEROLE REPLICATION").format(user)]
+    for right in _RIGHTS:
+        if await _has_role(session, right):
+            statements += [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(Identifier(right), role)]
+    if session.info.server_version >= 16_00_00:  # before, CREATEROLE could grant every role
+        statements += [
+            SQL(f"GRANT {TOKEN_ROLE} TO {{}} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE").format(user)
+        ]
+    for name in filter(None, {admin.database, MAINTENANCE}):
+        if await (await session.execute("SELECT 1 FROM pg_database WHERE datname = %s", [name])).fetchone():
+            statements += [SQL("ALTER DATABASE {} OWNER TO {}").format(Identifier(name), user)]
+        elif name == admin.database:
+            await session.execute(SQL("CREATE DATABASE {} OWNER {}").format(Identifier(name), user))
+    await session.execute(SQL("; ").join(statements))
+
+
+async def _make_role(session: AsyncConnection, name: str) -> None:
+    if not await _has_role(session, name):
+        await session.execute(SQL("CREATE ROLE {}").format(Identifier(name)))
+
+
+async def _has_role(session: AsyncConnection, name: str) -> bool:
+    return bool(await (await session.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [name])).fetchone())
+
+
+async def _mark(session: AsyncConnection) -> str:
+    cursor = await session.execute("SELECT shobj_description(to_regrole(%s), 'pg_authid')", [_ADMIN_ROLE])
+    return "".join(mark or "" for (mark,) in await cursor.fetchall())

@@ -1,0 +1,168 @@
+"""Applies the cluster's options to one run of PostgreSQL: writes its settings and rules for logins, and lets it read them."""
+
+import asyncio
+import hashlib
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import psycopg
+
+from db_instance.engines.engine import Applied, EngineError, NotYet, Place, Wishes
+from db_instance.engines.postgres import admin
+from db_instance.engines.postgres.access import TOKEN_ROLE, Access
+from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.sandbox import PostgresSandbox
+from db_instance.engines.postgres.sessions import Sessions
+from db_instance.engines.postgres.settings import configuration, is_on, of_options
+from db_instance.engines.postgres.tokens import TokenServer
+from db_instance.engines.postgres.topology import topology_settings
+from runtime.clock import Clock
+
+_POLL_S: Final = 0.02
+_STAMP: Final = "sixfold.stamp"
+"""A setting that tells which files the server has read."""
+
+_ROLES: Final = f"""
+SELECT ARRAY(SELECT rolname::text FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid) AS superusers,
+       EXISTS (SELECT FROM pg_authid WHERE rolname = %s AND pg_has_role(oid, to_regrole('{TOKEN_ROLE}'), 'USAGE'))
+         AS admin_uses_tokens,
+       {MUST_LEAVE}
+"""
+
+_SOURCES: Final = """
+SELECT lower(name), pending_restart, coalesce(sourcefile LIKE '%%/postgresql.auto.conf', false)
+  FROM pg_show_all_settings() WHERE lower(name) = ANY(%s) ORDER BY 1
+"""
+
+_FILE_ERRORS: Final = """
+SELECT concat(sourcefile, ': ', error, ' ', name) FROM pg_file_settings WHERE error ~ '^(syntax|unrecognized|could not)'
+"""
+"""With one of these, the server takes no setting at all."""
+
+
+class PostgresOptions:
+    """`chosen`: the settings of --set."""
+
+    def __init__(
+        self,
+        place: Place,
+        sandbox: PostgresSandbox,
+        sessions: Sessions,
+        chosen: Mapping[str, str],
+        clock: Clock,
+    ) -> None:
+        self.at_start: dict[str, str] = {}
+        """The settings that the options ask for at the server's start."""
+        self._tokens = TokenServer(place.key_file)
+        self._sandbox = sandbox
+        self._sessions = sessions
+        self._chosen = {name.lower() for name in chosen}
+        self._clock = clock
+        self._monitor = Monitor(sessions, clock)
+        self._turn = asyncio.Lock()
+        self._wishes = Wishes()
+        self._access = Access()
+        self._stamp = self._read_stamp = ""
+        """Of the files that were written last, and of those that the server is known to have read."""
+
+    async def prepare(self, wishes: Wishes) -> None:
+        self.at_start = of_options(wishes.options)
+        self._access = Access((self._sessions.hint.user,))
+        await self._take(wishes)
+        self._read_stamp = self._write()
+
+    def trusted_extensions(self) -> dict[str, Path]:
+        """Copies of control files, by the path at which the server sees them. They let the admin create the extensions."""
+        names = admin.EXTENSIONS if self._wishes.options.admin else ()
+        return {
+            str(file): self._sandbox.folder.write(file.name, file.read_bytes() + b"\ntrusted = true\n")
+            for file in self._sandbox.binaries.control_files(names)
+        }
+
+    async def apply(self, wishes: Wishes) -> Applied:
+        await self._take(wishes)
+        options = wishes.options
+        try:
+            async with self._turn:
+                await self._look_at_roles()
+                await self._reload()
+            if not (options.admin or options.tokens or options.settings or self.at_start):
+                return Applied(options.version)
+            async with await self._sessions.connect() as session:
+                if wishes.awaits_accounts and not await admin.has_accounts(session, options):
+                    if not wishes.makes_accounts:
+                        raise NotYet("the writer's accounts have not arrived yet")
+                    await admin.make_accounts(session, options)
+                return await self._outcome(session)
+        except psycopg.Error as error:
+            raise EngineError(error.diag.message_primary or str(error)) from error
+
+    async def follow_roles(self) -> None:
+        """The rules for logins name some roles, and SQL can change those at any time."""
+        if self._access.tightens and not self._turn.locked():
+            async with self._turn:
+                with suppress(psycopg.Error, EngineError):  # the next call tries again
+                    await self._look_at_roles()
+                    await self._reload()
+
+    async def _look_at_roles(self) -> None:
+        if self._access.tightens:
+            row = await self._monitor.ask(_ROLES, (self._access.admin,))
+            self._access = self._access._replace(
+                superusers=tuple(row.superusers), admin_uses_tokens=row.admin_uses_tokens
+            )
+
+    async def _take(self, wishes: Wishes) -> None:
+        options = wishes.options
+        self._tokens.reached_at = wishes.reached_at
+        bind_port = await self._tokens.port() if options.tokens else 0
+        self._wishes = wishes
+        self._access = self._access._replace(
+            admin=options.admin.user if options.admin else "",
+            bind_port=bind_port,
+            needs_tls=is_on(options, "rds.force_ssl"),
+        )
+
+    def _write(self) -> str:
+        """Write the files if they differ. Returns their stamp."""
+        options, access = self._wishes.options, self._access
+        settings = {**of_options(options), **topology_settings(self._wishes)}
+        stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
+        if stamp != self._stamp:
+            self._sandbox.folder.write_options(configuration({**settings, _STAMP: stamp}), access)
+            self._stamp = stamp
+        return stamp
+
+    async def _reload(self) -> None:
+        """Return once new sessions get what the files say."""
+        while (stamp := self._write()) != self._read_stamp:
+            async with await self._sessions.connect() as session:
+                found = await session.execute(
+                    "SELECT 1 WHERE current_setting(%s, true) = %s", [_STAMP, stamp]
+                )
+                if await found.fetchone():
+                    self._read_stamp = stamp
+                    continue
+                await session.execute("SELECT pg_reload_conf()")
+                errors = await session.execute(_FILE_ERRORS)
+                if error := await errors.fetchone():
+                    raise EngineError(f"PostgreSQL cannot read its settings: {error[0]}")
+            await self._clock.sleep(_POLL_S)
+
+    async def _outcome(self, session: psycopg.AsyncConnection) -> Applied:
+        options = self._wishes.options
+        wanted = {*of_options(options), *(["ssl"] if options.tokens else [])}
+        rows = await (await session.execute(_SOURCES, [[*wanted, *self.at_start]])).fetchall()
+        beaten = {name: "ALTER SYSTEM" for name, _, altered in rows if altered}
+        beaten |= dict.fromkeys(self._chosen, "--set")
+        if await (await session.execute("SELECT 1 WHERE current_setting('ssl')::bool")).fetchone():
+            beaten.pop("ssl", None)
+        problems = [f"{by} overrides {name}" for name, by in beaten.items() if name in wanted]
+        waiting = tuple(name for name, pending, _ in rows if pending and name not in beaten)
+        return Applied(options.version, waiting, "; ".join(problems))
+
+    def close(self) -> None:
+        self._monitor.close()
+        self._tokens.close()

@@ -1,0 +1,92 @@
+"""What AWS's drivers ask of Aurora PostgreSQL: two functions, and a row in pg_settings.
+
+The objects are in pg_catalog of every database, also of the templates. So new databases have them, and no dump does.
+The functions read settings that each instance writes for its own server.
+"""
+
+import json
+from typing import Final
+
+from psycopg.sql import SQL, Identifier
+
+from db_instance.engines.engine import Wishes
+from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
+
+INSTALLED: Final = "aurora-functions"
+"""A file in the data directory: all databases have the objects."""
+
+_OBJECTS: Final = """
+SET allow_system_table_mods = on;
+
+CREATE OR REPLACE FUNCTION pg_catalog.aurora_db_instance_identifier() RETURNS text LANGUAGE sql STABLE
+  AS $$ SELECT pg_catalog.current_setting('sixfold.host', true) $$;
+
+CREATE OR REPLACE FUNCTION pg_catalog.aurora_replica_status() RETURNS TABLE (
+    server_id text, session_id text, replica_lag_in_msec float4, cpu float4, last_update_timestamp timestamptz,
+    is_current boolean, instance_name text)
+  LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT host,
+         CASE WHEN name = current_setting('sixfold.writer') THEN 'MASTER_SESSION_ID' ELSE name END,
+         (SELECT max(coalesce(1000 * extract(epoch FROM replay_lag), 0))::float4 FROM pg_stat_replication
+           WHERE application_name = name),
+         0::float4, now(), host = current_setting('sixfold.host'), name
+    FROM json_each_text(current_setting('sixfold.instances', true)::json) AS instances (name, host) $$;
+
+UPDATE pg_catalog.pg_proc SET proacl = NULL
+ WHERE oid IN ('pg_catalog.aurora_db_instance_identifier'::regproc, 'pg_catalog.aurora_replica_status'::regproc)
+   AND proacl IS NOT NULL;
+
+CREATE OR REPLACE VIEW pg_catalog.pg_settings AS
+  SELECT * FROM pg_catalog.pg_show_all_settings() UNION ALL
+  SELECT 'rds.extensions', 'aurora_stat_utils', NULL, 'Customized Options', 'Lets the drivers of AWS recognise Aurora.',
+         NULL, 'internal', 'string', 'default', NULL, NULL, NULL, 'aurora_stat_utils', 'aurora_stat_utils', NULL, NULL, false
+"""
+"""pg_settings hides settings that no library defines, so the view needs a row of its own. The UPDATE undoes default
+privileges of users: pg_dump would write them."""
+
+INSTALL: Final = " ".join(_OBJECTS.split())
+"""One line, for single-user mode."""
+
+_UNDISTURBING: Final = "SET lock_timeout = '200ms'; SET session_replication_role = replica"
+"""Clients do not queue behind this session, and users' event triggers do not fire."""
+
+
+def topology_settings(wishes: Wishes) -> dict[str, str]:
+    hosts = dict(wishes.siblings)
+    return {
+        "rds.extensions": "aurora_stat_utils",
+        "sixfold.host": hosts.get(wishes.own, ""),
+        "sixfold.writer": wishes.writer,
+        "sixfold.instances": json.dumps(hosts),
+    }
+
+
+async def install_everywhere(sessions: Sessions) -> None:
+    """For a database of an older release. After an interruption, call this again. Raises psycopg.Error."""
+    admit = SQL("ALTER DATABASE {} ALLOW_CONNECTIONS {}")
+    async with await sessions.connect() as session:
+        found = await session.execute("SELECT 1 FROM pg_database WHERE datname = 'template0'")
+        if await found.fetchone():
+            await session.execute(admit.format(Identifier("template0"), True))
+            try:
+                await _install(sessions, "template0")
+            finally:
+                await session.execute(admit.format(Identifier("template0"), False))
+    done: set[str] = set()
+    while missing := [name for name in await _databases(sessions) if name not in done]:
+        for name in missing:
+            await _install(sessions, name)
+        done.update(missing)
+
+
+async def _databases(sessions: Sessions) -> list[str]:
+    async with await sessions.connect() as session:
+        found = await session.execute(f"SELECT datname FROM pg_database WHERE {IS_OPEN} ORDER BY oid")
+        return [name for (name,) in await found.fetchall()]
+
+
+async def _install(sessions: Sessions, database: str) -> None:
+    async with await sessions.connect_to(database) as session:
+        found = await session.execute("SELECT 1 WHERE to_regproc('pg_catalog.aurora_replica_status') IS NULL")
+        if await found.fetchone():
+            await session.execute(f"{_UNDISTURBING}; {INSTALL}")

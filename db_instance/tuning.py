@@ -1,0 +1,141 @@
+"""Keeps the engine in line with the cluster's options (volume/options.py), and restarts it on order.
+
+A bad setting never keeps the engine from starting. The engine's own check sorts out most of them. If a start fails all the
+same, the next one uses the settings of the last good start, and after that none.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from db_instance.engines.engine import Applied, Engine, EngineError, EngineKilled, NotYet, Wishes
+from runtime.clock import Clock
+from runtime.events import get_logger
+
+events = get_logger("instance")
+
+Settings = tuple[tuple[str, str], ...]
+Check = Callable[[Mapping[str, str]], None]
+"""Raises EngineError if the engine refuses these settings. It waits for a program."""
+
+_RETRY_S: Final = (0.05, 2.0)
+_APPLY_S: Final = 60.0
+_KILLS_MAX: Final = 3
+"""A start may be killed on a busy machine. If that happens again and again, the settings may ask for too much memory."""
+
+
+class Tuning:
+    def __init__(self, check: Check, clock: Clock, on_change: Callable[[], None]) -> None:
+        self.applied = Applied()
+        self.restarts = 0
+        """The counter of the orders under which the engine has started."""
+        self._check = check
+        self._clock = clock
+        self._on_change = on_change
+        self._wishes = Wishes()
+        self._ordered_restarts = self._starting_restarts = 0
+        self._news = asyncio.Event()
+        self._restart = asyncio.Event()
+        self._sorted: tuple[Settings, Settings, list[str]] = (), (), []
+        """The settings that were checked last, the good ones among them, and what is wrong with the others."""
+        self._starting: Settings = ()
+        self._last_good: Settings = ()
+        self._failed: dict[Settings, str] = {}
+        """Settings with which the engine did not start, and why."""
+        self._kills = 0
+
+    def take(self, wishes: Wishes, restarts: int) -> None:
+        if wishes.options.settings != self._wishes.options.settings or restarts > self._ordered_restarts:
+            self._failed.clear()
+        if restarts > self._ordered_restarts:
+            self._restart.set()
+        if wishes != self._wishes:
+            self._news.set()
+        self._wishes, self._ordered_restarts = wishes, restarts
+
+    async def prepare(self, engine: Engine) -> None:
+        """Before each start."""
+        self._restart.clear()
+        self._starting_restarts, wishes = self._ordered_restarts, self._wishes
+        good, _ = await self._sort_out(wishes.options.settings)
+        self._starting = next((each for each in (good, self._last_good) if each not in self._failed), ())
+        self._report(Applied())
+        await engine.prepare(_with_settings(wishes, self._starting))
+
+    def gives_way(self, error: EngineError) -> bool:
+        """The start has failed. Returns True if the next start has other settings."""
+        if not self._starting or isinstance(error, NotYet):
+            return False
+        if isinstance(error, EngineKilled):
+            self._kills += 1
+            if self._kills < _KILLS_MAX or self._starting == self._last_good:
+                return False
+        events.warning("options.left_out", reason=str(error))
+        self._failed[self._starting] = f"it runs with earlier settings, because {error}"
+        return True
+
+    def note_ready(self) -> None:
+        self._last_good, self._kills, self.restarts = self._starting, 0, self._starting_restarts
+
+    async def until_restart(self) -> None:
+        await self._restart.wait()
+
+    async def keep_applied(self, engine: Engine) -> None:
+        """Until cancelled. The engine is ready."""
+        delay_s = _RETRY_S[0]
+        while True:
+            self._news.clear()
+            if await self._apply(engine, self._wishes):
+                delay_s = _RETRY_S[0]
+                await self._news.wait()
+            else:
+                await self._clock.sleep(delay_s)
+                delay_s = min(1.5 * delay_s, _RETRY_S[1])
+
+    async def _apply(self, engine: Engine, wishes: Wishes) -> bool:
+        good, refusals = await self._sort_out(wishes.options.settings)
+        try:
+            async with asyncio.timeout(_APPLY_S):
+                applied = await engine.apply(_with_settings(wishes, good))
+        except NotYet:
+            return False
+        except (EngineError, TimeoutError) as error:
+            if wishes.options.version != self.applied.version:
+                self._report(self.applied._replace(problem=str(error) or "the engine does not answer"))
+            return False
+        problems = (*refusals, self._failed.get(good, ""), applied.problem)
+        self._report(applied._replace(problem="; ".join(filter(None, problems))))
+        return True
+
+    async def _sort_out(self, settings: Settings) -> tuple[Settings, list[str]]:
+        if not settings:
+            return (), []
+        if settings != self._sorted[0]:
+            self._sorted = settings, *await asyncio.to_thread(sort_out, self._check, settings)
+        return self._sorted[1:]
+
+    def _report(self, applied: Applied) -> None:
+        if applied != self.applied:
+            self.applied = applied
+            if applied != Applied():
+                events.info("options.applied", **applied._asdict())
+            self._on_change()
+
+
+def sort_out(check: Check, settings: Settings, good: Settings = ()) -> tuple[Settings, list[str]]:
+    """`good` with the settings that the engine takes in addition, and why it refuses the others."""
+    try:
+        check(dict(good + settings))
+    except EngineError as error:
+        if len(settings) == 1:
+            return good, [f"{settings[0][0]} is left out: {str(error).partition(': ')[2]}"]
+        half = len(settings) // 2
+        good, first = sort_out(check, settings[:half], good)
+        good, second = sort_out(check, settings[half:], good)
+        return good, first + second
+    return good + settings, []
+
+
+def _with_settings(wishes: Wishes, settings: Settings) -> Wishes:
+    return wishes._replace(options=replace(wishes.options, settings=settings))
