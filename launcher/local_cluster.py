@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from launcher.plan import Wanted
+from runtime.aws_signature import KEY_FILE
 from runtime.installation import module_name
 from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
@@ -298,6 +299,7 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
             words += ["--sql", process.sql]
             words += ["--endpoint", endpoint] if (endpoint := spec.endpoint_of(process.cluster)) else []
             words += ["--volume", process.cluster]
+            words += ["--key-file", str(folder.data_dir("api") / KEY_FILE)]
             if spec.local_cache_mib is not None:
                 words += ["--local-cache-mib", str(spec.local_cache_mib)]
             words += _engine_words(spec, process.engine)
