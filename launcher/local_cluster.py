@@ -296,10 +296,10 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
             words += ["--az", process.az]
         case "instance":
             words += ["--az", process.az, "--control", spec.control.address]
+            words += ["--key-file", str(folder.data_dir("api") / KEY_FILE)]
             words += ["--sql", process.sql]
             words += ["--endpoint", endpoint] if (endpoint := spec.endpoint_of(process.cluster)) else []
             words += ["--volume", process.cluster]
-            words += ["--key-file", str(folder.data_dir("api") / KEY_FILE)]
             if spec.local_cache_mib is not None:
                 words += ["--local-cache-mib", str(spec.local_cache_mib)]
             words += _engine_words(spec, process.engine)

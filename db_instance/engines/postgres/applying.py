@@ -11,7 +11,7 @@ import psycopg
 
 from db_instance.engines.engine import Applied, EngineError, NotYet, Place, Wishes
 from db_instance.engines.postgres import admin
-from db_instance.engines.postgres.access import TOKEN_ROLE, Access
+from db_instance.engines.postgres.access import TOKEN_ROLE, Logins
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions
@@ -63,13 +63,13 @@ class PostgresOptions:
         self._monitor = Monitor(sessions, clock)
         self._turn = asyncio.Lock()
         self._wishes = Wishes()
-        self._access = Access()
+        self._access = Logins()
         self._stamp = self._read_stamp = ""
         """Of the files that were written last, and of those that the server is known to have read."""
 
     async def prepare(self, wishes: Wishes) -> None:
         self.at_start = of_options(wishes.options)
-        self._access = Access((self._sessions.hint.user,))
+        self._access = Logins((self._sessions.hint.user,))
         await self._take(wishes)
         self._read_stamp = self._write()
 

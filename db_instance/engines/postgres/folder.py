@@ -9,7 +9,7 @@ from db_instance.engines.engine import buffer_mib
 from db_instance.engines.local_folder import LocalFolder
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import DATA, LOCAL
-from db_instance.engines.postgres.access import Access, tightened, usual_rules
+from db_instance.engines.postgres.access import Logins, tightened, usual_rules
 from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, OPTIONS_FILE, configuration, options
 from runtime.memory import usable_bytes
 from volume.postgres_settings import FILES
@@ -18,11 +18,11 @@ from volume.postgres_settings import FILES
 class PostgresFolder(LocalFolder):
     def __init__(self, path: Path, owner: Owner) -> None:
         super().__init__(path, owner)
-        self._access = Access()
+        self._access = Logins()
         self._rules = "pg_hba.conf", ""
         """The file with the rules for logins, and its text without the options."""
 
-    def write_options(self, settings: str, access: Access) -> None:
+    def write_options(self, settings: str, access: Logins) -> None:
         """Before `write_settings`, and whenever the options change."""
         self._access = access
         if access.tightens:
