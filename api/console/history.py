@@ -23,8 +23,7 @@ async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
     times = sorted({time_s for each in series for time_s in each.time_s})
 
     def by_instance(value: Callable[[pb.Series, int], float | None]) -> dict[str, _Line]:
-        found = {each.instance: _line([each], value) for each in series}
-        return {name: line for name, line in found.items() if line}
+        return {each.instance: _line([each], value) for each in series}
 
     charts = {
         "transactions": by_instance(

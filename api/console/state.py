@@ -52,7 +52,7 @@ def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) 
         **_fields(
             cluster, "name", "engine", "is_snapshot", "ready", "stopped", "endpoint", "reader_endpoint"
         ),
-        **_fields(cluster, "source", "created_s", "moment_s", "expires_s", "window_s"),
+        **_fields(cluster, "source", "created_s", "moment_s", "expires_s", "window_s", "deleting"),
         "is_first": cluster.name == MAIN_VOLUME,
         "instances": [_fields(each, "name", "az", "writes", "serves") for each in cluster.instance],
         "since_s": min((each.readable_since_s for each in own if each.readable_since_s), default=0),

@@ -53,8 +53,11 @@ def page(cluster, tmp_path_factory):
         browser.driver.get(url_of(cluster))
         browser.sees("#locked", "sixfold console")
         assert "az1" not in browser.driver.page_source
-        browser.driver.get(link_of(cluster))
-        browser.sees("#link", "live")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("BROWSER", "true")
+            cluster.must("console")
+        browser.driver.get((cluster.folder.data_dir("api") / "console.html").as_uri())
+        browser.one("#link.good")
         assert "code" not in browser.driver.current_url
         yield browser
         # A refused request is logged, too. A script's error or a breach of the policy has another source.
@@ -146,6 +149,30 @@ def test_the_cookie_is_kept_from_scripts(cluster, page):
     (cookie,) = page.driver.get_cookies()
     assert cookie["httpOnly"] and cookie["sameSite"] == "Strict"
     assert cookie["name"].endswith(url_of(cluster).rpartition(":")[2])
+
+
+def test_focus_stays_and_a_hidden_page_asks_nothing(page):
+    script = page.driver.execute_script
+    button = page.one('[aria-label="Kill s1"]')
+    script("arguments[0].focus()", button)
+    newest = page.one("#slider").get_attribute("max")
+    page.until(lambda: page.one("#slider").get_attribute("max") != newest)
+    assert page.driver.switch_to.active_element == button
+
+    # While this tab is hidden, a second one makes three requests.
+    starts = (
+        "performance.getEntriesByType('resource').filter(e => e.name.endsWith('state')).map(e => e.startTime)"
+    )
+    script("document.addEventListener('visibilitychange', e => (window.changes ??= []).push(e.timeStamp))")
+    script("performance.clearResourceTimings()")
+    first, url = page.driver.current_window_handle, page.driver.current_url
+    page.driver.switch_to.new_window("tab")
+    page.driver.get(url)
+    page.until(lambda: len(script(f"return {starts}")) >= 3)
+    page.driver.close()
+    page.driver.switch_to.window(first)
+    page.until(lambda: script("return window.changes?.length") == 2)
+    assert script(f"return {starts}.filter(at => changes[0] < at && at < changes[1])") == []
 
 
 def test_text_stays_text(page):

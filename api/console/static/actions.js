@@ -50,10 +50,11 @@ const choice = (label, name, anyOne, values) =>
 
 const asOf = (time_s) => (time_s ? `as it was at ${moment(time_s)}` : "as it is now");
 
-export function addReader(cluster, zones) {
-  const text = "A reader copies nothing. It answers queries, and takes over if the writer is lost.";
+/** `role`: "writer" for a cluster's first instance, else "reader". */
+export function addInstance(cluster, role, zones) {
+  const text = role === "reader" && "A reader copies nothing. It answers queries, and takes over if the writer is lost.";
   const fields = [choice("Zone", "az", "The one with the fewest instances", zones)];
-  ask({ title: `Add a reader to ${cluster}`, text, fields, verb: "Add reader" }, async ({ az }) => {
+  ask({ title: `Add a ${role} to ${cluster}`, text, fields, verb: `Add ${role}` }, async ({ az }) => {
     const added = await act("add-reader", { cluster, az });
     return `${added.instance} starts in ${added.az}.`;
   });

@@ -65,10 +65,12 @@ export function drawCharts(newest = samples) {
 function describe(chart, names, { cursor, data: [times, ...lines] }) {
   const isPointed = cursor.left >= 0 && times[cursor.idx] != null;
   const values = lines.map((line) => line[isPointed ? cursor.idx : times.length - 1]).filter((each) => each != null);
+  // An instance without a line keeps its place, and so each has one colour in all charts.
+  const keys = names.map((name, at) => h("span", { class: "key", hidden: lines[at].every((each) => each == null) }, name));
   show(chart.caption,
     h("h2", { class: "muted small" }, chart.title, isPointed && ` at ${localTime(times[cursor.idx]).slice(11)}`),
     h("div", { class: "value" }, values.length ? chart.text(chart.total(values)) : "–"),
-    h("div", { class: "muted small" }, names.length ? names.map((name) => h("span", { class: "key" }, name)) : "no samples"));
+    h("div", { class: "muted small" }, keys, keys.every((each) => each.hidden) && "no samples"));
 }
 
 function options(chart, names) {

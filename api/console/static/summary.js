@@ -26,10 +26,11 @@ function whoWrites(cluster, status) {
 function buttons({ name, is_first, stopped, instances }, status) {
   const button = (text, onclick, more) => h("button", { "data-key": text, onclick, ...more }, text);
   const readers = instances.filter((each) => !each.writes).map((each) => each.name);
+  const added = instances.length ? "reader" : "writer";
   const hasOneWriter = status && !status.writer_group && !stopped;
   return [
     stopped && button("Start", () => actions.startCluster(name), { class: "primary" }),
-    hasOneWriter && button("Add reader", () => actions.addReader(name, zonesOf(status))),
+    hasOneWriter && button(`Add ${added}`, () => actions.addInstance(name, added, zonesOf(status))),
     hasOneWriter && button("Fail over", () => actions.failOver(name, readers), readers.length ? {} : { disabled: true, title: "Add a reader first" }),
     button("Clone", () => actions.clone(name)),
     status && button("Snapshot", () => actions.snapshot(name)),

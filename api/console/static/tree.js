@@ -19,6 +19,7 @@ function link(each, isChosen) {
   const notes = [
     each.moment_s ? `as of ${moment(each.moment_s)}` : "",
     each.ready ? "" : "being made",
+    each.deleting ? "being deleted" : "",
     each.stopped ? "stopped" : "",
     each.expires_s ? `ends ${moment(each.expires_s)}` : "",
   ];

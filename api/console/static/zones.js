@@ -14,7 +14,7 @@ export function drawZones(state) {
   const repairs = changes ? `; ${counted(changes, "segment")} being replaced` : "";
   show(byId("copies"), copies != null && [
     Array.from({ length: COPIES }, (_, at) => h("i", { class: at < copies && "there" })),
-    h("span", {}, `${copies} of ${COPIES} copies answer; a commit needs ${copies_needed}${repairs}`),
+    h("span", {}, `${copies} of ${COPIES} copies up; commits need ${copies_needed}${repairs}`),
   ]);
   show(byId("zones"), zonesOf(state.status).map((az) => zone(az, state)));
 }
