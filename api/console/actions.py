@@ -1,6 +1,7 @@
 """Everything that the page may ask for, in one table. An action's keyword parameters are the fields of its request."""
 
 import inspect
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -43,6 +44,8 @@ async def _failover(plane: Plane, *, cluster: str, to: str = "") -> Answer:
 
 def _moment(time_s: float) -> pb.Moment:
     """0 stands for the newest moment."""
+    if time_s > time.time():
+        raise invalid("That moment has not come yet.")
     return pb.Moment(time_us=round(time_s * 1e6))
 
 

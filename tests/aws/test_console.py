@@ -105,6 +105,7 @@ def test_bad_requests_say_what_is_wrong(do):
     assert "no field 'nme'" in do("clone", cluster="main", nme="x")["error"]
     assert "needs a value for time_s" in do("backtrack", cluster="main")["error"]
     assert "within the window" in do("backtrack", cluster="main", time_s=math.inf)["error"]
+    assert "not come yet" in do("backtrack", cluster="main", time_s=time.time() + 3600)["error"]
     assert "must be text" in do("delete", cluster=["main"])["error"]
     assert "sixfold kill control" in do("kill", target="control")["error"]
     assert "at most" in do("sql", cluster="main", sql="x" * 300_000)["error"]

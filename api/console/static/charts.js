@@ -92,7 +92,7 @@ function options(chart, names) {
       y: { range: (_, low, high) => [0, Math.max(chart.least, (high ?? 0) * 1.15)] },
     },
     axes: [
-      { ...axis, size: 22, space: 40, incrs: [60, 120, 300, 600], grid: { show: false }, values: (_, times) => times.map((each) => localTime(each).slice(11, 16)) },
+      { ...axis, size: 24, gap: 7, space: 40, incrs: [60, 120, 300, 600], grid: { show: false }, values: (_, times) => times.map((each) => localTime(each).slice(11, 16)) },
       { ...axis, size: 48, space: 26, ...(chart.incrs && { incrs: chart.incrs }), grid: { stroke: colour("--line"), width: 1 }, values: (_, values) => values.map((each) => chart.text(each)) },
     ],
   };

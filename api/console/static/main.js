@@ -50,10 +50,13 @@ function drawAway(error) {
   drawLink("bad", "not live", [`${error.message}${shown} The console keeps trying.`]);
 }
 
+/** Messages have their commands between backticks. */
+const withCommands = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
+
 function drawLink(tone, word, notices) {
   Object.assign(byId("link"), { className: `state ${tone}`, textContent: word });
   document.body.classList.toggle("stale", tone === "bad");
-  show(byId("notices"), notices.map((each) => h("p", { class: "notice bad" }, each)));
+  show(byId("notices"), notices.map((each) => h("p", { class: "notice bad" }, withCommands(each))));
 }
 
 function lock(why) {

@@ -54,6 +54,7 @@ form.onsubmit = async (event) => {
   results.replaceChildren(h("p", { class: "muted" }, "Running…"));
   const answer = await answerTo(fields);
   if (fields.cluster === cluster) results.replaceChildren(...answer);
+  if (form.contains(document.activeElement)) form.parentElement.scrollIntoView({ block: "nearest" });
   run.ariaDisabled = null;
 };
 
