@@ -17,10 +17,12 @@ from control_plane.observer import Observer
 from control_plane.upkeep import Upkeep
 from control_plane.volume_edge import bound_of, moment_of
 from proto import clusters_pb2 as pb
+from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.database import EngineName, engine_called
+from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
@@ -112,9 +114,14 @@ class ClusterEdge:
                 )
 
     def _with_port(self, state: State, name: str, port: int) -> State:
-        self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port cannot be had
-        if name == MAIN_VOLUME or not self._machines.first_port:
+        wanted = port or self._machines.first_port
+        present = [
+            each.address for each in state.endpoints if (each.cluster, each.name) == (name, WRITER_ENDPOINT)
+        ]
+        present = present or [each.sql for each in state.instances_of(name)]
+        if not wanted or any(host_and_port(each)[1] == wanted for each in present):
             return state
+        self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port cannot be had
         return profiles.set_port(state, name, port, self._machines.first_port)
 
     async def make_instance(self, request: pb.MakeInstanceRequest) -> None:

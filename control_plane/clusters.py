@@ -187,11 +187,17 @@ class Clusters:
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("the first cluster stays; `sixfold down` stops it")
         async with self.turn(name):
-            await self._refuse_if_being_copied(name)
-            # From here on it gets no Failover, which would replace each instance that is removed.
-            await self._metadata.change(lambda state: change_profile(state, name, deleting=True))
-            await self.end(name)
-            await self._delete(name)
+            await self.delete_in_turn(name)
+
+    async def delete_in_turn(self, name: str) -> None:
+        """As `delete`, for a caller that holds the cluster's turn."""
+        if not (await self._metadata.state()).has_volume(name):
+            raise InvalidRequest(f"no cluster or snapshot is called {name!r}; `sixfold clusters` lists them")
+        await self._refuse_if_being_copied(name)
+        # From here on it gets no Failover, which would replace each instance that is removed.
+        await self._metadata.change(lambda state: change_profile(state, name, deleting=True))
+        await self.end(name)
+        await self._delete(name)
 
     async def _refuse_if_being_copied(self, name: str) -> None:
         """Storage nodes still need a volume that is being copied. This is checked before any instance is removed."""

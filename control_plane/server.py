@@ -260,11 +260,14 @@ class ControlServer:
             gone_after_s=self._observer.gone_after_s,
             volume=cluster,
             short_since_s=self._volumes.windows.short_since_s,
-            trouble=why_idle(state, cluster) or self._clusters.trouble_of(cluster),
+            trouble=self._clusters.trouble_of(cluster),
             writer_group=state.writer_group if cluster == MAIN_VOLUME else None,
         )
         status = describe(view)
         status.engine = state.engine_of(cluster)
+        if why := why_idle(state, cluster):
+            status.idle, status.trouble = True, why
+            status.ClearField("writer")
         reports = (seen.report for seen in view.node_reports.values())
         if restore := restore_status(state, cluster, reports):
             status.restore.CopyFrom(restore)

@@ -14,7 +14,7 @@ from control_plane.metadata.metadata import Metadata
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
-from volume.errors import InvalidRequest, VolumeBusy, VolumeError
+from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError
 
 events = get_logger("control.upkeep")
 
@@ -50,9 +50,9 @@ class Upkeep:
     async def _look_after(self, name: str) -> None:
         if self._machines.ending:
             return
-        if (await self._metadata.state()).profile(name).is_over(self._clock.now()):
-            await self._clusters.delete(name)
         async with self._clusters.turn(name):
+            if (await self._metadata.state()).profile(name).is_over(self._clock.now()):
+                await self._clusters.delete_in_turn(name)
             await self._settle(name)
 
     async def change(self, name: str, rule: Rule) -> None:
@@ -90,7 +90,7 @@ class Upkeep:
             await self._clusters.follow()
             try:
                 await self._clusters.failover_of(name).hand_over("")
-            except VolumeBusy as error:
+            except (VolumeBusy, StaleEpoch) as error:
                 events.info("writer.not_handed_over", cluster=name, reason=str(error))
 
     async def _settle(self, name: str) -> None:

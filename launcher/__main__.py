@@ -37,9 +37,10 @@ async def _obey(given: argparse.Namespace, local: LocalProcesses) -> None:
             reply = await CONTROL.ask(transport, given.control, report, pb.ReportMachineReply)
             wanted = {_process(each, given.options, given.engine) for each in reply.wanted}
             present = {replace(each, tier=TIER_USUAL) for each in local.spec().instances}
-            await local.stop([each.id for each in present - wanted])
-            for process in present - wanted:
-                await local.remove(process.id)
+            if gone := [each.id for each in present - wanted]:
+                await local.stop(gone)
+            for id in gone:
+                await local.remove(id)
             for process in wanted - present:
                 local.add(process)
             complaint = ""

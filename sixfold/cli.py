@@ -30,7 +30,9 @@ COMMANDS: Final = {
         "endpoints": ["endpoints"],
     },
     "Copies and the past": {
-        "clusters": ["create", "clone", "backtrack", "snapshot", "clusters", "delete", "window"],
+        "clusters": ["create", "clone", "backtrack", "snapshot", "delete", "window"],
+        "cluster_list": ["clusters"],
+        "stopping": ["stop-cluster", "start-cluster"],
         "restore": ["restore"],
     },
     "Backup": {"backup": ["backup"]},

@@ -1,8 +1,9 @@
-"""`sixfold create`, `clone`, `snapshot`, `backtrack`, `window`, `clusters` and `delete`: more clusters, and the past.
+"""`sixfold create`, `clone`, `snapshot`, `backtrack`, `window` and `delete`: more clusters, and the past.
 
 A copy is a new volume that begins as another one was at some moment. The control plane makes it.
 """
 
+import math
 import sys
 import time
 from collections.abc import Iterator
@@ -12,11 +13,8 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich import box
-from rich.table import Table
 
 from launcher.local_cluster import ClusterFolder
-from proto.control_pb2 import ClusterFacts
 from proto.status_pb2 import ClusterStatus
 from sixfold.control_client import ControlClient
 from sixfold.engines import fetch_for, how_to_reach, parse_engine
@@ -25,8 +23,7 @@ from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.ready import until_writer_serves, wait_until_ready
-from sixfold.status import size_text
-from sixfold.times import length_in_words, parse_length, parse_time
+from sixfold.times import length_in_words, parse_length, parse_time, to_second
 from volume.database import EngineName, engine_called
 from volume.errors import LsnCollected, VolumeError
 from volume.ids import MAIN_VOLUME
@@ -75,6 +72,9 @@ def _until_ready(
 def clone(
     new: NewName,
     at: At = None,
+    ttl: Annotated[
+        str | None, typer.Option(metavar="LENGTH", help="Delete it after this time: '2 hours', '7 days'.")
+    ] = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -85,13 +85,18 @@ def clone(
     PostgreSQL has no replication slots, and its subscriptions and its archive are
     off. A clone of MySQL replicates from nowhere, and its events are off.
     """
-    began_s = time.monotonic()
+    began_s, ttl_s = time.monotonic(), 0 if ttl is None else math.ceil(parse_length(ttl).total_seconds())
+    if ttl is not None and not ttl_s:
+        raise CommandFailed("choose a --ttl above zero; without --ttl, the clone stays")
     with ControlClient(control_address(dir, control)) as client:
         with _explaining_early_times(client, cluster):
-            made = client.create_cluster(cluster, new, moment_us(at))
+            made = client.create_cluster(cluster, new, moment_us(at), ttl_s)
+        ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
         found = _until_ready(client, made.instance, new, dir, control)
     landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
     console.out(f"{new} begins as {cluster} was at {landed}; it answers after {took_s:.1f} s.")
+    for end_s in ends:
+        console.out(f"It will be deleted at {to_second(end_s)}.")
     for line in how_to_reach(found, ClusterFolder(dir)):
         console.out(line)
 
@@ -190,28 +195,7 @@ def window(
     kept = f"its history for {length_in_words(found.window_s)}" if found.window_s else "no history"
     console.out(f"{cluster} keeps {kept}.")
     if found.readable_since_s:
-        console.out(f"Its history begins at {_to_second(found.readable_since_s)}.")
-
-
-def clusters(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
-    """Show clusters and snapshots: their sources, and how many bytes only they use."""
-    with ControlClient(control_address(dir, control)) as client:
-        found = client.clusters()
-    table = Table(
-        "name", "engine", "address", "instances", "source", "own", "shared", "since", box=box.SIMPLE_HEAD
-    )
-    for each in found:
-        table.add_row(
-            each.volume.name,
-            engine_called(each.volume.engine),
-            each.endpoint if each.instance else _kind(each),
-            ", ".join(each.instance),
-            each.volume.source,
-            size_text(each.volume.own_bytes),
-            size_text(each.volume.shared_bytes),
-            _to_second(each.volume.readable_since_s) if each.volume.readable_since_s else "",
-        )
-    console.print(table)
+        console.out(f"Its history begins at {to_second(found.readable_since_s)}.")
 
 
 def moment_us(text: str | None) -> int:
@@ -232,24 +216,12 @@ def _explaining_early_times(client: ControlClient, source: str) -> Iterator[None
         ]
         if not begins:
             raise
-        raise CommandFailed(f"the history of {source} begins at {_to_second(min(begins))}") from error
-
-
-def _kind(facts: ClusterFacts) -> str:
-    if facts.member:
-        return f"volume of {facts.member}"
-    if facts.past_of:
-        return f"{facts.past_of} until {_to_second(facts.past_until_s)}"
-    return "snapshot" if facts.volume.ready else "not ready"
+        raise CommandFailed(f"the history of {source} begins at {to_second(min(begins))}") from error
 
 
 def _with_offset(time_s: float) -> str:
     """Local time with its UTC offset, so that it has one meaning in every zone and season."""
     return str(datetime.fromtimestamp(time_s, UTC).astimezone())
-
-
-def _to_second(time_s: float) -> str:
-    return f"{datetime.fromtimestamp(time_s):%Y-%m-%d %H:%M:%S}"
 
 
 def to_millisecond(time_us: int) -> str:

@@ -9,6 +9,7 @@ from typing import Final, Self, TypeVar
 from google.protobuf.message import Message
 
 from clients.backup import BACKUP
+from clients.clusters import CLUSTERS
 from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
 from clients.regions import REGIONS, standing_from
@@ -19,6 +20,15 @@ from launcher.plan import Wanted
 from proto import control_pb2 as pb
 from proto import instance_pb2, regions_pb2
 from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest
+from proto.clusters_pb2 import (
+    ChangeClusterRequest,
+    ChangeReply,
+    Event,
+    GetEventsReply,
+    GetEventsRequest,
+    MakeClusterReply,
+    MakeClusterRequest,
+)
 from proto.restore_pb2 import RestoreReply, RestoreRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.object_access import Access
@@ -97,10 +107,24 @@ class ControlClient:
         self.status()  # raises if the control plane is too old for this
         return self._call(pb.AddInstanceRequest(cluster=cluster, az=az or "", tier=tier), pb.AddInstanceReply)
 
-    def create_cluster(self, source: str, name: str, time_us: int) -> pb.CreateClusterReply:
+    def create_cluster(
+        self, source: str, name: str, time_us: int, ttl_s: int = 0
+    ) -> pb.CreateClusterReply | MakeClusterReply:
         self.status()  # raises if the control plane is too old for this
-        fork = pb.ForkVolumeRequest(volume=source, name=name, at=pb.Moment(time_us=time_us))
+        at = pb.Moment(time_us=time_us)
+        if ttl_s:
+            request = MakeClusterRequest(name=name, source=source, at=at, ttl_s=ttl_s, with_writer=True)
+            return self._run(
+                lambda it: CLUSTERS.ask(it, self._address, request, MakeClusterReply, SLOW_S_MAX)
+            )
+        fork = pb.ForkVolumeRequest(volume=source, name=name, at=at)
         return self._call(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
+
+    def events(self) -> Sequence[Event]:
+        return self._run(lambda it: CLUSTERS.ask(it, self._address, GetEventsRequest(), GetEventsReply)).event
+
+    def change_cluster(self, request: ChangeClusterRequest) -> None:
+        self._run(lambda it: CLUSTERS.ask(it, self._address, request, ChangeReply, SLOW_S_MAX))
 
     def create_empty_cluster(self, name: str, engine: EngineName) -> pb.CreateClusterReply:
         if not self.status().engine:

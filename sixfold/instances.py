@@ -29,14 +29,16 @@ def add_reader(
     """Start one more reader.
 
     It copies nothing, so it answers after about a second, however large the
-    database is. If the writer is lost, one of the readers takes over.
+    database is. If the writer is lost, one of the readers takes over. In a
+    cluster without instances, it becomes the writer.
     """
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         added = client.start_instance(cluster, az, tier)
-        wait_until_ready(ClusterFolder(dir), added.instance, client, cluster)
+        found = wait_until_ready(ClusterFolder(dir), added.instance, client, cluster)
+    does = "writes" if found.writer == added.instance else "reads"
     console.out(
-        f"{added.instance} reads in {added.az} at {added.sql}, after {time.monotonic() - began_s:.1f} s."
+        f"{added.instance} {does} in {added.az} at {added.sql}, after {time.monotonic() - began_s:.1f} s."
     )
 
 
@@ -67,13 +69,28 @@ def failover(
     console.out(f"{writer} writes now, after {time.monotonic() - began_s:.1f} s.")
 
 
-def events(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = MAIN_VOLUME) -> None:
+def events(
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    cluster: Cluster = MAIN_VOLUME,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Show what has happened to all clusters, instances and snapshots.")
+    ] = False,
+) -> None:
     """Show each change of the writer and of the primary region: when, why, and how long clients had none."""
     with ControlClient(control_address(dir, control)) as client:
-        writers = client.writers(cluster)
-        lines = changes_of_primary(client.status(cluster).regions)
+        if everything:
+            lines = [(each.time_s, f"{each.subject}: {each.message}") for each in client.events()]
+        else:
+            lines = _changes_of_writer(client, cluster)
+    for time_s, line in sorted(lines, key=lambda each: each[0]):
+        console.out(f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(time_s))}  {line}")
+
+
+def _changes_of_writer(client: ControlClient, cluster: str) -> list[tuple[float, str]]:
+    writers = client.writers(cluster)
+    lines = changes_of_primary(client.status(cluster).regions)
     for each in reversed(writers):
         took = "not yet" if each.served_at_s is None else f"{each.served_at_s - each.lost_at_s:.1f} s"
         lines.append((each.lost_at_s, f"{each.writer:6} writes  {took:>8}  {each.reason}"))
-    for time_s, line in sorted(lines, key=lambda each: each[0]):
-        console.out(f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(time_s))}  {line}")
+    return lines

@@ -10,6 +10,8 @@
 127.0.0.1   base + 30..36    metrics: 20 above the address           5470..5476
 127.0.0.1   base + 41 on     storage nodes that were added: the next two free ports after all others
 
+127.0.0.2   base + 0         reader endpoint, once more              5440
+
 127.0.0.11  base + 0         db instance db1, whatever its role is   5440
 127.0.0.11  base + 20        gRPC, for the cluster                   5460
 127.0.0.11  base + 40        its metrics                             5480

@@ -43,7 +43,7 @@ def _is_elsewhere(context: typer.Context) -> bool:
     return typed or bool(_unless_dir_is_typed(context, os.environ.get("SIXFOLD_CONTROL")))
 
 
-def _own_name(context: typer.Context, name: str) -> str:
+def own_name(context: typer.Context, name: str) -> str:
     folder = ClusterFolder(Path(context.params.get("dir", DEFAULT_DIR)))
     if name == MAIN_VOLUME or _is_elsewhere(context) or not folder.exists():
         return name
@@ -53,7 +53,7 @@ def _own_name(context: typer.Context, name: str) -> str:
 Cluster = Annotated[
     str,
     typer.Option(
-        metavar="NAME", envvar="SIXFOLD_CLUSTER", callback=_own_name, help="The cluster: `main`, or a clone."
+        metavar="NAME", envvar="SIXFOLD_CLUSTER", callback=own_name, help="The cluster: `main`, or a clone."
     ),
 ]
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from launcher.local_cluster import ClusterFolder
+from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -59,7 +60,8 @@ def wait_until_ready(
 def until_others_serve(folder: ClusterFolder, control: ControlClient) -> None:
     """Wait for the writers of the folder's further clusters. A broken one is named, and stops nothing."""
     give_up_at = time.monotonic() + OTHERS_S_MAX
-    for cluster in sorted({each.cluster for each in folder.load().instances} - {MAIN_VOLUME}):
+    started = (each for each in folder.load().instances if each.wanted is not Wanted.STOPPED)
+    for cluster in sorted({each.cluster for each in started} - {MAIN_VOLUME}):
         while not any(
             each.report.serves and each.report.role == "writer" for each in _instances(control, cluster)
         ):

@@ -6,6 +6,7 @@ import typer
 
 from launcher import pids
 from launcher.local_cluster import ClusterFolder
+from proto.status_pb2 import ClusterStatus
 from sixfold.engines import CLIENTS, bindir_of, login_of
 from sixfold.errors import CommandFailed, OlderCluster
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
@@ -52,7 +53,7 @@ def _server(
 ) -> tuple[EngineName, str, Login]:
     """The address of the cluster's writer, of one of its readers, or of the instance of this name."""
     if control is not None:
-        found = status_of(folder, cluster, control)
+        found = _served(status_of(folder, cluster, control))
         if not found.endpoint:
             raise CommandFailed(f"no cluster called {cluster!r} has a writer; `sixfold clusters` lists them")
         instances, endpoint, engine = list(found.instances), found.endpoint, engine_called(found.engine)
@@ -62,7 +63,7 @@ def _server(
         if not any(pids.find(folder, each.id) for each in spec.processes):
             raise CommandFailed("nothing runs: `sixfold up` starts it")
         try:
-            instances = list(status_of(folder, cluster).instances)
+            instances = list(_served(status_of(folder, cluster)).instances)
         except OlderCluster:
             instances = ask_instances(folder, cluster)
         endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
@@ -81,3 +82,10 @@ def _server(
     if instance not in addresses:
         raise CommandFailed(f"no instance is called {instance!r}; there are {', '.join(addresses)}")
     return engine, addresses[instance], login
+
+
+def _served(found: ClusterStatus) -> ClusterStatus:
+    """Raises CommandFailed if the cluster is stopped or has no instance."""
+    if found.idle:
+        raise CommandFailed(found.trouble)
+    return found

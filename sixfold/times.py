@@ -177,3 +177,7 @@ def _dates(text: str) -> set[date]:
         with suppress(ValueError):
             found.add(datetime.strptime(text, form).date())
     return found
+
+
+def to_second(time_s: float) -> str:
+    return f"{datetime.fromtimestamp(time_s):%Y-%m-%d %H:%M:%S}"

@@ -174,7 +174,7 @@ def up(
     spec = folder.load()
     console.out("Sixfold runs." if started else f"Sixfold runs already, in {folder.path}.")
     for process in spec.processes:
-        if process.wanted is not Wanted.RUNNING:
+        if process.wanted in (Wanted.KILLED, Wanted.PAUSED):
             console.out(f"{process.id} is {process.wanted}: `{command('start', process.id, dir=dir)}`")
     found = status_of(folder)
     for warning in warnings(found):
@@ -283,13 +283,15 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                     _check_restored(folder, found)
                 CLIENTS[spec.engine].preload()  # this takes a moment, in which the other processes start
                 # The database works without the api process. `warnings` says if that does not start.
-                needed = (each for each in found.processes if each.role != "api" or not each.crashes)
+                started = (each for each in found.processes if each.wanted != Wanted.STOPPED)
+                needed = (each for each in started if each.role != "api" or not each.crashes)
                 problems = {each.id: problem_of(folder, each, found) for each in needed}
             for process in spec.processes:
                 if problems.get(process.id) == "" and process.id not in shown:
                     shown.add(process.id)
                     console.out(f"  {process.id:9} {process.az or '-':4} {process.sql or process.address}")
-            if not any(problems.values()) and not (found and follows(found)):  # its primary may be away
+            may_be_silent = found and (found.idle or follows(found))  # a follower's primary may be away
+            if not any(problems.values()) and not may_be_silent:
                 spinner.update("waiting for the first statement")
                 problems = {spec.instances[0].id: _sql_problem(spec)}
             waits_for = [f"{id} {problem}" for id, problem in problems.items() if problem]

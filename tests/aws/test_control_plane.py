@@ -1,11 +1,13 @@
 """proto/clusters.proto against real processes, and the commands for what it makes."""
 
 import asyncio
+import json
 from contextlib import suppress
 
 import pytest
 
 from clients.clusters import CLUSTERS
+from launcher import pids
 from proto import clusters_pb2 as pb
 from runtime.socket_transport import SocketTransport
 from tests.cluster.dialects import ERRORS
@@ -100,3 +102,35 @@ def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cl
     assert plane.keys() == []
     told = plane.ask(pb.GetEventsRequest(), pb.GetEventsReply).event
     assert {it.category for it in told if it.subject == "plane-a"} >= {"creation", "failover", "deletion"}
+
+
+def test_a_stop_and_an_end_outlive_the_control_plane(cluster):
+    plane = Plane(cluster)
+    assert "will be deleted at" in cluster.must("clone", "plane-b", "--ttl", "1 hour")
+    endpoint = plane.find("plane-b").endpoint
+    with cluster.connect(endpoint) as connection:
+        connection.execute("CREATE UNLOGGED TABLE plane_u AS SELECT 8 AS n")  # a crash would empty it
+    cluster.must("stop-cluster", "plane-b")
+    assert pids.search(cluster.folder, "plane-b-db1") is None
+    assert "start-cluster plane-b" in cluster.run("sql", "--cluster", "plane-b", "SELECT 1").stderr
+    plane.ask(pb.MakeClusterRequest(name="plane-c", source="plane-b", ttl_s=7200))
+
+    cluster.kill("control")
+    cluster.start("control")
+    cluster.until(lambda: cluster.status()["control_plane"] == "running")
+    listed = {each["name"]: each for each in json.loads(cluster.must("clusters", "--json"))}
+    assert listed["plane-b"]["stopped"] and pids.search(cluster.folder, "plane-b-db1") is None
+    assert listed["plane-c"]["expires_s"] == listed["plane-b"]["expires_s"]
+    cluster.must("start-cluster", "plane-b")
+    assert plane.value(endpoint, "SELECT n FROM plane_u") == 8
+
+    started = "SELECT pg_postmaster_start_time()"
+    before = plane.value(endpoint, started)
+    plane.ask(pb.ChangeInstanceRequest(name="plane-b-db1", restart=True))
+    cluster.until(lambda: not plane.find("plane-b").instance[0].restarting)
+    assert plane.value(endpoint, started) > before
+    assert len(cluster.must("events", "--cluster", "plane-b").splitlines()) == 1  # no failover
+
+    plane.ask(pb.ChangeClusterRequest(name="plane-b", ttl_s=1))
+    cluster.until(lambda: not plane.find("plane-b") and not plane.find("plane-c"))
+    assert not cluster.folder.data_dir("plane-b-db1").exists()

@@ -1,0 +1,40 @@
+"""`sixfold stop-cluster` and `start-cluster`: one cluster rests, and all others go on."""
+
+import time
+from typing import Annotated
+
+import typer
+
+from launcher.local_cluster import ClusterFolder
+from proto.clusters_pb2 import ChangeClusterRequest
+from sixfold.control_client import ControlClient
+from sixfold.hints import command
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, own_name
+from sixfold.output import console
+from sixfold.ready import wait_until_ready
+
+Name = Annotated[str, typer.Argument(metavar="NAME", callback=own_name, help="`main`, or a further cluster.")]
+
+
+def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
+    """End one cluster's instances cleanly. Its data and addresses stay.
+
+    It stays stopped until `start-cluster`, also after `down` and `up`.
+    """
+    with ControlClient(control_address(dir, control)) as client:
+        client.change_cluster(ChangeClusterRequest(name=name, stopped=True))
+    console.out(f"{name} is stopped; `{command('start-cluster', name, dir=dir, control=control)}` starts it.")
+
+
+def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
+    """Start the instances of a stopped cluster."""
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        client.change_cluster(ChangeClusterRequest(name=name, stopped=False))
+        found = client.status(name)
+        if not found.instances:
+            console.out(f"{found.trouble}.")
+            return
+        for each in found.instances:
+            found = wait_until_ready(ClusterFolder(dir), each.id, client, name)
+    console.out(f"{name} answers at {found.endpoint}, after {time.monotonic() - began_s:.1f} s.")

@@ -1,0 +1,149 @@
+"""The rules for what operators choose: ends, stops, ports, names, memos and events."""
+
+from dataclasses import replace
+
+import pytest
+
+from control_plane.decisions import profiles, rules
+from control_plane.decisions.choosing_writer import Candidate, Sight, decide
+from control_plane.decisions.event_log import EVENTS_KEPT, with_events
+from control_plane.decisions.memos import JSON_LENGTH_MAX, put_memos
+from control_plane.decisions.model import Appointment, Instance, Memo, Origin
+from control_plane.decisions.state import State
+from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.own_machine import endpoints_at
+from volume.errors import InvalidRequest, RecordChanged
+from volume.options import Admin, Options
+from volume.timeline import EMPTY_TIMELINE
+
+MAIN = rules.create_volume(State(), "main", 1)
+OPTIONS = Options(0, (("work_mem", "8MB"),), Admin("boss", "shop", "verifier"))
+
+
+def forked(state, source, name):
+    volume = state.volume(source)
+    return rules.create_fork(state, name, volume, Origin(volume.id, 0, 0, EMPTY_TIMELINE), [])
+
+
+def cloned(state, source, name):
+    network = f"127.0.{len(state.records)}"
+    instance = Instance(f"{name}-db1", "az1", f"{network}.11:5460", f"{network}.11:5440", cluster=name)
+    endpoints = endpoints_at(f"{network}.1:5440", name)
+    return rules.begin_cluster(forked(state, source, name + "+"), name + "+", name, instance, endpoints)
+
+
+def backtracked(state, name):
+    return rules.replace_volume(forked(state, name, "fork+"), name, "fork+", f"{name}~1", 1.0)
+
+
+DEV = cloned(MAIN, "main", "dev")
+
+
+def test_a_cluster_stays_one_without_instances_even_if_an_older_release_made_it():
+    old = rules.change_profile(DEV, "dev", is_cluster=False)
+    state = forked(rules.remove_instance(old, "dev-db1"), "dev", "kept")
+    assert state.is_cluster("dev") and not state.is_cluster("kept")
+    assert "add-reader --cluster dev" in profiles.why_idle(state, "dev")
+
+
+def test_a_copy_with_an_end_ends_no_later_than_its_source():
+    state = cloned(cloned(profiles.set_end(DEV, "dev", 100, 1000), "dev", "branch"), "dev", "stays")
+    state = profiles.set_end(state, "branch", 500, 1000)
+    assert state.profile("branch").expires_s == 1100
+    state = profiles.set_end(state, "dev", 10, 1000)
+    assert [state.profile(each).expires_s for each in ("dev", "branch", "stays")] == [1010, 1010, 0]
+    assert state.profile("dev").is_over(1010) and not state.profile("dev").is_over(1009)
+    with pytest.raises(InvalidRequest, match="first cluster stays"):
+        profiles.set_end(state, "main", 10, 1000)
+
+
+def test_a_backtrack_keeps_what_belongs_to_the_cluster():
+    before = profiles.set_options(profiles.set_end(DEV, "dev", 100, 0), "dev", OPTIONS)
+    before = put_memos(cloned(before, "dev", "child"), [Memo("k", "{}", cluster="dev")])
+    state = backtracked(before, "dev")
+    assert not state.profile("dev~1").is_over(200)
+    assert forked(state, "dev~1", "early").profile("early").options.admin == OPTIONS.admin
+    state = rules.delete_volume(state, "dev~1")
+    assert state.record("dev").number == before.record("dev").number
+    assert (state.profile("dev").expires_s, list(state.memos)) == (100, ["k"])
+    assert (state.source_of("dev"), state.source_of("child")) == ("main", "dev")
+    assert cloned(rules.delete_volume(state, "dev"), "child", "dev").source_of("child") == ""
+
+
+def test_options_get_a_version_only_when_they_change():
+    state = profiles.set_options(DEV, "dev", OPTIONS)
+    assert state.profile("dev").options.version == 1
+    assert profiles.set_options(state, "dev", OPTIONS) is state
+
+
+def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
+    stopped = profiles.set_stopped(DEV, "dev", True)
+    with pytest.raises(InvalidRequest, match="start-cluster dev"):
+        profiles.restart_instance(stopped, "dev-db1")
+    assert not profiles.set_stopped(stopped, "dev", False).profile("dev").runs
+
+
+def test_another_port_moves_endpoints_and_instances():
+    state = profiles.set_port(DEV, "dev", 6000, 5440)
+    assert state.profile("dev").halting
+    assert set(profiles.setup_of(state, "dev").reached_at) == {
+        *("127.0.1.1:6000", "127.0.1.1:6001", "127.0.1.2:6000", "127.0.1.11:6000")
+    }
+
+
+@pytest.mark.parametrize(
+    "name", ["dev-db1", "s7", "az4", "control", "run", "1a", "a.b", "a/b", "a\n", "a" * 64]
+)
+def test_a_name_that_could_collide_is_refused(name):
+    with pytest.raises(InvalidRequest):
+        profiles.check_instance_name(DEV, name)
+
+
+def test_what_was_chosen_for_an_instance_outlives_its_configuration():
+    state = profiles.change_instance(DEV, "dev-db1", tier=7, restarts=2)
+    found = profiles.as_configured(state, replace(DEV.instance("dev-db1"), sql="h:1"))
+    assert (found.tier, found.restarts, found.sql) == (7, 2, "h:1")
+
+
+def test_the_first_instance_after_the_last_one_is_appointed_before_it_answers():
+    history = [Appointment(1, "gone", "the first writer", 0.0)]
+    assert decide(history, [Candidate("new", Sight.UNKNOWN)], 1.0).writer == "new"
+
+
+def test_memos_need_their_version_and_go_with_what_they_describe():
+    wishes = [Memo("c", "1", cluster="dev"), Memo("i", "2", instance="dev-db1"), Memo("free", "3")]
+    state = put_memos(DEV, wishes)
+    with pytest.raises(RecordChanged):
+        put_memos(state, [Memo("free", "4")])
+    for wrong in (
+        Memo("x", "1", cluster="no"),
+        Memo("x", "1", instance="no"),
+        Memo("x", "1" * (JSON_LENGTH_MAX + 1)),
+    ):
+        with pytest.raises(InvalidRequest):
+            put_memos(state, [wrong])
+    assert encode_changes(state, put_memos(state, [Memo("free", "", 1)])) == {"memo/free": None}
+    assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").memos) == ["free"]
+
+
+def test_events_are_read_off_the_changes():
+    def told(old, new):
+        return [(it.kind, it.subject, it.category) for it in with_events(old, new, 5.0).events.values()]
+
+    assert told(MAIN, DEV) == [("cluster", "dev", "creation"), ("instance", "dev-db1", "creation")]
+    assert told(DEV, forked(DEV, "dev", "unfinished+")) == told(DEV, backtracked(DEV, "dev")) == []
+    assert told(DEV, forked(DEV, "dev", "kept")) == [("snapshot", "kept", "creation")]
+    first = rules.appoint(DEV, "dev", Appointment(1, "dev-db1", "the first writer", 0.0))
+    for reason, category in (("dev-db1: no answer", "failover"), ("backtrack to noon", "backtrack")):
+        second = rules.appoint(first, "dev", Appointment(2, "other", reason, 0.0))
+        assert told(first, second) == [("cluster", "dev", category)]
+
+
+def test_the_event_log_is_bounded_and_all_is_stored():
+    state = put_memos(profiles.set_options(DEV, "dev", OPTIONS), [Memo("volume/1", "{}")])
+    for number in range(EVENTS_KEPT + 1):
+        before = state
+        state = with_events(before, profiles.restart_instance(before, "dev-db1"), float(number))
+    assert set(encode_changes(before, state)) == {"instances", "event/1", f"event/{EVENTS_KEPT + 1}"}
+    found = decode(encode_changes(State(), state))
+    assert found == state and list(found.events) == list(range(2, EVENTS_KEPT + 2))
