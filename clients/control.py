@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from clients.service import Service
 from proto import control_pb2 as pb
 from runtime.transport import Transport
-from volume.endpoint import Endpoint, Target
+from volume.endpoint import Endpoint, Target, spread_called
 
 CONTROL: Final = Service(pb.DESCRIPTOR)
 
@@ -31,7 +31,14 @@ async def endpoints_after(
     return Routes(
         reply.version,
         [
-            Endpoint(each.name, each.address, tuple(each.only), tuple(each.besides), each.cluster)
+            Endpoint(
+                each.name,
+                each.address,
+                tuple(each.only),
+                tuple(each.besides),
+                each.cluster,
+                spread_called(each.spread),
+            )
             for each in reply.endpoint
         ],
         [Target(each.instance, each.sql, each.writes, each.serves, each.cluster) for each in reply.target],

@@ -8,7 +8,13 @@ from control_plane.decisions.model import Instance, InstanceReport, SegmentRepor
 from control_plane.decisions.state import State, VolumeRecord
 from control_plane.observer import Observer
 from proto import clusters_pb2 as pb
-from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Target
+from volume.endpoint import (
+    BUILT_IN_ENDPOINTS,
+    READER_ENDPOINT,
+    SAME_PORT_READER_ENDPOINT,
+    WRITER_ENDPOINT,
+    Target,
+)
 from volume.ids import VolumeId
 from volume.options import Options
 from volume.quorum import WRITE_QUORUM
@@ -53,6 +59,13 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         endpoint=addresses.get(WRITER_ENDPOINT, ""),
         reader_endpoint=addresses.get(SAME_PORT_READER_ENDPOINT) or addresses.get(READER_ENDPOINT, ""),
         options=_options(profile.options),
+        custom_endpoint=[
+            pb.CustomEndpoint(
+                name=it.name, address=it.address, only=it.only, besides=it.besides, spread=it.spread
+            )
+            for it in state.endpoints
+            if it.cluster == volume.name and it.name not in BUILT_IN_ENDPOINTS
+        ],
     )
 
 

@@ -36,6 +36,7 @@ def _member(region: Region, seen: Progress, now_s: float, *, follows: bool) -> p
         name=region.name,
         role="follower" if follows else "primary",
         sql=region.sql,
+        control=region.control,
         state=seen.problem or "ok",
         holds_commits=seen.holds_commits,
     )

@@ -30,7 +30,7 @@ from launcher.plan import ProcessFacts, Wanted
 from proto import control_pb2 as pb
 from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
-from volume.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from volume.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, spread_called
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
 from volume.limits import TIER_LAST
@@ -210,7 +210,10 @@ class ControlServer:
             raise InvalidRequest(
                 f"endpoint {wanted.name}: no instance is called {', '.join(sorted(unknown))}"
             )
-        await directory.put(Endpoint(wanted.name, wanted.address, tuple(wanted.only), tuple(wanted.besides)))
+        members = tuple(wanted.only), tuple(wanted.besides)
+        await directory.put(
+            Endpoint(wanted.name, wanted.address, *members, spread=spread_called(wanted.spread))
+        )
 
     async def drain(self, request: pb.DrainRequest) -> pb.DrainReply:
         node = NodeId(request.node)

@@ -23,6 +23,7 @@ from control_plane.decisions.model import Node, NodeId
 from control_plane.decisions.profiles import as_configured, move_to_port
 from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
+from control_plane.endpoint_edge import EndpointEdge
 from control_plane.forks import Forks
 from control_plane.gauges import Gauges
 from control_plane.joined_machines import JoinedMachines
@@ -114,7 +115,9 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     restores = Restores(metadata, agents, observer, restore_keys, clock, dice, clusters.adopt_restored)
     server = await transport.serve(
         config.listen,
-        RestoreEdge(restores).beside(meter_edge.beside(cluster_edge.beside(control.handlers()))),
+        RestoreEdge(restores).beside(
+            meter_edge.beside(cluster_edge.beside(control.handlers(), EndpointEdge(upkeep)))
+        ),
     )
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)

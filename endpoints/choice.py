@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from volume.endpoint import Endpoint, Target
+from volume.endpoint import Endpoint, Spread, Target
 
 
 def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping[str, int]) -> list[Target]:
@@ -11,7 +11,8 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
     While the writer serves, instances that do not serve are left out: such a reader may answer with old data. During a
     failover they come last, because one of them may serve before its next report. A writer group has no failover.
 
-    An endpoint that names its instances leads to the writer only if it names the writer.
+    An endpoint that names its instances leads to the writer only if it names the writer. `spread` may leave the writer
+    out, or let it count as a reader.
     """
     of_cluster = [each for each in targets if each.cluster == endpoint.cluster]
     writers = [each for each in of_cluster if each.writes]
@@ -22,9 +23,17 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
         if (each.serves or fails_over)
         and each.id not in endpoint.besides
         and (not endpoint.only or each.id in endpoint.only)
+        and not (each.writes and endpoint.spread is Spread.READERS)
     ]
+    spares_writer = endpoint.spread is not Spread.ALL
     return sorted(
-        chosen, key=lambda each: (not each.serves, each.writes, connections.get(each.id, 0), each.id)
+        chosen,
+        key=lambda each: (
+            not each.serves,
+            each.writes and spares_writer,
+            connections.get(each.id, 0),
+            each.id,
+        ),
     )
 
 

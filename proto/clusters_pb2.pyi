@@ -173,6 +173,7 @@ class Cluster(_message.Message):
     INSTANCE_FIELD_NUMBER: _builtins.int
     STOPPING_FIELD_NUMBER: _builtins.int
     DELETING_FIELD_NUMBER: _builtins.int
+    CUSTOM_ENDPOINT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -200,6 +201,8 @@ class Cluster(_message.Message):
     def options(self) -> Global___Options: ...
     @_builtins.property
     def instance(self) -> _containers.RepeatedCompositeFieldContainer[Global___Instance]: ...
+    @_builtins.property
+    def custom_endpoint(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustomEndpoint]: ...
     def __init__(
         self,
         *,
@@ -221,10 +224,11 @@ class Cluster(_message.Message):
         instance: _abc.Iterable[Global___Instance] | None = ...,
         stopping: _builtins.bool = ...,
         deleting: _builtins.bool = ...,
+        custom_endpoint: _abc.Iterable[Global___CustomEndpoint] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_s", b"created_s", "deleting", b"deleting", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -641,6 +645,97 @@ class DropInstanceRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DropInstanceRequest: _TypeAlias = DropInstanceRequest  # noqa: Y015
+
+@_typing.final
+class CustomEndpoint(_message.Message):
+    """The fields are those of sixfold.control.Endpoint."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    ONLY_FIELD_NUMBER: _builtins.int
+    BESIDES_FIELD_NUMBER: _builtins.int
+    SPREAD_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    address: _builtins.str
+    """the control plane chooses it: a host of its own, and the cluster's port"""
+    spread: _builtins.str
+    @_builtins.property
+    def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def besides(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        address: _builtins.str = ...,
+        only: _abc.Iterable[_builtins.str] | None = ...,
+        besides: _abc.Iterable[_builtins.str] | None = ...,
+        spread: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "besides", b"besides", "name", b"name", "only", b"only", "spread", b"spread"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CustomEndpoint: _TypeAlias = CustomEndpoint  # noqa: Y015
+
+@_typing.final
+class PutEndpointRequest(_message.Message):
+    """Add an endpoint, or change one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    ENDPOINT_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    @_builtins.property
+    def endpoint(self) -> Global___CustomEndpoint: ...
+    @_builtins.property
+    def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        endpoint: Global___CustomEndpoint | None = ...,
+        record: _abc.Iterable[Global___Record] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "endpoint", b"endpoint", "record", b"record"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutEndpointRequest: _TypeAlias = PutEndpointRequest  # noqa: Y015
+
+@_typing.final
+class DropEndpointRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    name: _builtins.str
+    @_builtins.property
+    def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        name: _builtins.str = ...,
+        record: _abc.Iterable[Global___Record] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "name", b"name", "record", b"record"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DropEndpointRequest: _TypeAlias = DropEndpointRequest  # noqa: Y015
 
 @_typing.final
 class GetRecordsRequest(_message.Message):

@@ -1023,10 +1023,13 @@ class Endpoint(_message.Message):
     ONLY_FIELD_NUMBER: _builtins.int
     BESIDES_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
+    SPREAD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     address: _builtins.str
     cluster: _builtins.str
     """it leads to this cluster's instances only"""
+    spread: _builtins.str
+    """"readers": never to the writer; "all": to the writer like to a reader"""
     @_builtins.property
     def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """if not empty, it leads to these instances only"""
@@ -1043,10 +1046,11 @@ class Endpoint(_message.Message):
         only: _abc.Iterable[_builtins.str] | None = ...,
         besides: _abc.Iterable[_builtins.str] | None = ...,
         cluster: _builtins.str = ...,
+        spread: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "besides", b"besides", "cluster", b"cluster", "name", b"name", "only", b"only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "besides", b"besides", "cluster", b"cluster", "name", b"name", "only", b"only", "spread", b"spread"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -426,6 +426,7 @@ class RegionStatus(_message.Message):
     LAG_S_FIELD_NUMBER: _builtins.int
     LAG_BYTES_FIELD_NUMBER: _builtins.int
     HOLDS_COMMITS_FIELD_NUMBER: _builtins.int
+    CONTROL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     role: _builtins.str
     """"primary" or "follower" """
@@ -435,6 +436,8 @@ class RegionStatus(_message.Message):
     lag_s: _builtins.float
     lag_bytes: _builtins.int
     holds_commits: _builtins.bool
+    control: _builtins.str
+    """where other regions reach its control plane"""
     def __init__(
         self,
         *,
@@ -445,10 +448,11 @@ class RegionStatus(_message.Message):
         lag_s: _builtins.float | None = ...,
         lag_bytes: _builtins.int | None = ...,
         holds_commits: _builtins.bool = ...,
+        control: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "holds_commits", b"holds_commits", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "name", b"name", "role", b"role", "sql", b"sql", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "control", b"control", "holds_commits", b"holds_commits", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "name", b"name", "role", b"role", "sql", b"sql", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_bytes: _TypeAlias = _typing.Literal["lag_bytes"]  # noqa: Y015
     _WhichOneofArgType__lag_bytes: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes"]  # noqa: Y015

@@ -16,6 +16,7 @@
 127.0.0.11  base + 20        gRPC, for the cluster                   5460
 127.0.0.11  base + 40        its metrics                             5480
 127.0.0.12                   db2 likewise, and so on
+127.0.0.200 base + 0         the first custom endpoint of the API    5440
 
 127.0.n.1, 127.0.n.11 ...    the n-th clone: its writer and its instances, on the same ports
 """

@@ -1,8 +1,10 @@
 """An endpoint and the instances that it may lead to. The control plane tells them to the endpoints' process."""
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final
 
+from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 READER_ENDPOINT: Final = "reader"
@@ -12,8 +14,26 @@ SAME_PORT_READER_ENDPOINT: Final = "~reader"
 WRITER_ENDPOINT: Final = "~writer"
 """The name of the cluster endpoint. The writer listens there itself. Only a writer group needs a relay there."""
 
+BUILT_IN_ENDPOINTS: Final = (WRITER_ENDPOINT, READER_ENDPOINT, SAME_PORT_READER_ENDPOINT)
+CUSTOM_ENDPOINTS_MAX: Final = 8
+
 PRIMARY_REGION: Final = "~primary"
 """In a following region the cluster endpoint is a relay. It leads to a cluster of this name."""
+
+
+class Spread(StrEnum):
+    """Which of its instances get an endpoint's connections."""
+
+    READERS_FIRST = ""
+    READERS = "readers"
+    ALL = "all"
+
+
+def spread_called(name: str) -> Spread:
+    try:
+        return Spread(name)
+    except ValueError:
+        raise InvalidRequest(f"an endpoint cannot spread its connections over {name[:80]!r}") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +48,7 @@ class Endpoint:
     """The endpoint never leads to these instances."""
     cluster: str = MAIN_VOLUME
     """The endpoint leads to this cluster's instances only."""
+    spread: Spread = Spread.READERS_FIRST
 
 
 @dataclass(frozen=True, slots=True)

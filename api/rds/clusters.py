@@ -8,9 +8,11 @@ from api.plane import Plane
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, fetch_programs
 from api.rds.estate import Estate, look
+from api.rds.global_clusters import HOW_TO_ADD_REGIONS
 from api.rds.listing import filtered, paged
 from api.rds.model import to_remember
 from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
+from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import with_tags
 from api.records import Fields, Kept, put_records
@@ -26,7 +28,8 @@ _FILTERS: Final = {
 }
 _RANGES: Final = {"BackupRetentionPeriod": (1, 35), "BacktrackWindow": (0, 259_200), "Port": (1150, 65_535)}
 _NOT_OFFERED: Final = {
-    "ReplicationSourceIdentifier": "use a global cluster",
+    "ReplicationSourceIdentifier": HOW_TO_ADD_REGIONS,
+    "GlobalClusterIdentifier": HOW_TO_ADD_REGIONS,
     "DBClusterInstanceClass": "add instances with CreateDBInstance",
     "WithExpressConfiguration": "add instances with CreateDBInstance",
 }
@@ -40,9 +43,11 @@ async def create_db_cluster(plane: Plane, given: Fields) -> Fields:
     return await cluster_answer(plane, request.name)
 
 
-def new_cluster(estate: Estate, given: Fields, source: pb.Cluster | None) -> pb.MakeClusterRequest:
+def new_cluster(
+    estate: Estate, given: Fields, source: pb.Cluster | None, name: str = ""
+) -> pb.MakeClusterRequest:
     """The request for an empty cluster, or for a copy of a cluster or snapshot. A copy keeps its master user."""
-    name = new_name(given["DBClusterIdentifier"])
+    name = name or new_name(given["DBClusterIdentifier"])
     estate.check_free(name)
     engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
     if source is not None and engine != source.engine:
@@ -161,7 +166,7 @@ async def delete_db_cluster(plane: Plane, given: Fields) -> Fields:
             "InvalidParameterCombination", "give either FinalDBSnapshotIdentifier or SkipFinalSnapshot"
         )
     if given.get("FinalDBSnapshotIdentifier"):
-        raise invalid("there are no final snapshots yet")
+        await make_final_snapshot(plane, estate, cluster, given["FinalDBSnapshotIdentifier"])
     await plane.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
     return {"DBCluster": fields | {"Status": "deleting"}}
 

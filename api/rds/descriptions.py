@@ -81,6 +81,7 @@ def cluster_fields(estate: Estate, cluster: pb.Cluster) -> Fields:
         "ClusterCreateTime": cluster.created_s or None,
         "Endpoint": host,
         "ReaderEndpoint": host_and_port(cluster.reader_endpoint)[0] if cluster.reader_endpoint else None,
+        "CustomEndpoints": [host_and_port(each.address)[0] for each in cluster.custom_endpoint],
         "Port": port,
         "MultiAZ": len({each.az for each in cluster.instance}) > 1,
         "MasterUsername": admin.user or Login().user,

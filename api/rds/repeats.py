@@ -30,7 +30,13 @@ async def made_before(plane: Plane, call: str, operations: Mapping[str, Operatio
     """The descriptions of what an earlier try of this call has made; empty if it has made nothing."""
     answer: Fields = {}
     for key, record in (await get_records(plane, "arn:aws:rds:")).items():
-        if record.fields.get(MADE_BY) == call and (found := kind_and_name(key))[0] in _SHAPES:
+        if record.fields.get(MADE_BY) != call:
+            continue
+        if (found := kind_and_name(key))[0] == "branch":
+            answer["Branch"] = (await operations["DescribeBranches"](plane, {"BranchName": key}))["Branches"][
+                0
+            ]
+        elif found[0] in _SHAPES:
             shape, ending = _SHAPES[found[0]]
             for each in (await operations[f"Describe{shape}s"](plane, {shape + ending: found[1]}))[
                 f"{shape}s"

@@ -74,6 +74,7 @@ PROTO_EDGES: Final = {
     "volume_client/control_client.py",
     "control_plane/server.py",
     "control_plane/volume_edge.py",
+    "control_plane/endpoint_edge.py",
     "control_plane/cluster_edge.py",
     "control_plane/cluster_report.py",
     "control_plane/agents.py",

@@ -1,0 +1,93 @@
+"""Takes a cluster back in time. Each backtrack leaves a volume behind, and these volumes are the list of backtracks."""
+
+import time
+from contextlib import suppress
+from typing import Final
+
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.estate import look
+from api.rds.failover import check_runs, wait_for_writer
+from api.rds.listing import filtered, paged
+from api.rds.moments import in_words, microseconds, too_early
+from api.records import Fields, Kept, get_records, put_records
+from proto import clusters_pb2 as pb
+from proto import control_pb2
+from volume.errors import InvalidRequest, LsnCollected, RecordChanged
+
+_FILTERS: Final = {"db-cluster-backtrack-id": "BacktrackIdentifier", "db-cluster-backtrack-status": "Status"}
+
+
+async def backtrack_db_cluster(plane: Plane, given: Fields) -> Fields:
+    cluster = (await look(plane)).cluster(given["DBClusterIdentifier"])
+    check_runs(cluster)
+    if given["BacktrackTo"] > time.time():
+        raise invalid(f"BacktrackTo has not come yet: it is {in_words(time.time())} now")
+    times_s = [given["BacktrackTo"]]
+    if given.get("UseEarliestTimeOnPointInTimeUnavailable") and cluster.readable_since_s:
+        times_s.append(min(cluster.readable_since_s, time.time()))
+    done = await _go_back(plane, cluster, times_s)
+    await wait_for_writer(plane, cluster.name, done.term)
+    found, landed = (
+        await _backtracks(plane, cluster),
+        {"BacktrackTo": done.landed.time_us / 1e6 or times_s[0]},
+    )
+    listed = {_key(cluster, each["BacktrackedFrom"]) for each in found}
+    old = [each for each in (await get_records(plane, _key(cluster))).values() if each.key not in listed]
+    new = Kept(_key(cluster, done.left_s), landed, cluster.name)
+    with suppress(RecordChanged):  # otherwise the backtrack would be repeated
+        await put_records(plane, new.saved(), *(each.removed() for each in old))
+    status = found[-1]["Status"] if found else "completed"
+    return _fields(cluster, done.left_s, status) | landed
+
+
+async def describe_db_cluster_backtracks(plane: Plane, given: Fields) -> Fields:
+    found = await _backtracks(plane, (await look(plane)).cluster(given["DBClusterIdentifier"]))
+    if id := given.get("BacktrackIdentifier"):
+        found = [each for each in found if each["BacktrackIdentifier"] == id.lower()]
+        if not found:
+            raise ApiError("DBClusterBacktrackNotFoundFault", f"Backtrack {id} not found.")
+    return paged(given, "DBClusterBacktracks", filtered(given, found, _FILTERS), "BacktrackIdentifier")
+
+
+async def _go_back(plane: Plane, cluster: pb.Cluster, times_s: list[float]) -> control_pb2.BacktrackReply:
+    """To the first of these times that the history has."""
+    for time_s in times_s:
+        request = control_pb2.BacktrackRequest(cluster=cluster.name, time_us=microseconds(time_s))
+        try:
+            return await plane.ask(request, control_pb2.BacktrackReply)
+        except LsnCollected:
+            continue
+        except InvalidRequest as error:
+            raise ApiError("InvalidDBClusterStateFault", str(error)) from error
+    raise too_early("InvalidParameterValue", cluster)
+
+
+async def _backtracks(plane: Plane, cluster: pb.Cluster) -> list[Fields]:
+    """The oldest first."""
+    volumes = (await plane.ask(control_pb2.GetClustersRequest(), control_pb2.GetClustersReply)).cluster
+    request = control_pb2.GetWritersRequest(cluster=cluster.name)
+    writers = (await plane.ask(request, control_pb2.GetWritersReply)).writer
+    records = await get_records(plane, _key(cluster))
+    times_s = sorted(each.past_until_s for each in volumes if each.past_of == cluster.name)
+    serves = any(each.served_at_s for each in writers[:1])
+    return [
+        _fields(cluster, left_s, "completed" if serves or left_s < times_s[-1] else "applying")
+        | records.get(_key(cluster, left_s), Kept("")).fields
+        for left_s in times_s
+    ]
+
+
+def _key(cluster: pb.Cluster, left_s: int | None = None) -> str:
+    """Of the record that says where a backtrack has led. Without a time, the prefix of all such keys."""
+    return f"backtrack:{cluster.name}:{left_s or ''}"
+
+
+def _fields(cluster: pb.Cluster, left_s: int, status: str) -> Fields:
+    return {
+        "DBClusterIdentifier": cluster.name,
+        "BacktrackIdentifier": f"backtrack-{left_s}",
+        "BacktrackedFrom": left_s,
+        "BacktrackRequestCreationTime": left_s,
+        "Status": status,
+    }

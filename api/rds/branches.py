@@ -1,0 +1,190 @@
+"""Branches: clones with a writer and an end. The control plane deletes them then, so the api process needs no timer.
+
+The branch NAME of the cluster ROOT is the cluster ROOT.NAME. A clone of `sixfold clone --ttl` is a branch, too.
+"""
+
+import hashlib
+import re
+import time
+from typing import Final
+
+from api.arns import arn, name_in
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.clusters import new_cluster
+from api.rds.descriptions import cluster_fields
+from api.rds.estate import Estate, look
+from api.rds.listing import filtered, paged
+from api.rds.tags import with_tags
+from api.records import Fields, Kept
+from proto import clusters_pb2 as pb
+from proto import control_pb2
+
+_TTL_S: Final = 24 * 3600
+_TTL_S_MAX: Final = 90 * 24 * 3600
+_NAME_MAX: Final = 63
+_FILTERS: Final = {"root-db-cluster-identifier": "Root", "source-branch": "SourceBranch", "status": "Status"}
+_OF_THE_CLUSTER: Final = (
+    *("DBClusterParameterGroup", "DBSubnetGroup", "Endpoint", "Port", "Engine", "EngineVersion"),
+    *("HttpEndpointEnabled", "IAMDatabaseAuthenticationEnabled", "VpcSecurityGroups"),
+)
+
+
+async def create_branch(plane: Plane, given: Fields) -> Fields:
+    estate, name = await look(plane), given["BranchName"]
+    root = estate.cluster(given["SourceDBClusterIdentifier"])
+    _check_new(estate, root, name)
+    source, ttl_s = _source_and_ttl(estate, root, given)
+    request = new_cluster(estate, _inherited(estate, source), source, _cluster_name(root.name, name))
+    fields = {
+        "BranchName": name,
+        "Root": root.name,
+        "SourceArn": arn("cluster" if source is root else "branch", source.name),
+        "TtlSeconds": ttl_s,
+        "ScalingConfiguration": given.get("ScalingConfiguration"),
+        "TagList": with_tags([], given.get("Tags", [])),
+    }
+    request.record.append(Kept(arn("branch", request.name), fields, request.name).saved())
+    request.ttl_s, request.with_writer = ttl_s, True
+    await plane.ask(request, pb.MakeClusterReply)
+    return {"Branch": _find(await look(plane), root.name, name)}
+
+
+async def describe_branches(plane: Plane, given: Fields) -> Fields:
+    """A missing branch gives an empty list: botocore's waiter `branch_deleted` does not know the code BranchNotFound."""
+    estate, root = await look(plane), name_in(given.get("DBClusterIdentifier", ""))
+    if name := given.get("BranchName"):
+        if not root and not name.startswith("arn:"):
+            raise ApiError(
+                "InvalidParameterCombination", "give the branch's ARN, or also DBClusterIdentifier"
+            )
+        found = _matching(estate, root, name)
+    else:
+        found = [each for each in _branches(estate) if root in ("", each["Root"])]
+    if root and not name and not found:
+        estate.cluster(root)
+    names = {name_in(each["BranchArn"]): each["BranchName"] for each in _branches(estate)}
+    for each in given.get("Filters", []):
+        if each["Name"] == "source-branch":
+            each["Values"] = [names.get(name_in(value), value) for value in each["Values"]]
+    found = [each | {"SourceBranch": names.get(name_in(each["SourceArn"]), "")} for each in found]
+    return paged(given, "Branches", filtered(given, found, _FILTERS), "BranchArn")
+
+
+async def delete_branch(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    branch = _find(estate, name_in(given["DBClusterIdentifier"]), given["BranchName"])
+    if children := [
+        each["BranchName"] for each in _branches(estate) if each["SourceArn"] == branch["BranchArn"]
+    ]:
+        raise ApiError(
+            "InvalidBranchState", f"delete the branches of this branch first: {', '.join(children)}"
+        )
+    cluster = estate.cluster(branch["BranchArn"])
+    if cluster_fields(estate, cluster).get("DeletionProtection"):
+        raise ApiError(
+            "InvalidBranchState", f"{cluster.name} is protected: disable deletion protection first"
+        )
+    await plane.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
+    return {"Branch": branch | {"Status": "deleting"}}
+
+
+def _check_new(estate: Estate, root: pb.Cluster, name: str) -> None:
+    if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", name):
+        raise invalid(
+            f"{name!r} is no name of a branch: use up to 63 letters, digits and hyphens, a letter first"
+        )
+    for each in _branches(estate):
+        if each["BranchArn"] == arn("branch", root.name):
+            raise ApiError(
+                "InvalidBranchSource",
+                f"{root.name} is a branch: give it as SourceBranchName of {each['Root']}",
+            )
+        if (each["Root"], each["BranchName"].lower()) == (root.name, name.lower()):
+            raise ApiError("BranchAlreadyExists", f"{root.name} has a branch {each['BranchName']} already")
+    estate.check_free(_cluster_name(root.name, name), "BranchAlreadyExists")
+
+
+def _source_and_ttl(estate: Estate, root: pb.Cluster, given: Fields) -> tuple[pb.Cluster, int]:
+    if "SourceBranchName" not in given:
+        if not 1 <= (ttl_s := given.get("TtlSeconds", _TTL_S)) <= _TTL_S_MAX:
+            raise invalid(f"TtlSeconds must be from 1 to {_TTL_S_MAX}, which is 90 days")
+        return root, ttl_s
+    if "TtlSeconds" in given:
+        raise ApiError(
+            "InvalidParameterCombination", "a branch of a branch ends with it: leave out TtlSeconds"
+        )
+    source = estate.cluster(_find(estate, root.name, given["SourceBranchName"])["BranchArn"])
+    return source, max(1, int(source.expires_s - time.time())) if source.expires_s else _TTL_S
+
+
+def _inherited(estate: Estate, source: pb.Cluster) -> Fields:
+    """The parameters of a restore that make a copy with the settings of its source."""
+    found = cluster_fields(estate, source)
+    given = {
+        "DBClusterParameterGroupName": found.get("DBClusterParameterGroup"),
+        "DBSubnetGroupName": found.get("DBSubnetGroup"),
+        "EnableHttpEndpoint": found.get("HttpEndpointEnabled"),
+        "EnableIAMDatabaseAuthentication": found.get("IAMDatabaseAuthenticationEnabled"),
+    }
+    return {key: value for key, value in given.items() if value is not None}
+
+
+def _cluster_name(root: str, branch: str) -> str:
+    """A name that is too long for a cluster ends with a hash instead."""
+    name = f"{root}.{branch.lower()}"
+    if len(name) <= _NAME_MAX:
+        return name
+    return f"{name[: _NAME_MAX - 9]}.{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+
+
+def _find(estate: Estate, root: str, identifier: str) -> Fields:
+    if not (found := _matching(estate, root, identifier)):
+        raise ApiError("BranchNotFound", f"Branch {identifier} not found.")
+    return found[0]
+
+
+def _matching(estate: Estate, root: str, identifier: str) -> list[Fields]:
+    """A branch outlives its root, so the root need not exist. An empty `root` stands for any."""
+    key = "BranchArn" if identifier.startswith("arn:") else "BranchName"
+    return [
+        each
+        for each in _branches(estate)
+        if root in ("", each["Root"]) and name_in(each[key]) == name_in(identifier)
+    ]
+
+
+def _branches(estate: Estate) -> list[Fields]:
+    found: dict[str, Fields] = {}
+    for each in sorted(estate.clusters.values(), key=lambda it: it.created_s):
+        own = estate.record("branch", each.name).fields
+        if "Root" in own or (each.expires_s and each.source in estate.clusters):
+            parent = found.get(each.source)
+            usual = {
+                "BranchName": each.name,
+                "Root": parent["Root"] if parent else each.source,
+                "SourceArn": arn("branch" if parent else "cluster", each.source),
+                "TtlSeconds": round(each.expires_s - each.created_s),
+                "TagList": [],
+            }
+            found[each.name] = _fields(estate, each, usual | own)
+    return list(found.values())
+
+
+def _fields(estate: Estate, cluster: pb.Cluster, own: Fields) -> Fields:
+    described = cluster_fields(estate, cluster)
+    has_served = any(each.has_served for each in cluster.instance)
+    has_failed = any(each.failure for each in cluster.instance)
+    return (
+        {key: described.get(key) for key in _OF_THE_CLUSTER}
+        | own
+        | {
+            "BranchArn": arn("branch", cluster.name),
+            "RootArn": arn("cluster", own["Root"]),
+            "BranchResourceId": f"branch-{cluster.number}",
+            "BranchCreateTime": cluster.created_s,
+            "BranchExpiryTime": cluster.expires_s or None,
+            "InternetAccessGatewayEnabled": False,
+            "Status": "available" if has_served else "failed" if has_failed else "creating",
+        }
+    )

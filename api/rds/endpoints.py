@@ -1,0 +1,139 @@
+"""The endpoints of clusters. A custom one has a host of its own, and the port of its cluster."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from api.arns import arn, name_in, new_name
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.estate import Estate, look
+from api.rds.listing import filtered, paged
+from api.rds.tags import with_tags
+from api.records import Fields, Kept
+from proto import clusters_pb2 as pb
+from runtime.addresses import host_and_port
+from volume.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, Spread
+
+_KIND: Final = "cluster-endpoint"
+_SPREADS: Final = {"READER": Spread.READERS, "ANY": Spread.ALL}
+_FILTERS: Final = {
+    "db-cluster-endpoint-type": "EndpointType",
+    "db-cluster-endpoint-custom-type": "CustomEndpointType",
+    "db-cluster-endpoint-id": "DBClusterEndpointIdentifier",
+    "db-cluster-endpoint-status": "Status",
+}
+
+
+async def create_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
+    estate, name = await look(plane), new_name(given["DBClusterEndpointIdentifier"])
+    cluster = estate.cluster(given["DBClusterIdentifier"])
+    if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(estate)):
+        raise ApiError("DBClusterEndpointAlreadyExistsFault", f"an endpoint is called {name} already")
+    if len(cluster.custom_endpoint) >= CUSTOM_ENDPOINTS_MAX:
+        raise ApiError(
+            "DBClusterEndpointQuotaExceededFault",
+            f"a cluster has up to {CUSTOM_ENDPOINTS_MAX} custom endpoints",
+        )
+    record = Kept(arn(_KIND, name), {"TagList": with_tags([], given.get("Tags", []))}, cluster.name)
+    stale = estate.record(_KIND, name).removed()  # the command line removes an endpoint without its record
+    return await _put(
+        plane, cluster, _changed(estate, cluster, pb.CustomEndpoint(name=name), given), stale, record.saved()
+    )
+
+
+async def modify_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    cluster, endpoint = _find(estate, given["DBClusterEndpointIdentifier"])
+    return await _put(plane, cluster, _changed(estate, cluster, endpoint, given))
+
+
+async def delete_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    cluster, endpoint = _find(estate, given["DBClusterEndpointIdentifier"])
+    records = [estate.record(_KIND, endpoint.name).removed()]
+    await plane.ask(
+        pb.DropEndpointRequest(cluster=cluster.name, name=endpoint.name, record=records), pb.ChangeReply
+    )
+    return _fields(cluster, endpoint) | {"Status": "deleting"}
+
+
+async def describe_db_cluster_endpoints(plane: Plane, given: Fields) -> Fields:
+    """As in AWS, a name without a match gives an empty list."""
+    estate = await look(plane)
+    found = [
+        *(fields for each in estate.clusters.values() for fields in _built_in(each)),
+        *(_fields(cluster, each) for cluster, each in _custom(estate)),
+    ]
+    for key in ("DBClusterIdentifier", "DBClusterEndpointIdentifier"):
+        if given.get(key):
+            found = [each for each in found if each.get(key, "").lower() == name_in(given[key])]
+    return paged(given, "DBClusterEndpoints", filtered(given, found, _FILTERS), _order)
+
+
+def _changed(estate: Estate, cluster: pb.Cluster, old: pb.CustomEndpoint, given: Fields) -> pb.CustomEndpoint:
+    """A list of members replaces both old lists, because an endpoint has only one of them."""
+    if (kind := given.get("EndpointType", "").upper()) not in _SPREADS and "EndpointType" in given:
+        raise invalid("EndpointType must be READER or ANY")
+    new = pb.CustomEndpoint(name=old.name, spread=_SPREADS.get(kind, old.spread))
+    only, besides = (given.get(key) for key in ("StaticMembers", "ExcludedMembers"))
+    if only and besides:
+        raise ApiError("InvalidParameterCombination", "give either StaticMembers or ExcludedMembers")
+    new.only.extend(old.only if only is None and not besides else _members(estate, cluster, only or []))
+    new.besides.extend(
+        old.besides if besides is None and not only else _members(estate, cluster, besides or [])
+    )
+    return new
+
+
+def _members(estate: Estate, cluster: pb.Cluster, identifiers: list[str]) -> Iterator[str]:
+    for owner, instance in map(estate.instance, identifiers):
+        if owner.name != cluster.name:
+            raise invalid(f"{instance.name} is an instance of {owner.name}, not of {cluster.name}")
+        yield instance.name
+
+
+async def _put(plane: Plane, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record) -> Fields:
+    await plane.ask(
+        pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records), pb.ChangeReply
+    )
+    return _fields(*_find(await look(plane), endpoint.name))
+
+
+def _custom(estate: Estate) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
+    return [(cluster, each) for cluster in estate.clusters.values() for each in cluster.custom_endpoint]
+
+
+def _find(estate: Estate, identifier: str) -> tuple[pb.Cluster, pb.CustomEndpoint]:
+    for cluster, each in _custom(estate):
+        if each.name.lower() == name_in(identifier):
+            return cluster, each
+    raise ApiError("DBClusterEndpointNotFoundFault", f"DBClusterEndpoint {identifier} not found.")
+
+
+def _order(fields: Fields) -> str:
+    return " ".join(fields.get(key, "") for key in ("DBClusterIdentifier", "EndpointType", "Endpoint"))
+
+
+def _built_in(cluster: pb.Cluster) -> list[Fields]:
+    addresses = {"WRITER": cluster.endpoint, "READER": cluster.reader_endpoint}
+    return [_common(cluster, kind, address) for kind, address in addresses.items() if address]
+
+
+def _common(cluster: pb.Cluster, kind: str, address: str) -> Fields:
+    return {
+        "DBClusterIdentifier": cluster.name,
+        "Endpoint": host_and_port(address)[0],
+        "EndpointType": kind,
+        "Status": "available",
+    }
+
+
+def _fields(cluster: pb.Cluster, endpoint: pb.CustomEndpoint) -> Fields:
+    return _common(cluster, "CUSTOM", endpoint.address) | {
+        "DBClusterEndpointIdentifier": endpoint.name,
+        "DBClusterEndpointResourceIdentifier": f"cluster-endpoint-{cluster.number}-{endpoint.name}",
+        "DBClusterEndpointArn": arn(_KIND, endpoint.name),
+        "CustomEndpointType": "READER" if endpoint.spread == Spread.READERS else "ANY",
+        "StaticMembers": list(endpoint.only),
+        "ExcludedMembers": list(endpoint.besides),
+    }

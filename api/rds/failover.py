@@ -1,0 +1,86 @@
+"""Operations that interrupt a cluster's clients: failover, stop and start."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from api.errors import ApiError
+from api.plane import Plane
+from api.rds.descriptions import cluster_answer
+from api.rds.estate import look
+from api.records import Fields
+from proto import clusters_pb2 as pb
+from proto import control_pb2
+from volume.errors import InvalidRequest, VolumeBusy
+
+_STATE: Final = "InvalidDBClusterStateFault"
+_SERVES_S_MAX: Final = 20.0
+"""With the time for the request itself, this stays below the 60 s after which AWS's clients send a request again."""
+
+_STOP_S_MAX: Final = 55.0
+_LOOK_S: Final = 0.1
+
+
+async def failover_db_cluster(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    cluster, to = estate.cluster(given["DBClusterIdentifier"]), ""
+    check_runs(cluster)
+    if given.get("TargetDBInstanceIdentifier"):
+        owner, target = estate.instance(given["TargetDBInstanceIdentifier"])
+        if owner.name != cluster.name or target.writes:
+            raise ApiError("InvalidDBInstanceState", f"{target.name} is no reader of {cluster.name}")
+        to = target.name
+    elif len(cluster.instance) < 2:
+        raise ApiError(
+            _STATE, f"{cluster.name} has no reader that could take over; CreateDBInstance adds one"
+        )
+    try:
+        request = control_pb2.FailoverRequest(cluster=cluster.name, to=to)
+        reply = await plane.ask(request, control_pb2.FailoverReply)
+    except (InvalidRequest, VolumeBusy) as error:
+        raise ApiError(_STATE, str(error)) from error
+    await wait_for_writer(plane, cluster.name, reply.term)
+    return await cluster_answer(plane, cluster.name)
+
+
+async def stop_db_cluster(plane: Plane, given: Fields) -> Fields:
+    return await _set_stopped(plane, given, stopped=True)
+
+
+async def start_db_cluster(plane: Plane, given: Fields) -> Fields:
+    return await _set_stopped(plane, given, stopped=False)
+
+
+async def _set_stopped(plane: Plane, given: Fields, *, stopped: bool) -> Fields:
+    cluster = (await look(plane)).cluster(given["DBClusterIdentifier"])
+    if cluster.stopped == stopped:
+        raise ApiError(_STATE, f"{cluster.name} is {'stopped already' if stopped else 'not stopped'}")
+    try:
+        await plane.ask(
+            pb.ChangeClusterRequest(name=cluster.name, stopped=stopped), pb.ChangeReply, _STOP_S_MAX
+        )
+    except InvalidRequest as error:
+        raise ApiError(_STATE, str(error)) from error
+    return await cluster_answer(plane, cluster.name)
+
+
+def check_runs(cluster: pb.Cluster) -> None:
+    if cluster.stopped:
+        raise ApiError(_STATE, f"{cluster.name} is stopped; StartDBCluster starts it")
+    if not cluster.instance:
+        raise ApiError(_STATE, f"{cluster.name} has no instance; CreateDBInstance adds one")
+
+
+async def wait_for_writer(plane: Plane, cluster: str, term: int) -> None:
+    """Return once the writer of this term, or a later one, answers clients; or after a while, for the change is made.
+
+    No status can tell a client to wait instead: Terraform gives up on a cluster that says "failing-over".
+    """
+    request = control_pb2.GetWritersRequest(cluster=cluster)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_SERVES_S_MAX):
+            while True:
+                writers = (await plane.ask(request, control_pb2.GetWritersReply)).writer
+                if any(each.term >= term and each.served_at_s for each in writers):
+                    return
+                await asyncio.sleep(_LOOK_S)

@@ -1,0 +1,211 @@
+"""The regions of the first cluster, as a global cluster. The regions are real; the name is a record of this region."""
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from api.arns import ACCOUNT, arn, name_in, new_name
+from api.errors import ApiError
+from api.plane import Plane
+from api.rds.descriptions import cluster_fields
+from api.rds.estate import Estate, look
+from api.rds.listing import paged
+from api.rds.regions import fail_over, regions_of, remove_follower, switch_over
+from api.rds.tags import with_tags
+from api.records import Fields, Kept, put_records
+from proto import regions_pb2 as pb
+from runtime.aws_signature import REGION
+from volume.errors import InvalidRequest, VolumeBusy
+from volume.ids import MAIN_VOLUME
+
+HOW_TO_ADD_REGIONS: Final = (
+    f"only the cluster {MAIN_VOLUME} can have regions: give it as SourceDBClusterIdentifier of CreateGlobalCluster,"
+    " and start each secondary with `sixfold follow` (docs/regions.md)"
+)
+
+_KIND: Final = "global-cluster"
+_STATE: Final = "InvalidGlobalClusterStateFault"
+_OF_THE_CLUSTER: Final = (
+    "Engine",
+    "EngineVersion",
+    "DatabaseName",
+    "StorageEncrypted",
+    "EngineLifecycleSupport",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Global:
+    """The one global cluster that a region can have."""
+
+    estate: Estate
+    record: Kept
+    regions: pb.GlobalStatus
+
+    @property
+    def name(self) -> str:
+        return name_in(self.record.key)
+
+    @property
+    def exists(self) -> bool:
+        return bool(self.record.version or self.regions.members)
+
+    @property
+    def members(self) -> dict[str, pb.RegionStatus]:
+        """By ARN. Without other regions, the first cluster is a member until it is removed."""
+        if not self.regions.members and self.record.fields.get("HasSource"):
+            return {arn("cluster", MAIN_VOLUME): pb.RegionStatus(role="primary", state="ok")}
+        return {self._arn_of(each.name): each for each in self.regions.members}
+
+    def _arn_of(self, region: str) -> str:
+        """This region's ARNs always name REGION, so another region of that name needs another cluster name."""
+        if region == self.regions.own:
+            return arn("cluster", MAIN_VOLUME)
+        return f"arn:aws:rds:{region}:{ACCOUNT}:cluster:{MAIN_VOLUME}{'-peer' if region == REGION else ''}"
+
+    def member(self, identifier: str) -> pb.RegionStatus:
+        """By its ARN or the name of its region. The name of the first cluster stands for this region."""
+        for key, each in self.members.items():
+            if identifier.lower() in (key, each.name) or arn("cluster", identifier.lower()) == key:
+                return each
+        known = ", ".join(self.members) or "none"
+        raise ApiError(  # Terraform looks for these words
+            "InvalidParameterValue",
+            f"{identifier} is not found in global cluster {self.name}; its members: {known}",
+        )
+
+
+async def create_global_cluster(plane: Plane, given: Fields) -> Fields:
+    found, name = await _look(plane), new_name(given["GlobalClusterIdentifier"])
+    if found.record.version and found.name == name:
+        raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster is called {name} already")
+    source = given.get("SourceDBClusterIdentifier")
+    if not source or found.estate.cluster(source).name != MAIN_VOLUME:
+        raise ApiError("InvalidParameterCombination", HOW_TO_ADD_REGIONS)
+    if found.record.version:
+        raise ApiError(
+            "GlobalClusterQuotaExceededFault", f"there can be one global cluster, and {found.name} exists"
+        )
+    fields = {key: given[key] for key in ("DeletionProtection", "EngineLifecycleSupport") if key in given}
+    record = Kept(
+        arn(_KIND, name), fields | {"HasSource": True, "TagList": with_tags([], given.get("Tags", []))}
+    )
+    return await _save(plane, found, record)
+
+
+async def describe_global_clusters(plane: Plane, given: Fields) -> Fields:
+    """Filters are ignored, as AWS does: Terraform sends one that AWS does not have."""
+    found = await (_named(plane, given) if given.get("GlobalClusterIdentifier") else _look(plane))
+    return paged(given, "GlobalClusters", [_fields(found)] if found.exists else [], "GlobalClusterIdentifier")
+
+
+async def modify_global_cluster(plane: Plane, given: Fields) -> Fields:
+    found = await _named(plane, given)
+    if given.get("EngineVersion") not in (None, version := _fields(found)["EngineVersion"]):
+        raise ApiError("InvalidParameterCombination", f"the version stays {version}: it comes with Sixfold")
+    record = found.record.with_fields({key: given[key] for key in ("DeletionProtection",) if key in given})
+    if (name := new_name(given.get("NewGlobalClusterIdentifier", found.name))) != found.name:
+        record = Kept(arn(_KIND, name), record.fields)
+    return await _save(plane, found, record)
+
+
+async def delete_global_cluster(plane: Plane, given: Fields) -> Fields:
+    found = await _named(plane, given)
+    if found.record.fields.get("DeletionProtection"):
+        raise ApiError(
+            "InvalidParameterCombination", f"{found.name} is protected: disable deletion protection first"
+        )
+    if found.members:
+        raise ApiError(_STATE, f"{found.name} is not empty: RemoveFromGlobalCluster removes each member")
+    await put_records(plane, found.record.removed())
+    return {"GlobalCluster": _fields(found) | {"Status": "deleting"}}
+
+
+async def remove_from_global_cluster(plane: Plane, given: Fields) -> Fields:
+    found = await _named(plane, given)
+    member = found.member(given["DbClusterIdentifier"])
+    if member.role == "primary" and found.regions.members:
+        raise ApiError(_STATE, f"{member.name} is the primary: remove the secondaries first, or switch over")
+    stays = member.name != found.regions.own
+    if found.regions.members:
+        if (
+            not found.record.version
+        ):  # without a record, the global cluster would vanish with its last follower
+            await _save(plane, found, found.record)
+        await remove_follower(plane, found.regions, member)
+        found = await _look(plane)
+    return await _save(plane, found, found.record.with_fields({"HasSource": stays}))
+
+
+async def switchover_global_cluster(plane: Plane, given: Fields) -> Fields:
+    return await failover_global_cluster(plane, given)
+
+
+async def failover_global_cluster(plane: Plane, given: Fields) -> Fields:
+    """A request for the primary changes nothing, so a client may repeat its request."""
+    if given.get("AllowDataLoss") and given.get("Switchover"):
+        raise ApiError("InvalidParameterCombination", "give either AllowDataLoss or Switchover")
+    found = await _named(plane, given)
+    target = found.member(given["TargetDbClusterIdentifier"])
+    try:
+        if target.role != "primary" and given.get("AllowDataLoss"):
+            await fail_over(plane, found.regions, target)
+        elif target.role != "primary":
+            await switch_over(plane, target)
+    except (InvalidRequest, VolumeBusy) as error:
+        raise ApiError(_STATE, str(error)) from error
+    return {"GlobalCluster": _fields(await _look(plane))}
+
+
+async def _look(plane: Plane) -> _Global:
+    """Regions that only the command line has made have the name of the first cluster."""
+    estate = await look(plane)
+    unnamed = Kept(arn(_KIND, MAIN_VOLUME), {"HasSource": True})
+    return _Global(estate, next(iter(estate.records_of(_KIND).values()), unnamed), await regions_of(plane))
+
+
+async def _named(plane: Plane, given: Fields) -> _Global:
+    found, name = await _look(plane), name_in(given["GlobalClusterIdentifier"])
+    if not found.exists or found.name != name:
+        here = f" This region calls its global cluster {found.name}." if found.exists else ""
+        raise ApiError("GlobalClusterNotFoundFault", f"Global cluster {name} not found.{here}")
+    return found
+
+
+async def _save(plane: Plane, old: _Global, record: Kept) -> Fields:
+    """The first cluster's record changes in the same step, so two requests cannot make two global clusters."""
+    new = replace(old, record=record)
+    source = old.estate.record("cluster", MAIN_VOLUME)
+    source = source.with_fields({"GlobalClusterIdentifier": new.name if new.members else None})
+    renamed = [old.record.removed()] if old.record.version and old.record.key != record.key else []
+    await put_records(plane, record.saved(), source.saved(), *renamed)
+    return {"GlobalCluster": _fields(new)}
+
+
+def _fields(found: _Global) -> Fields:
+    source = cluster_fields(found.estate, found.estate.cluster(MAIN_VOLUME))
+    members, reign = found.members, found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True)
+    followers = [key for key, each in members.items() if each.role != "primary"]
+    usual = {key: source.get(key) for key in _OF_THE_CLUSTER} | {"DeletionProtection": False, "TagList": []}
+    return (
+        usual
+        | found.record.fields
+        | {
+            "GlobalClusterIdentifier": found.name,
+            "GlobalClusterArn": found.record.key,
+            "GlobalClusterResourceId": f"global-{source['DbClusterResourceId']}",
+            "Status": "available" if reign.begun else "failing-over" if reign.cut_s else "switching-over",
+            "Endpoint": source["Endpoint"] if members else None,
+            "GlobalClusterMembers": [_member_fields(key, each, followers) for key, each in members.items()],
+        }
+    )
+
+
+def _member_fields(key: str, region: pb.RegionStatus, followers: list[str]) -> Fields:
+    if region.role == "primary":
+        return {"DBClusterArn": key, "IsWriter": True, "Readers": followers}
+    return {
+        "DBClusterArn": key,
+        "IsWriter": False,
+        "Readers": [],
+        "SynchronizationStatus": "connected" if region.state == "ok" else "pending-resync",
+    }

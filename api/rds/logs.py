@@ -1,0 +1,59 @@
+"""The log files of an instance's engine. The instance reads them; a marker is an offset in bytes."""
+
+import re
+from typing import Final
+
+from google.protobuf.message import Message
+
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.estate import look
+from api.rds.listing import paged
+from api.records import Fields
+from clients.instance import INSTANCE
+from clients.service import Reply
+from proto import instance_pb2 as pb
+from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable
+
+_LINES: Final = 10_000
+
+
+async def describe_db_log_files(plane: Plane, given: Fields) -> Fields:
+    found = [
+        {"LogFileName": each.name, "Size": each.size_bytes, "LastWritten": round(1000 * each.written_s)}
+        for each in (await _ask(plane, given, pb.ListLogsRequest(), pb.ListLogsReply)).file
+        if given.get("FilenameContains", "") in each.name
+        and 1000 * each.written_s >= given.get("FileLastWritten", 0)
+        and each.size_bytes > given.get("FileSize", -1)
+    ]
+    return paged(given, "DescribeDBLogFiles", found, "LogFileName")
+
+
+async def download_db_log_file_portion(plane: Plane, given: Fields) -> Fields:
+    marker, lines = given.get("Marker", ""), given.get("NumberOfLines") or _LINES
+    if not re.fullmatch(r"[0-9]{0,18}", marker):
+        raise invalid("Marker must be 0, or the Marker of the previous answer")
+    if lines < 0:
+        raise invalid("NumberOfLines cannot be negative")
+    request = pb.ReadLogRequest(
+        name=given["LogFileName"], offset=int(marker) if marker else None, lines=lines
+    )
+    try:
+        reply = await _ask(plane, given, request, pb.ReadLogReply)
+    except InvalidRequest as error:
+        raise ApiError("DBLogFileNotFoundFault", f"{error}; DescribeDBLogFiles lists them") from error
+    return {
+        "LogFileData": reply.text,
+        "Marker": str(reply.next_offset),
+        "AdditionalDataPending": reply.has_more,
+    }
+
+
+async def _ask(plane: Plane, given: Fields, request: Message, reply: type[Reply]) -> Reply:
+    _, instance = (await look(plane)).instance(given["DBInstanceIdentifier"])
+    try:
+        return await INSTANCE.ask(plane.transport, instance.address, request, reply)
+    except (PeerUnavailable, DeadlineExceeded) as error:
+        raise ApiError(
+            "DBInstanceNotReady", f"{instance.name} does not answer, and only it has its logs"
+        ) from error

@@ -1,0 +1,20 @@
+"""Times in the past of a cluster, for restores and backtracks. Pure."""
+
+from datetime import UTC, datetime
+
+from api.errors import ApiError
+from proto import clusters_pb2 as pb
+
+
+def microseconds(time_s: float) -> int:
+    """Never 0, which the control plane takes for the present."""
+    return max(1, round(1e6 * time_s))
+
+
+def in_words(time_s: float) -> str:
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def too_early(code: str, cluster: pb.Cluster) -> ApiError:
+    since = f", which begins at {in_words(cluster.readable_since_s)}" if cluster.readable_since_s else ""
+    return ApiError(code, f"that time is before the history of {cluster.name}{since}")

@@ -1,0 +1,66 @@
+"""Changes the roles of regions, as `sixfold switchover`, `promote` and `leave` do, but from any region."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from api.plane import Plane
+from proto import control_pb2
+from proto import regions_pb2 as pb
+from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeBusy
+
+_CHANGE_S_MAX: Final = 40.0
+_BEGUN_S_MAX: Final = 15.0
+"""Together they stay below the 60 s after which AWS's clients send a request again."""
+
+_REACH_S: Final = 3.0
+_LOOK_S: Final = 0.2
+
+
+async def regions_of(plane: Plane) -> pb.GlobalStatus:
+    """Empty if the cluster has no other regions."""
+    return (await plane.ask(control_pb2.StatusRequest(), control_pb2.StatusReply)).status.regions
+
+
+async def switch_over(plane: Plane, target: pb.RegionStatus) -> None:
+    standing = await plane.ask(pb.SwitchoverRequest(to=target.name), pb.Standing, _CHANGE_S_MAX)
+    await _wait_until_begun(plane, standing)
+
+
+async def fail_over(plane: Plane, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
+    """Promote the target, even if the primary answers."""
+    there = await _plane_of(plane, regions, target)
+    if there is None:
+        raise VolumeBusy(f"{target.name} does not answer from here: run `sixfold promote` there")
+    await _wait_until_begun(plane, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX))
+
+
+async def remove_follower(plane: Plane, regions: pb.GlobalStatus, follower: pb.RegionStatus) -> None:
+    """The follower goes on as a cluster of its own. If it does not answer, only the primary forgets it."""
+    there = await _plane_of(plane, regions, follower)
+    await (there or plane).ask(pb.LeaveRequest(region=follower.name), pb.Standing, _CHANGE_S_MAX)
+
+
+async def _plane_of(plane: Plane, regions: pb.GlobalStatus, region: pb.RegionStatus) -> Plane | None:
+    """The control plane of a region. None if nothing answers at its address, or another cluster does."""
+    if region.name == regions.own:
+        return plane
+    there = replace(plane, address=region.control)
+    try:
+        found = (
+            await there.ask(control_pb2.StatusRequest(), control_pb2.StatusReply, _REACH_S)
+        ).status.regions
+    except (PeerUnavailable, DeadlineExceeded):
+        return None
+    shared_reigns = {each.id for each in found.reigns} & {each.id for each in regions.reigns}
+    return there if found.own == region.name and shared_reigns else None
+
+
+async def _wait_until_begun(plane: Plane, standing: pb.Standing) -> None:
+    """Return once this region has heard that the new primary answers clients, or after a while."""
+    id = standing.charter.reigns[-1].id
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_BEGUN_S_MAX):
+            while not any(each.id == id and each.begun for each in (await regions_of(plane)).reigns):
+                await asyncio.sleep(_LOOK_S)

@@ -1,0 +1,167 @@
+"""Snapshots of clusters. A snapshot is a fork of the volume, so no data is copied."""
+
+from typing import Final
+
+from api.arns import arn, name_in, new_name
+from api.errors import ApiError, invalid
+from api.plane import Plane
+from api.rds.descriptions import cluster_fields
+from api.rds.engines import ENGINES, engine_version
+from api.rds.estate import Estate, look
+from api.rds.listing import filtered, paged
+from api.rds.tags import with_tags
+from api.records import Fields, Kept, put_records
+from proto import clusters_pb2 as pb
+from proto import control_pb2
+
+_KIND: Final = "cluster-snapshot"
+_EXISTS: Final = "DBClusterSnapshotAlreadyExistsFault"
+_OF_THE_CLUSTER: Final = (
+    *("DBClusterIdentifier", "DbClusterResourceId", "ClusterCreateTime", "AvailabilityZones", "Port"),
+    *("EngineMode", "EngineVersion", "MasterUsername", "DatabaseName", "IAMDatabaseAuthenticationEnabled"),
+    *("StorageEncrypted", "KmsKeyId", "StorageType", "AllocatedStorage"),
+    *("BackupRetentionPeriod", "PreferredBackupWindow"),
+)
+"""The fields that a snapshot remembers, because it may outlive its cluster."""
+
+_TYPES: Final = ("manual", "automated", "shared", "public", "awsbackup")
+_FILTERS: Final = {
+    "db-cluster-id": "DBClusterIdentifier",
+    "db-cluster-snapshot-id": "DBClusterSnapshotIdentifier",
+    "snapshot-type": "SnapshotType",
+    "engine": "Engine",
+}
+
+
+async def create_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    cluster = estate.cluster(given["DBClusterIdentifier"])
+    name = new_name(given["DBClusterSnapshotIdentifier"])
+    estate.check_free(name, _EXISTS)
+    await _make(plane, name, cluster, _remembered(estate, cluster, with_tags([], given.get("Tags", []))))
+    return await _answer(plane, name)
+
+
+async def make_final_snapshot(plane: Plane, estate: Estate, cluster: pb.Cluster, identifier: str) -> None:
+    """If an interrupted deletion has left this snapshot, it is made anew: the cluster may have changed since."""
+    name = new_name(identifier)
+    if estate.record(_KIND, name).fields.get("FinalOf") == cluster.number:
+        await _delete(plane, name)
+    else:
+        estate.check_free(name, _EXISTS)
+    await _make(plane, name, cluster, _remembered(estate, cluster, []) | {"FinalOf": cluster.number})
+
+
+async def copy_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    source = estate.snapshot(given["SourceDBClusterSnapshotIdentifier"])
+    name = new_name(given["TargetDBClusterSnapshotIdentifier"])
+    estate.check_free(name, _EXISTS)
+    old = _fields(estate, source)
+    fields = {key: old[key] for key in _OF_THE_CLUSTER if key in old} | {
+        "SourceDBClusterSnapshotArn": arn(_KIND, source.name),
+        "TagList": with_tags([], given.get("Tags", [])) or (old["TagList"] if given.get("CopyTags") else []),
+    }
+    if "KmsKeyId" in given:
+        fields["KmsKeyId"] = given["KmsKeyId"]
+    await _make(plane, name, source, fields)
+    return await _answer(plane, name)
+
+
+async def describe_db_cluster_snapshots(plane: Plane, given: Fields) -> Fields:
+    estate, name = await look(plane), given.get("DBClusterSnapshotIdentifier")
+    if given.get("SnapshotType", "manual") not in _TYPES:
+        raise invalid(f"SnapshotType must be one of: {', '.join(_TYPES)}")
+    found = [
+        _fields(estate, each) for each in ([estate.snapshot(name)] if name else estate.snapshots.values())
+    ]
+    for key in ("DBClusterIdentifier", "SnapshotType", "DbClusterResourceId"):
+        if given.get(key):
+            found = [each for each in found if each.get(key, "").lower() == name_in(given[key])]
+    return paged(given, "DBClusterSnapshots", filtered(given, found, _FILTERS), "DBClusterSnapshotIdentifier")
+
+
+async def delete_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    snapshot = estate.snapshot(given["DBClusterSnapshotIdentifier"])
+    await _delete(plane, snapshot.name)
+    return {"DBClusterSnapshot": _fields(estate, snapshot) | {"Status": "deleted"}}
+
+
+async def describe_db_cluster_snapshot_attributes(plane: Plane, given: Fields) -> Fields:
+    estate = await look(plane)
+    return _attributes(estate.record(_KIND, estate.snapshot(given["DBClusterSnapshotIdentifier"]).name))
+
+
+async def modify_db_cluster_snapshot_attribute(plane: Plane, given: Fields) -> Fields:
+    """The list is only kept: there are no other accounts."""
+    estate = await look(plane)
+    record = estate.record(_KIND, estate.snapshot(given["DBClusterSnapshotIdentifier"]).name)
+    if given["AttributeName"] != "restore":
+        raise invalid("the only attribute of a snapshot is 'restore'")
+    accounts = {*record.fields.get("SharedWith", []), *given.get("ValuesToAdd", [])}
+    record = record.with_fields({"SharedWith": sorted(accounts - set(given.get("ValuesToRemove", [])))})
+    await put_records(plane, record.saved())
+    return _attributes(record)
+
+
+def _remembered(estate: Estate, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
+    found = cluster_fields(estate, cluster)
+    inherited = found.get("TagList", []) if found.get("CopyTagsToSnapshot") else []
+    return {key: found[key] for key in _OF_THE_CLUSTER if found.get(key) is not None} | {
+        "TagList": tags or inherited
+    }
+
+
+async def _make(plane: Plane, name: str, source: pb.Cluster, fields: Fields) -> None:
+    if not source.ready:
+        code = "InvalidDBClusterSnapshotStateFault" if source.is_snapshot else "InvalidDBClusterStateFault"
+        raise ApiError(code, f"{source.name} is still being made; try again")
+    record = Kept(arn(_KIND, name), fields, cluster=name).saved()
+    await plane.ask(
+        pb.MakeSnapshotRequest(name=name, source=source.name, record=[record]), pb.MakeClusterReply
+    )
+
+
+async def _delete(plane: Plane, name: str) -> None:
+    await plane.ask(control_pb2.DeleteClusterRequest(name=name), control_pb2.DeleteClusterReply)
+
+
+async def _answer(plane: Plane, name: str) -> Fields:
+    estate = await look(plane)
+    return {"DBClusterSnapshot": _fields(estate, estate.snapshot(name))}
+
+
+def _fields(estate: Estate, snapshot: pb.Cluster) -> Fields:
+    source = estate.clusters.get(snapshot.source)
+    usual = {
+        "DBClusterIdentifier": snapshot.source,
+        "EngineVersion": engine_version(snapshot.engine),
+        "TagList": [],
+    }
+    record = estate.record(_KIND, snapshot.name).fields
+    if source and "DBClusterIdentifier" not in record:  # the command line has made it
+        usual |= _remembered(estate, source, []) | {"TagList": []}
+    return (
+        usual
+        | record
+        | {
+            "DBClusterSnapshotIdentifier": snapshot.name,
+            "DBClusterSnapshotArn": arn(_KIND, snapshot.name),
+            "SnapshotCreateTime": snapshot.created_s or None,
+            "SnapshotType": "manual",
+            "Engine": ENGINES[snapshot.engine],
+            "Status": "available" if snapshot.ready else "creating",
+            "PercentProgress": 100 if snapshot.ready else 0,
+        }
+    )
+
+
+def _attributes(record: Kept) -> Fields:
+    restore = {"AttributeName": "restore", "AttributeValues": record.fields.get("SharedWith", [])}
+    return {
+        "DBClusterSnapshotAttributesResult": {
+            "DBClusterSnapshotIdentifier": record.cluster,
+            "DBClusterSnapshotAttributes": [restore],
+        }
+    }

@@ -1,0 +1,32 @@
+"""The gRPC edge for the custom endpoints of any cluster (proto/clusters.proto)."""
+
+from control_plane.cluster_edge import with_records
+from control_plane.decisions import rules
+from control_plane.decisions.custom_endpoints import check_custom, put_custom
+from control_plane.decisions.state import State
+from control_plane.upkeep import Upkeep
+from proto import clusters_pb2 as pb
+from runtime.uninterrupted import uninterrupted
+from volume.endpoint import Endpoint, spread_called
+
+
+class EndpointEdge:
+    def __init__(self, upkeep: Upkeep) -> None:
+        self._upkeep = upkeep
+
+    async def put_endpoint(self, request: pb.PutEndpointRequest) -> None:
+        told, cluster = request.endpoint, request.cluster
+        wish = Endpoint(
+            told.name, "", tuple(told.only), tuple(told.besides), cluster, spread_called(told.spread)
+        )
+        await uninterrupted(
+            self._upkeep.change(cluster, lambda state: with_records(put_custom(state, wish), request.record))
+        )
+
+    async def drop_endpoint(self, request: pb.DropEndpointRequest) -> None:
+        check_custom(request.name)
+
+        def rule(state: State) -> State:
+            return with_records(rules.remove_endpoint(state, request.name, request.cluster), request.record)
+
+        await uninterrupted(self._upkeep.change(request.cluster, rule))

@@ -1,0 +1,68 @@
+"""A global cluster on two real regions, each with its own api process."""
+
+from tests.aws.aws_tools import client_of, refused
+from tests.cluster.real_regions import global_database
+
+OWN = "arn:aws:rds:us-west-2:000000000000:cluster:main"
+OTHER = "arn:aws:rds:region2:000000000000:cluster:main"
+WORLD = {"GlobalClusterIdentifier": "world"}
+
+
+def members(answer):
+    return {
+        each["DBClusterArn"]: each["IsWriter"] for each in answer["GlobalCluster"]["GlobalClusterMembers"]
+    }
+
+
+def test_what_regions_cannot_do_is_refused_with_the_command(rds):
+    with refused("InvalidParameterCombination", "sixfold follow"):
+        rds.create_global_cluster(**WORLD, Engine="aurora-postgresql")
+    with refused("InvalidParameterCombination", "sixfold follow"):
+        rds.create_db_cluster(**WORLD, DBClusterIdentifier="secondary", Engine="aurora-postgresql")
+    with refused("GlobalClusterNotFoundFault"):
+        rds.describe_global_clusters(**WORLD)
+
+
+def test_switchover_failover_and_removal_change_who_writes(tmp_path):
+    with global_database(tmp_path, 2) as (one, two):
+        rds = client_of(one, "rds")
+        (unnamed,) = rds.describe_global_clusters()["GlobalClusters"]
+        assert members({"GlobalCluster": unnamed}) == {OWN: True, OTHER: False}
+        rds.create_global_cluster(GlobalClusterIdentifier="first", SourceDBClusterIdentifier=OWN)
+        rds.modify_global_cluster(
+            GlobalClusterIdentifier="first", NewGlobalClusterIdentifier="world", DeletionProtection=True
+        )
+        with refused("GlobalClusterQuotaExceededFault", "world"):
+            rds.create_global_cluster(GlobalClusterIdentifier="second", SourceDBClusterIdentifier=OWN)
+
+        one.add(1)
+        for _ in range(2):  # as after a lost answer
+            answer = rds.switchover_global_cluster(**WORLD, TargetDbClusterIdentifier=OTHER)
+            assert members(answer) == {OWN: False, OTHER: True}
+        assert two.regions()["primary"] == "region2"
+        two.add(2)
+        one.until_it_has({1, 2})
+        one.until(lambda: one.follows(two))
+
+        answer = rds.failover_global_cluster(**WORLD, TargetDbClusterIdentifier=OWN, AllowDataLoss=True)
+        assert members(answer) == {OWN: True, OTHER: False} and one.regions()["reigns"][-1]["cut_s"]
+        one.add(3)
+        two.until_it_has({1, 2, 3})
+        two.until(lambda: two.follows(one))
+
+        with refused("InvalidGlobalClusterStateFault", "secondaries first"):
+            rds.remove_from_global_cluster(**WORLD, DbClusterIdentifier=OWN)
+        assert members(rds.remove_from_global_cluster(**WORLD, DbClusterIdentifier=OTHER)) == {OWN: True}
+        two.add(4)
+        one.add(5)
+        two.until_it_has({1, 2, 3, 4})
+        one.until_it_has({1, 2, 3, 5})
+
+        with refused("InvalidParameterCombination", "protected"):
+            rds.delete_global_cluster(**WORLD)
+        rds.modify_global_cluster(**WORLD, DeletionProtection=False)
+        with refused("InvalidGlobalClusterStateFault", "is not empty"):
+            rds.delete_global_cluster(**WORLD)
+        assert members(rds.remove_from_global_cluster(**WORLD, DbClusterIdentifier=OWN)) == {}
+        rds.delete_global_cluster(**WORLD)
+        assert rds.describe_global_clusters()["GlobalClusters"] == []

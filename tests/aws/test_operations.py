@@ -1,0 +1,282 @@
+"""Failover, copies, endpoints, backtrack, stop and start: each test looks at the data, not only at the answer."""
+
+from datetime import UTC, datetime, timedelta
+
+import psycopg
+import pytest
+
+from tests.aws.aws_tools import refused, wait
+
+NAME, ONE, TWO = "ops", "ops-one", "ops-two"
+ENGINE = "aurora-postgresql"
+LOGIN = {"user": "owner", "password": "owner's secret", "dbname": "shop"}
+TAGS = [{"Key": "team", "Value": "ops"}]
+
+
+def described(rds, name=NAME):
+    return rds.describe_db_clusters(DBClusterIdentifier=name)["DBClusters"][0]
+
+
+def connect(found):
+    """`found`: anything with an Endpoint and a Port."""
+    return psycopg.connect(
+        host=found["Endpoint"], port=found["Port"], autocommit=True, connect_timeout=30, **LOGIN
+    )
+
+
+def sql(found, statement):
+    with connect(found) as connection:
+        cursor = connection.execute(statement)
+        return [row[0] for row in cursor] if cursor.description else None
+
+
+def add_instance(rds, cluster, name):
+    rds.create_db_instance(
+        DBClusterIdentifier=cluster, DBInstanceIdentifier=name, Engine=ENGINE, DBInstanceClass="db.r6g.large"
+    )
+    wait(rds, "db_instance_available", DBInstanceIdentifier=name)
+
+
+def delete_instances(rds, cluster):
+    for each in sorted(described(rds, cluster)["DBClusterMembers"], key=lambda it: it["IsClusterWriter"]):
+        rds.delete_db_instance(DBInstanceIdentifier=each["DBInstanceIdentifier"])
+        wait(rds, "db_instance_deleted", DBInstanceIdentifier=each["DBInstanceIdentifier"])
+
+
+def delete(rds, cluster, **final):
+    delete_instances(rds, cluster)
+    rds.delete_db_cluster(DBClusterIdentifier=cluster, **final or {"SkipFinalSnapshot": True})
+    wait(rds, "db_cluster_deleted", DBClusterIdentifier=cluster)
+
+
+def opened(rds, answer):
+    """Give a restored cluster its writer."""
+    name = answer["DBCluster"]["DBClusterIdentifier"]
+    add_instance(rds, name, f"{name}-one")
+    return described(rds, name)
+
+
+def roles(rds):
+    """The writer and the reader."""
+    members = sorted(described(rds)["DBClusterMembers"], key=lambda it: not it["IsClusterWriter"])
+    return [each["DBInstanceIdentifier"] for each in members]
+
+
+def events(rds, **wanted):
+    return rds.describe_events(SourceType="db-cluster", SourceIdentifier=NAME, **wanted)["Events"]
+
+
+@pytest.fixture(scope="module")
+def shop(rds):
+    rds.create_db_cluster(
+        DBClusterIdentifier=NAME,
+        Engine=ENGINE,
+        MasterUsername=LOGIN["user"],
+        MasterUserPassword=LOGIN["password"],
+        DatabaseName=LOGIN["dbname"],
+        CopyTagsToSnapshot=True,
+        Tags=TAGS,
+    )
+    add_instance(rds, NAME, ONE)
+    add_instance(rds, NAME, TWO)
+    yield described(rds)
+    delete(rds, NAME)
+
+
+def test_a_snapshot_its_copy_and_a_final_snapshot_have_their_rows(rds, shop, cluster):
+    sql(shop, "CREATE TABLE kept AS SELECT 1 AS n")
+    made = rds.create_db_cluster_snapshot(DBClusterIdentifier=NAME, DBClusterSnapshotIdentifier="Ops-First")
+    sql(shop, "INSERT INTO kept VALUES (2)")
+    assert made["DBClusterSnapshot"]["TagList"] == TAGS
+    wait(rds, "db_cluster_snapshot_available", DBClusterSnapshotIdentifier="ops-first")
+    with refused("DBClusterSnapshotAlreadyExistsFault"):
+        rds.create_db_cluster_snapshot(DBClusterIdentifier=NAME, DBClusterSnapshotIdentifier="ops-first")
+    rds.copy_db_cluster_snapshot(
+        SourceDBClusterSnapshotIdentifier=made["DBClusterSnapshot"]["DBClusterSnapshotArn"],
+        TargetDBClusterSnapshotIdentifier="ops-copy",
+    )
+    rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier="ops-first")
+    wait(rds, "db_cluster_snapshot_deleted", DBClusterSnapshotIdentifier="ops-first")
+    cluster.must("snapshot", "ops-by-hand", "--cluster", NAME)
+    found = rds.describe_db_cluster_snapshots(DBClusterIdentifier=NAME)["DBClusterSnapshots"]
+    assert [
+        (each["DBClusterSnapshotIdentifier"], each["MasterUsername"], each["TagList"]) for each in found
+    ] == [
+        ("ops-by-hand", "owner", []),
+        ("ops-copy", "owner", []),
+    ]
+    rds.modify_db_cluster_snapshot_attribute(
+        DBClusterSnapshotIdentifier="ops-copy", AttributeName="restore", ValuesToAdd=["all"]
+    )
+    attributes = rds.describe_db_cluster_snapshot_attributes(DBClusterSnapshotIdentifier="ops-copy")
+    assert attributes["DBClusterSnapshotAttributesResult"]["DBClusterSnapshotAttributes"] == [
+        {"AttributeName": "restore", "AttributeValues": ["all"]}
+    ]
+
+    restore = {"DBClusterIdentifier": "ops-restored", "Engine": ENGINE}
+    with refused("InvalidParameterValue", ENGINE):
+        rds.restore_db_cluster_from_snapshot(
+            **restore | {"Engine": "aurora-mysql"}, SnapshotIdentifier="ops-copy"
+        )
+    restored = opened(rds, rds.restore_db_cluster_from_snapshot(**restore, SnapshotIdentifier="ops-copy"))
+    assert (restored["MasterUsername"], restored["DatabaseName"]) == ("owner", "shop")
+    assert sql(restored, "SELECT n FROM kept") == [1]
+    sql(restored, "INSERT INTO kept VALUES (3)")
+    with refused("DBClusterSnapshotAlreadyExistsFault"):
+        delete(rds, "ops-restored", FinalDBSnapshotIdentifier="ops-copy")
+    delete(rds, "ops-restored", FinalDBSnapshotIdentifier="ops-final")
+    restored = opened(rds, rds.restore_db_cluster_from_snapshot(**restore, SnapshotIdentifier="ops-final"))
+    assert sql(restored, "SELECT n FROM kept ORDER BY n") == [1, 3]
+    delete(rds, "ops-restored")
+    for name in ("ops-by-hand", "ops-copy", "ops-final"):
+        rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier=name)
+
+
+def test_a_restore_has_the_rows_of_its_time(rds, shop):
+    sql(shop, "CREATE TABLE timed AS SELECT 1 AS n")
+    then = datetime.now(UTC)
+    sql(shop, "INSERT INTO timed VALUES (2)")
+    restore = {"DBClusterIdentifier": "ops-past", "SourceDBClusterIdentifier": NAME}
+    with refused("InvalidRestoreFault", "before the history"):
+        rds.restore_db_cluster_to_point_in_time(**restore, RestoreToTime=datetime.fromtimestamp(0, UTC))
+    with refused("InvalidParameterValue", "has not come yet"):
+        rds.restore_db_cluster_to_point_in_time(**restore, RestoreToTime=then + timedelta(days=1))
+    with refused("InvalidParameterCombination"):
+        rds.restore_db_cluster_to_point_in_time(**restore)
+    for when, rows in (
+        ({"RestoreToTime": then}, [1]),
+        ({"RestoreType": "copy-on-write", "UseLatestRestorableTime": True}, [1, 2]),
+    ):
+        copy = opened(rds, rds.restore_db_cluster_to_point_in_time(**restore, **when))
+        assert sql(copy, "SELECT n FROM timed ORDER BY n") == rows
+        delete(rds, "ops-past")
+
+
+def test_branches_go_their_own_way_and_end(rds, shop, cluster):
+    def branch(name, **more):
+        made = rds.create_branch(SourceDBClusterIdentifier=NAME, BranchName=name, **more)["Branch"]
+        wait(rds, "branch_available", BranchName=made["BranchArn"])
+        return made
+
+    sql(shop, "CREATE TABLE grown AS SELECT 1 AS n")
+    first = branch("Feature", TtlSeconds=3600, Tags=TAGS)
+    sql(first, "INSERT INTO grown VALUES (2)")
+    second = branch("x" * 63, SourceBranchName="feature")
+    sql(second, "INSERT INTO grown VALUES (3)")
+    assert [sql(each, "SELECT sum(n) FROM grown") for each in (shop, first, second)] == [[1], [3], [6]]
+    assert abs(first["BranchExpiryTime"] - second["BranchExpiryTime"]) < timedelta(minutes=1)
+    assert rds.list_tags_for_resource(ResourceName=first["BranchArn"])["TagList"] == TAGS
+    children = rds.describe_branches(Filters=[{"Name": "source-branch", "Values": [first["BranchArn"]]}])
+    assert [each["BranchArn"] for each in children["Branches"]] == [second["BranchArn"]]
+    with refused("BranchAlreadyExists"):
+        branch("FEATURE")
+    with refused("InvalidBranchState", "xxx"):
+        rds.delete_branch(DBClusterIdentifier=NAME, BranchName="feature")
+    for each in (second, first):
+        rds.delete_branch(DBClusterIdentifier=NAME, BranchName=each["BranchName"])
+        wait(rds, "branch_deleted", BranchName=each["BranchArn"])
+    rds.create_branch(SourceDBClusterIdentifier=NAME, BranchName="brief", TtlSeconds=2)
+    wait(rds, "branch_deleted", DBClusterIdentifier=NAME, BranchName="brief")
+    cluster.until(lambda: not cluster.spec().instances_of("ops.brief"))
+
+
+def test_endpoints_lead_to_their_members_through_a_failover(rds, shop, cluster):
+    def reached(host, connections=1):
+        """The instances that connections at the same time lead to."""
+        try:
+            held = [connect(shop | {"Endpoint": host}) for _ in range(connections)]
+        except psycopg.OperationalError:
+            return set()
+        found = {each.execute("SELECT aurora_db_instance_identifier()").fetchone()[0] for each in held}
+        for each in held:
+            each.close()
+        return found
+
+    def endpoint(name, **more):
+        return rds.create_db_cluster_endpoint(
+            DBClusterIdentifier=NAME, DBClusterEndpointIdentifier=name, **more
+        )
+
+    writer, reader = roles(rds)
+    everyone = endpoint("ops-any", EndpointType="ANY", Tags=TAGS)
+    readers = endpoint("ops-readers", EndpointType="READER", StaticMembers=[writer, reader])
+    cluster.until(lambda: reached(everyone["Endpoint"], 2) == {writer, reader})
+    cluster.until(lambda: reached(readers["Endpoint"], 2) == {reader})
+    assert reached(shop["ReaderEndpoint"]) == {reader}
+    assert set(described(rds)["CustomEndpoints"]) == {everyone["Endpoint"], readers["Endpoint"]}
+    assert rds.list_tags_for_resource(ResourceName=everyone["DBClusterEndpointArn"])["TagList"] == TAGS
+    with refused("InvalidParameterValue", "not of ops"):
+        endpoint("ops-foreign", EndpointType="ANY", StaticMembers=["db1"])
+
+    sql(shop, "CREATE TABLE moved AS SELECT 1 AS n")
+    with refused("InvalidDBInstanceState"):
+        rds.failover_db_cluster(DBClusterIdentifier=NAME, TargetDBInstanceIdentifier=writer)
+    rds.failover_db_cluster(DBClusterIdentifier=NAME)
+    assert roles(rds) == [reader, writer]
+    assert reached(shop["Endpoint"]) == {reader}
+    assert sql(shop, "UPDATE moved SET n = n + 1 RETURNING n") == [2]
+    assert reader in events(rds, EventCategories=["failover"])[-1]["Message"]
+    cluster.until(lambda: reached(readers["Endpoint"], 2) == {writer})
+
+    changed = rds.modify_db_cluster_endpoint(DBClusterEndpointIdentifier="ops-any", ExcludedMembers=[writer])
+    assert changed["Endpoint"] == everyone["Endpoint"]
+    cluster.until(lambda: reached(everyone["Endpoint"], 2) == {reader})
+    for name in ("ops-any", "ops-readers"):
+        rds.delete_db_cluster_endpoint(DBClusterEndpointIdentifier=name)
+    cluster.until(lambda: not reached(everyone["Endpoint"]))
+    left = rds.describe_db_cluster_endpoints(DBClusterIdentifier=NAME)["DBClusterEndpoints"]
+    assert [each["EndpointType"] for each in left] == ["READER", "WRITER"]
+
+
+def test_a_backtrack_brings_a_dropped_table_back(rds, shop):
+    sql(shop, "CREATE TABLE dropped AS SELECT 1 AS n")
+    then = datetime.now(UTC)
+    sql(shop, "DROP TABLE dropped")
+    with refused("InvalidParameterValue", "before the history"):
+        rds.backtrack_db_cluster(DBClusterIdentifier=NAME, BacktrackTo=then - timedelta(days=1))
+    done = rds.backtrack_db_cluster(DBClusterIdentifier=NAME, BacktrackTo=then)
+    assert sql(shop, "SELECT n FROM dropped") == [1]
+    (listed,) = rds.describe_db_cluster_backtracks(DBClusterIdentifier=NAME)["DBClusterBacktracks"]
+    assert listed.items() <= done.items() and listed["Status"] == "completed"
+    assert listed["BacktrackTo"] <= then <= listed["BacktrackedFrom"]
+    assert described(rds)["TagList"] == TAGS and events(rds, EventCategories=["backtrack"])
+
+
+def test_a_stopped_cluster_has_no_processes_and_keeps_its_rows(rds, shop, cluster):
+    sql(shop, "CREATE TABLE rested AS SELECT 1 AS n")
+    rds.stop_db_cluster(DBClusterIdentifier=NAME)
+    cluster.until(lambda: described(rds)["Status"] == "stopped")
+    with pytest.raises(psycopg.OperationalError):
+        connect(shop)
+    with refused("InvalidDBClusterStateFault", "StartDBCluster"):
+        rds.failover_db_cluster(DBClusterIdentifier=NAME)
+    rds.start_db_cluster(DBClusterIdentifier=NAME)
+    wait(rds, "db_cluster_available", DBClusterIdentifier=NAME)
+    assert sql(shop, "SELECT n FROM rested") == [1]
+    with refused("InvalidDBClusterStateFault", "not stopped"):
+        rds.start_db_cluster(DBClusterIdentifier=NAME)
+
+
+def test_the_log_has_what_the_engine_wrote(rds, shop, cluster):
+    file = {"DBInstanceIdentifier": roles(rds)[0], "LogFileName": "postgresql.log"}
+    with pytest.raises(psycopg.Error):
+        sql(shop, 'SELECT "<ärger & co>"')
+    cluster.until(lambda: "<ärger & co>" in rds.download_db_log_file_portion(**file)["LogFileData"])
+    whole = rds.download_db_log_file_portion(**file)["LogFileData"]
+    pages = list(
+        rds.get_paginator("download_db_log_file_portion").paginate(**file, Marker="0", NumberOfLines=5)
+    )
+    assert len(pages) > 1 and "".join(each["LogFileData"] for each in pages).startswith(whole)
+    listed = rds.describe_db_log_files(DBInstanceIdentifier=file["DBInstanceIdentifier"])[
+        "DescribeDBLogFiles"
+    ]
+    assert listed[0]["LogFileName"] == "postgresql.log" and listed[0]["Size"] >= len(whole)
+    with refused("DBLogFileNotFoundFault"):
+        rds.download_db_log_file_portion(**file | {"LogFileName": "no-such.log"})
+
+
+def test_events_are_chosen_by_time(rds, shop):
+    created = events(rds)[0]
+    assert created["EventCategories"] == ["creation"] and created["SourceArn"] == shop["DBClusterArn"]
+    assert not events(rds, EndTime=created["Date"] - timedelta(seconds=1))
+    assert created not in events(rds, StartTime=created["Date"] + timedelta(milliseconds=2))
