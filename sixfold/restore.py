@@ -74,7 +74,7 @@ def restore(
     if at and len(names) == 2:
         raise typer.BadParameter("a snapshot has only one moment: leave out --at, or the snapshot")
     if url is None:
-        clone(names[1], None, dir, names[0], control)
+        clone(names[1], dir=dir, cluster=names[0], control=control)
     elif not names:
         asyncio.run(_look_into(access_from_environment(url), moment_us(at) if at else None, ""))
     else:
