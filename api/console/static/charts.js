@@ -82,7 +82,7 @@ function options(chart, names) {
   };
   return {
     ...sizeOf(chart.area),
-    padding: [8, 4, 0, 0],
+    padding: [8, 14, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false }, points: { size: 6 } },
     hooks: { setCursor: [(plot) => describe(chart, names, plot)] },

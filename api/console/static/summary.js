@@ -69,12 +69,14 @@ export function troubles({ status }) {
   ].filter(Boolean);
 }
 
-export function drawFailovers({ failovers }) {
+/** Among several writers none takes over from another, so the list shows when each began to write. */
+export function drawFailovers({ failovers, status: { writer_group } }) {
+  byId("gap-means").textContent = writer_group ? "time until the instance wrote" : "time without a writer";
   const gap = (each) => Math.max(0, each.served_at_s - each.lost_at_s);
   const longest = Math.max(2, ...failovers.map(gap));
   const row = (each) =>
     h("li", { class: "failover" },
-      h("div", {}, h("b", {}, `${each.before} → ${each.instance}`), h("span", { class: "muted small" }, ` ${moment(each.lost_at_s)} · ${each.reason}`)),
+      h("div", {}, h("b", {}, writer_group ? each.instance : `${each.before} → ${each.instance}`), h("span", { class: "muted small" }, ` ${moment(each.lost_at_s)} · ${each.reason}`)),
       h("progress", { max: longest, value: gap(each), "aria-hidden": "true" }),
       h("span", {}, each.served_at_s ? `${gap(each).toFixed(1)} s` : "–"));
   show(byId("failovers"), failovers.length ? failovers.map(row) : h("li", { class: "muted" }, "None so far. Kill the writer's zone to see one."));
