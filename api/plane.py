@@ -10,7 +10,8 @@ from google.protobuf.message import Message
 from clients.service import Reply, Service
 from runtime.transport import Transport
 
-ASK_S_MAX: Final = 25.0
+ASK_S_MAX: Final = 55.0
+"""A stop may take almost this long. AWS's clients give up after a minute."""
 
 _service_of: Final = cache(Service)
 

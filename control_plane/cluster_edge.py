@@ -59,9 +59,10 @@ class ClusterEdge:
         rules.check_name(name, f"copy {source}" if source else "create")
         profiles.check_ttl(request.ttl_s)
         engine = _engine_for(state, request)
-        options = _first_options(
-            engine, state.profile(source).options if source else NO_OPTIONS, request.options
-        )
+        inherited = state.profile(source).options if source else NO_OPTIONS
+        if request.own_options:
+            inherited = Options(admin=inherited.admin)
+        options = _first_options(engine, inherited, request.options)
 
         def finish(state: State) -> State:
             state = rules.change_profile(state, name, port=request.port)

@@ -350,6 +350,7 @@ class MakeClusterRequest(_message.Message):
     OPTIONS_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
     WITH_WRITER_FIELD_NUMBER: _builtins.int
+    OWN_OPTIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     """of an empty one"""
@@ -362,6 +363,8 @@ class MakeClusterRequest(_message.Message):
     """0: the default"""
     with_writer: _builtins.bool
     """it gets the instance NAME-db1 in the same step"""
+    own_options: _builtins.bool
+    """settings and tokens are those of `options`, even if they are empty"""
     @_builtins.property
     def at(self) -> _control_pb2.Moment: ...
     @_builtins.property
@@ -383,10 +386,11 @@ class MakeClusterRequest(_message.Message):
         options: Global___Options | None = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
         with_writer: _builtins.bool = ...,
+        own_options: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "engine", b"engine", "name", b"name", "options", b"options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "engine", b"engine", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -36,6 +36,7 @@ async def create_branch(plane: Plane, given: Fields) -> Fields:
     _check_new(estate, root, name)
     source, ttl_s = _source_and_ttl(estate, root, given)
     request = new_cluster(estate, _inherited(estate, source), source, _cluster_name(root.name, name))
+    request.own_options = False  # also settings that belong to no group
     fields = {
         "BranchName": name,
         "Root": root.name,

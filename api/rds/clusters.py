@@ -27,6 +27,9 @@ _FILTERS: Final = {
     "engine": "Engine",
 }
 _RANGES: Final = {"BackupRetentionPeriod": (1, 35), "BacktrackWindow": (0, 259_200), "Port": (1150, 65_535)}
+_FIRST_ADMIN: Final = "admin"
+"""The master user that a cluster of the command line gets with its first password."""
+
 _NOT_OFFERED: Final = {
     "ReplicationSourceIdentifier": HOW_TO_ADD_REGIONS,
     "GlobalClusterIdentifier": HOW_TO_ADD_REGIONS,
@@ -57,6 +60,7 @@ def new_cluster(
     request = pb.MakeClusterRequest(
         name=name, port=given.get("Port", 0), window_s=window_s_of(record.fields), record=[record.saved()]
     )
+    request.own_options = True
     request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
     if "DBClusterParameterGroupName" in given:
         request.options.settings.update(_use_group(estate, given, engine, request))
@@ -133,6 +137,7 @@ async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
     request = pb.ChangeClusterRequest(
         name=cluster.name,
         password=given.get("MasterUserPassword"),
+        user=_FIRST_ADMIN,
         tokens=given.get("EnableIAMDatabaseAuthentication"),
         port=given.get("Port"),
         record=[record.saved()],

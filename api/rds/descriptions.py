@@ -130,23 +130,29 @@ def instance_fields(estate: Estate, cluster: pb.Cluster, instance: pb.Instance) 
 
 def cluster_status(cluster: pb.Cluster) -> str:
     """A failover does not show here: Terraform ends with an error at a status that it does not expect."""
+    if cluster.deleting:
+        return "deleting"
     if not cluster.ready:
         return "creating"
     if cluster.stopped:
-        return "stopping" if any(each.serves for each in cluster.instance) else "stopped"
+        return "stopping" if cluster.stopping else "stopped"
     changing = (each.serves and each.applying and not each.failure for each in cluster.instance)
-    return "modifying" if any(changing) else "available"
+    return "modifying" if cluster.stopping or any(changing) else "available"
 
 
 def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
+    if instance.leaving or cluster.deleting:
+        return "deleting"
     if cluster.stopped:
-        return "stopping" if instance.serves else "stopped"
+        return cluster_status(cluster)
+    if instance.failure and (
+        instance.serves or instance.writes
+    ):  # a reader may only be waiting for its writer
+        return "incompatible-parameters" if cluster.options.settings else "failed"
     if not instance.has_served:
         return "creating"
     if instance.restarting or not instance.serves:
         return "rebooting"
-    if instance.failure:
-        return "incompatible-parameters"
     return "modifying" if instance.applying else "available"
 
 

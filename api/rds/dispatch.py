@@ -18,7 +18,7 @@ from api.rds.repeats import Operation, made_before
 from api.records import CALL, Fields
 from runtime import events
 from runtime.aws_signature import Signed
-from volume.errors import VolumeBusy
+from volume.errors import RecordChanged
 
 log = events.get_logger("api")
 
@@ -63,6 +63,6 @@ async def _carry_out(plane: Plane, action: str, given: Fields, call: str) -> Fie
     if may_repeat and (made := await made_before(plane, call, OPERATIONS)):
         return made
     for _ in range(_CONFLICTS_MAX):
-        with suppress(VolumeBusy):  # another request has changed a record since this one has read it
+        with suppress(RecordChanged):  # by another request, since this one has read it
             return await OPERATIONS[action](plane, given)
     return await OPERATIONS[action](plane, given)

@@ -1,0 +1,254 @@
+"""Clusters, instances, groups and tags through boto3, and what the api process refuses."""
+
+import http.client
+import socket
+
+import psycopg
+import pytest
+from botocore import xform_name
+
+from api.app import BODY_BYTES_MAX
+from api.arns import arn
+from api.rds.dispatch import OPERATIONS
+from runtime.addresses import host_and_port
+from runtime.aws_signature import read_key_pair
+from tests.aws.aws_tools import key_file_of, refused, url_of, wait
+
+PASSWORD = "it's a password"
+ENGINE = "aurora-postgresql"
+NEW = {"Engine": ENGINE, "MasterUsername": "keeper", "MasterUserPassword": PASSWORD}
+
+
+def described(rds, name):
+    return rds.describe_db_clusters(DBClusterIdentifier=name)["DBClusters"][0]
+
+
+def connect(rds, name, password=PASSWORD):
+    found = described(rds, name)
+    return psycopg.connect(
+        host=found["Endpoint"],
+        port=found["Port"],
+        user="keeper",
+        password=password,
+        dbname="postgres",
+        autocommit=True,
+    )
+
+
+def add_instance(rds, cluster, name, **more):
+    rds.create_db_instance(
+        DBInstanceIdentifier=name,
+        DBClusterIdentifier=cluster,
+        DBInstanceClass="db.t4g.medium",
+        Engine=ENGINE,
+        **more,
+    )
+
+
+def set_parameter(rds, group, name, value):
+    parameter = {"ParameterName": name, "ParameterValue": value, "ApplyMethod": "immediate"}
+    rds.modify_db_cluster_parameter_group(DBClusterParameterGroupName=group, Parameters=[parameter])
+
+
+def add_group(rds, name, family="aurora-postgresql17"):
+    rds.create_db_cluster_parameter_group(
+        DBClusterParameterGroupName=name, DBParameterGroupFamily=family, Description="for a test"
+    )
+
+
+def test_the_life_of_a_cluster(cluster, rds):
+    add_group(rds, "life")
+    rds.create_db_cluster(DBClusterIdentifier="Life", DBClusterParameterGroupName="life", **NEW)
+    wait(rds, "db_cluster_available", DBClusterIdentifier="LIFE")
+    add_instance(rds, "life", "life-a")
+    add_instance(rds, "life", "life-b", AvailabilityZone="us-west-2c", PromotionTier=7)
+    wait(
+        rds, "db_instance_available", Filters=[{"Name": "db-cluster-id", "Values": [arn("cluster", "life")]}]
+    )
+    assert "az3" in next(
+        line for line in cluster.must("status", "--cluster", "life").splitlines() if "life-b" in line
+    )
+    with connect(rds, "life") as writer:
+        writer.execute("CREATE TABLE kept AS SELECT 42 AS answer")
+
+    set_parameter(rds, "life", "max_connections", "123")
+    wait(rds, "db_cluster_available", DBClusterIdentifier="life")
+    members = described(rds, "life")["DBClusterMembers"]
+    assert [(each["IsClusterWriter"], each["PromotionTier"]) for each in members] == [(True, 1), (False, 7)]
+    assert members[0]["DBClusterParameterGroupStatus"] == "pending-reboot"
+    rds.reboot_db_instance(DBInstanceIdentifier="life-a")
+    wait(rds, "db_instance_available", DBInstanceIdentifier="life-a")
+    with connect(rds, "life") as writer:
+        assert writer.execute("SHOW max_connections").fetchone() == ("123",)
+
+    with refused("InvalidDBParameterGroupState", "life"):
+        rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName="life")
+    with refused("InvalidDBClusterStateFault", "life-a, life-b"):
+        rds.delete_db_cluster(DBClusterIdentifier="life", SkipFinalSnapshot=True)
+    rds.delete_db_instance(DBInstanceIdentifier="life-a")
+    wait(rds, "db_instance_deleted", DBInstanceIdentifier="life-a")
+    rds.modify_db_cluster(
+        DBClusterIdentifier="life", MasterUserPassword="another one", DeletionProtection=True
+    )
+    wait(rds, "db_instance_available", DBInstanceIdentifier="life-b")
+    with connect(rds, "life", "another one") as writer:
+        assert writer.execute("UPDATE kept SET answer = answer + 1 RETURNING answer").fetchone() == (43,)
+
+    with refused("InvalidParameterCombination", "deletion protection"):
+        rds.delete_db_cluster(DBClusterIdentifier="life", SkipFinalSnapshot=True, DeleteDBInstances=True)
+    rds.modify_db_cluster(DBClusterIdentifier="life", DeletionProtection=False)
+    stored = b"".join(file.read_bytes() for file in cluster.folder.data_dir("control").glob("metadata.db*"))
+    assert b"keeper" in stored and PASSWORD.encode() not in stored and b"another one" not in stored
+    rds.delete_db_cluster(DBClusterIdentifier="life", SkipFinalSnapshot=True, DeleteDBInstances=True)
+    wait(rds, "db_cluster_deleted", DBClusterIdentifier="life")
+    rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName="life")
+
+
+def test_a_copy_has_only_the_parameters_that_its_request_names(cluster, rds):
+    add_group(rds, "tuned")
+    set_parameter(rds, "tuned", "work_mem", "7MB")
+    rds.create_db_cluster(DBClusterIdentifier="tuned", DBClusterParameterGroupName="tuned", **NEW)
+    add_instance(rds, "tuned", "tuned-a")
+    wait(rds, "db_instance_available", DBInstanceIdentifier="tuned-a")
+    rds.restore_db_cluster_to_point_in_time(
+        DBClusterIdentifier="untuned", SourceDBClusterIdentifier="tuned", UseLatestRestorableTime=True
+    )
+    add_instance(rds, "untuned", "untuned-a")
+    wait(rds, "db_instance_available", DBInstanceIdentifier="untuned-a")
+    for name, size in (("tuned", "7MB"), ("untuned", "4MB")):
+        with connect(rds, name) as writer:
+            assert writer.execute("SHOW work_mem").fetchone() == (size,)
+        rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True, DeleteDBInstances=True)
+
+
+def test_what_the_command_line_has_made_shows_and_can_be_changed(cluster, rds):
+    main = described(rds, "main")
+    assert (main["Engine"], main["Endpoint"], main["Port"]) == (ENGINE, "127.0.0.1", cluster.port)
+    rds.modify_db_cluster(DBClusterIdentifier="main", BackupRetentionPeriod=2)
+    assert "2 days" in cluster.must("window")
+    cluster.must("window", "1 day")
+    assert described(rds, "main")["BackupRetentionPeriod"] == 1
+    for resource in (main["DBClusterArn"], arn("db", main["DBClusterMembers"][0]["DBInstanceIdentifier"])):
+        rds.add_tags_to_resource(ResourceName=resource, Tags=[{"Key": key, "Value": "<&>"} for key in "ab"])
+        rds.remove_tags_from_resource(ResourceName=resource, TagKeys=["a"])
+        assert rds.list_tags_for_resource(ResourceName=resource)["TagList"] == [{"Key": "b", "Value": "<&>"}]
+    with refused("InvalidParameterValue"):
+        rds.delete_db_cluster(DBClusterIdentifier="main", SkipFinalSnapshot=True, DeleteDBInstances=True)
+
+
+def test_a_create_whose_answer_was_lost_can_be_repeated(aws, rds):
+    def same_call(request, **_):
+        request.headers["amz-sdk-invocation-id"] = "the same call"
+
+    repeating = aws("rds")
+    repeating.meta.events.register("before-send.rds.CreateDBCluster", same_call)
+    first, second = (
+        repeating.create_db_cluster(DBClusterIdentifier="twice", **NEW)["DBCluster"] for _ in range(2)
+    )
+    assert first["DbClusterResourceId"] == second["DbClusterResourceId"]
+    with refused("DBClusterAlreadyExistsFault"):
+        rds.create_db_cluster(DBClusterIdentifier="twice", **NEW)
+    rds.delete_db_cluster(DBClusterIdentifier="twice", SkipFinalSnapshot=True)
+
+
+@pytest.mark.parametrize(
+    ("change", "code", "words"),
+    [
+        ({"DBClusterIdentifier": "a--b"}, "InvalidParameterValue", "hyphens"),
+        ({"Engine": "oracle-ee"}, "InvalidParameterValue", "aurora-mysql"),
+        ({"MasterUserPassword": "short"}, "InvalidParameterValue", "8 to"),
+        ({"BackupRetentionPeriod": 36}, "InvalidParameterValue", "1 to 35"),
+        ({"DBSubnetGroupName": "none"}, "DBSubnetGroupNotFoundFault", "none"),
+        ({"DBClusterParameterGroupName": "none"}, "DBParameterGroupNotFound", "none"),
+        ({"DBClusterParameterGroupName": "default.aurora-mysql8.0"}, "InvalidParameterCombination", ENGINE),
+    ],
+)
+def test_a_bad_cluster_is_refused_and_leaves_nothing(rds, change, code, words):
+    with refused(code, words):
+        rds.create_db_cluster(**{"DBClusterIdentifier": "bad", **NEW, **change})
+    with refused("DBClusterNotFoundFault"):
+        described(rds, "bad")
+
+
+@pytest.mark.parametrize(
+    ("family", "name", "value"),
+    [
+        ("aurora-postgresql17", "work_memory", "1"),
+        ("aurora-postgresql17", "work_mem", "much"),
+        ("aurora-postgresql17", "fsync", "off"),
+        ("aurora-mysql8.0", "max_conections", "1"),
+    ],
+)
+def test_a_bad_parameter_is_refused(rds, family, name, value):
+    add_group(rds, "bad", family)
+    with refused("InvalidParameterValue", name):
+        set_parameter(rds, "bad", name, value)
+    assert rds.describe_db_cluster_parameters(DBClusterParameterGroupName="bad")["Parameters"] == []
+    rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName="bad")
+
+
+def test_pages_have_every_item_once(rds):
+    names = [f"paged-{number:02}" for number in range(45)]
+    for name in names:
+        rds.create_db_subnet_group(DBSubnetGroupName=name, DBSubnetGroupDescription="-", SubnetIds=["a", "b"])
+    pages = list(rds.get_paginator("describe_db_subnet_groups").paginate(PaginationConfig={"PageSize": 20}))
+    found = [each["DBSubnetGroupName"] for page in pages for each in page["DBSubnetGroups"]]
+    assert len(pages) == 3 and [name for name in found if name in names] == names
+    for name in names:
+        rds.delete_db_subnet_group(DBSubnetGroupName=name)
+
+
+def test_each_paginator_answers_or_says_that_the_operation_is_missing(rds):
+    group = "default.aurora-postgresql17"
+    values = {
+        "DBClusterIdentifier": "main",
+        "SourceDBClusterIdentifier": "main",
+        "DBInstanceIdentifier": described(rds, "main")["DBClusterMembers"][0]["DBInstanceIdentifier"],
+        "DBClusterParameterGroupName": group,
+        "DBParameterGroupName": group,
+        "DBParameterGroupFamily": "aurora-postgresql17",
+        "Engine": ENGINE,
+    }
+    logs = rds.describe_db_log_files(DBInstanceIdentifier=values["DBInstanceIdentifier"])[
+        "DescribeDBLogFiles"
+    ]
+    values["LogFileName"] = logs[0]["LogFileName"]
+    model = rds.meta.service_model
+    for action in (each for each in model.operation_names if rds.can_paginate(xform_name(each))):
+        shape = model.operation_model(action).input_shape
+        given = {name: values.get(name, "x" * 20) for name in shape.required_members}
+        pages = rds.get_paginator(xform_name(action)).paginate(**given)
+        if action in OPERATIONS:
+            assert list(pages), action
+        else:
+            with refused("UnsupportedOperation", action):
+                list(pages)
+
+
+def test_only_the_key_pair_opens_the_api(aws):
+    with refused("SignatureDoesNotMatch"):
+        aws("rds", aws_secret_access_key="wrong").describe_db_clusters()
+    with refused("InvalidClientTokenId", "sixfold up"):
+        aws("rds", aws_access_key_id="WRONG").describe_db_clusters()
+    with refused("InvalidAction", "does not offer sts"):
+        aws("sts").get_caller_identity()
+
+
+@pytest.mark.parametrize(("length", "status"), [(0, 403), (BODY_BYTES_MAX + 1, 413)])
+def test_an_unsigned_or_large_request_is_refused_before_its_body(cluster, length, status):
+    connection = http.client.HTTPConnection(cluster.spec().process("api").address, timeout=20)
+    connection.request("POST", "/", headers={"Content-Length": str(length)})
+    assert connection.getresponse().status == status
+    connection.close()
+
+
+def test_a_slow_client_holds_up_nobody(cluster, rds):
+    with socket.create_connection(host_and_port(cluster.spec().process("api").address)) as slow:
+        slow.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\nAction=")
+        assert described(rds, "main")
+
+
+def test_up_prints_the_lines_to_paste_but_not_the_secret(cluster):
+    printed = cluster.must("up", "--detach")
+    assert f"AWS_SHARED_CREDENTIALS_FILE={key_file_of(cluster)}" in printed and url_of(cluster) in printed
+    assert read_key_pair(key_file_of(cluster)).secret not in printed + "".join(cluster.logs().values())
