@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -134,3 +135,21 @@ def test_a_stop_and_an_end_outlive_the_control_plane(cluster):
     plane.ask(pb.ChangeClusterRequest(name="plane-b", ttl_s=1))
     cluster.until(lambda: not plane.find("plane-b") and not plane.find("plane-c"))
     assert not cluster.folder.data_dir("plane-b-db1").exists()
+
+
+def test_the_next_control_plane_finishes_a_drop(cluster):
+    plane = Plane(cluster)
+    plane.ask(pb.MakeClusterRequest(name="plane-d", source="main", with_writer=True))
+    plane.serving("plane-d", 1)
+    instance, control = (pids.search(cluster.folder, id).pid for id in ("plane-d-db1", "control"))
+    with ThreadPoolExecutor() as pool:
+        drop = pool.submit(plane.ask, pb.DropInstanceRequest(name="plane-d-db1"))
+        while not drop.done() and any(
+            it.wanted == "running" for it in cluster.spec().instances_of("plane-d")
+        ):
+            pass  # the drop takes only a moment
+        cluster.kill_at_once([control])
+    cluster.start("control")
+    plane.serving("plane-d", 0)
+    assert pids.has_ended(instance) and not cluster.folder.data_dir("plane-d-db1").exists()
+    cluster.must("delete", "plane-d")
