@@ -5,14 +5,16 @@ saved.
 """
 
 import asyncio
+import json
 from collections import Counter
 from contextlib import suppress
 from dataclasses import fields, replace
+from functools import lru_cache
 from typing import Final
 
 from control_plane.decisions.backups import backup_of
 from control_plane.decisions.metering import RESTART_S, Metering, Reading
-from control_plane.decisions.model import UNFINISHED, Instance, InstanceReport
+from control_plane.decisions.model import Instance, InstanceReport
 from control_plane.decisions.state import State, VolumeRecord
 from control_plane.decisions.usage import MeterState
 from control_plane.metadata.metadata import Metadata
@@ -24,6 +26,7 @@ from volume.counts import Counts
 from volume.database import EngineName
 from volume.errors import VolumeError
 from volume.ids import VolumeId
+from volume.typed_json import MALFORMED
 
 events = get_logger("control.meter")
 
@@ -37,6 +40,8 @@ _LOOK_S: Final = 0.2
 _SAMPLE_S_MAX: Final = 60.0
 """Counts of a longer time, as after a restart, are no sample."""
 
+_SIZE_FIELD: Final = "DBInstanceClass"
+_SIZE_LENGTH_MAX: Final = 64
 _PAGES_PER_READ: Final = {EngineName.POSTGRES: 2, EngineName.MYSQL: 4}
 
 
@@ -78,14 +83,20 @@ class UsageMeter:
         state, metering = await self._metadata.state(), self.metering
         seen = {id: each for id, each in self._observer.instance_reports().items() if each.ago_s < RESTART_S}
         reports = {each: seen[each.id].report for each in state.instances if each.id in seen}
-        volumes = [each for each in state.records.values() if _is_billed(state, each)]
-        snapshots = {each.volume.id: _source(state, each) for each in volumes if _is_snapshot(state, each)}
+        named, sizes = state.named(), _sizes(state)
+        clusters = {name: record for name, record in named.items() if state.is_cluster(name)}
+        snapshots = {
+            int(record.volume.id): (int(origin.source), state.source_of(name) or name)
+            for name, record in named.items()
+            if name not in clusters and (origin := record.volume.origin)
+        }
+        stopped = {name for name, record in clusters.items() if record.profile.stopped}
         metering.pass_time(self._clock.now())
-        metering.hold(self._stocks(state, [it for it in volumes if it.volume.id not in snapshots], reports))
-        metering.hold_snapshots({int(id): source for id, source in snapshots.items()})
-        metering.keep_instances([each.id for each in state.instances])
+        metering.hold(self._stocks(state, list(clusters.values()), reports))
+        metering.hold_snapshots(snapshots)
+        metering.keep_instances({each.id: each.cluster not in stopped for each in state.instances})
         for instance, report in reports.items():
-            self._count(state, instance, report)
+            self._count(instance, sizes.get(instance.id, ""), report)
 
     def _stocks(
         self, state: State, clusters: list[VolumeRecord], reports: dict[Instance, InstanceReport]
@@ -116,12 +127,10 @@ class UsageMeter:
                 shared[segment.volume] += segment.shared_bytes
         return {id: 1 - shared[id] / size for id, size in whole.items() if size}
 
-    def _count(self, state: State, instance: Instance, report: InstanceReport) -> None:
+    def _count(self, instance: Instance, size: str, report: InstanceReport) -> None:
         counts = Counts(*(getattr(report.counts, each.name) for each in fields(Counts)))
         per_read = _PAGES_PER_READ[instance.engine]
-        new = self.metering.count(
-            Reading(instance.id, instance.cluster, _size_of(state, instance), counts, per_read)
-        )
+        new = self.metering.count(Reading(instance.id, instance.cluster, size, counts, per_read))
         self._unsaved_requests += new.pages_read + new.writes
         if 0 < new.age_s < _SAMPLE_S_MAX:
             sample = Figures(
@@ -155,26 +164,15 @@ class UsageMeter:
             events.warning("meter.not_saved", reason=str(error))
 
 
-def _is_billed(state: State, record: VolumeRecord) -> bool:
-    """Aurora has no volumes for a backtrack's past, for unfinished copies, or for a second writer."""
-    name = record.volume.name
-    is_of_member = any(each.volume == name for each in state.seated()) and not state.has_group(name)
-    is_unfinished = UNFINISHED in name or record.volume.is_being_prepared
-    return not (record.deleted or record.left or is_of_member or is_unfinished)
+def _sizes(state: State) -> dict[str, str]:
+    """By instance. The meter notes them because an instance's record goes with the instance, and its bill stays."""
+    found = ((each.instance, _size_in(each.json)) for each in state.memos.values() if each.instance)
+    return {id: size for id, size in found if size}
 
 
-def _is_snapshot(state: State, record: VolumeRecord) -> bool:
-    return record.volume.origin is not None and all(
-        it.cluster != record.volume.name for it in state.instances
-    )
-
-
-def _source(state: State, snapshot: VolumeRecord) -> tuple[int, str]:
-    """The volume that a snapshot was made of, and the cluster that pays for the snapshot."""
-    source = state.records[snapshot.volume.origin.source] if snapshot.volume.origin else snapshot
-    name = snapshot.volume.name if source.deleted else source.volume.name
-    return source.volume.id, source.left[0] if source.left else name
-
-
-def _size_of(state: State, instance: Instance) -> str:
-    return ""
+@lru_cache(maxsize=1024)
+def _size_in(record: str) -> str:
+    try:
+        return str(json.loads(record)[_SIZE_FIELD])[:_SIZE_LENGTH_MAX]
+    except MALFORMED:
+        return ""

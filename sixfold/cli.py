@@ -24,6 +24,7 @@ COMMANDS: Final = {
         "console": ["console"],
         "sql": ["sql"],
         "reindex": ["reindex"],
+        "bill": ["bill"],
     },
     "Readers and failover": {
         "instances": ["add-reader", "remove-reader", "failover", "events"],

@@ -12,6 +12,7 @@ from clients.backup import BACKUP
 from clients.clusters import CLUSTERS
 from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
+from clients.meter import METER
 from clients.regions import REGIONS, standing_from
 from clients.restores import RESTORES
 from clients.service import Reply
@@ -29,6 +30,7 @@ from proto.clusters_pb2 import (
     MakeClusterReply,
     MakeClusterRequest,
 )
+from proto.meter_pb2 import GetUsageReply, GetUsageRequest
 from proto.restore_pb2 import RestoreReply, RestoreRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.object_access import Access
@@ -222,6 +224,11 @@ class ControlClient:
 
     def set_backup(self, request: SetBackupRequest) -> None:
         self._run(lambda transport: BACKUP.ask(transport, self._address, request, SetBackupReply, SLOW_S_MAX))
+
+    def usage(self, month: str) -> GetUsageReply:
+        """An empty `month` stands for the present one."""
+        request = GetUsageRequest(month=month)
+        return self._run(lambda it: METER.ask(it, self._address, request, GetUsageReply, SLOW_S_MAX))
 
     def ask_region(self, request: Message) -> Standing:
         """`request`: one of proto/regions.proto."""

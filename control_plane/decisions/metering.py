@@ -54,6 +54,7 @@ class Metering:
         self.counted = {each.instance: each for each in stored.counted}
         self.stocks = {each.cluster: each for each in stored.stocks}
         self.snapshots = {each.volume: each for each in stored.snapshots}
+        self._stopped: set[str] = set()
 
     def state(self) -> MeterState:
         self._shorten()
@@ -116,6 +117,9 @@ class Metering:
         new = counts.since(before.counts) if before else counts
         if not new.age_s:
             return new
+        if id in self._stopped:
+            self.counted[id] = Counted(id, cluster, size, counts, self.at_s, 0.0, removed=True)
+            return Counts()
         prepaid_s = MINIMUM_S
         if before and not self._starts(before, reading):
             prepaid_s = before.prepaid_s
@@ -138,12 +142,17 @@ class Metering:
         is_new_process = before.counts.started_s != now.counts.started_s
         return is_new_process and self.at_s - now.counts.age_s - before.seen_s > RESTART_S
 
-    def keep_instances(self, ids: Collection[str]) -> None:
-        """A removed instance is remembered for as long as its last report could be counted again."""
-        for id in self.counted.keys() - set(ids):
-            self.counted[id] = replace(self.counted[id], removed=True)
-            if self.counted[id].seen_s + 2 * RESTART_S < self.at_s:
+    def keep_instances(self, runs: Mapping[str, bool]) -> None:
+        """These instances exist now; False for one that is stopped.
+
+        A removed instance is remembered for as long as its last report could be counted again.
+        """
+        self._stopped = {id for id, its in runs.items() if not its}
+        for id, counted in list(self.counted.items()):
+            if id not in runs and counted.seen_s + 2 * RESTART_S < self.at_s:
                 del self.counted[id]
+            elif not runs.get(id):
+                self.counted[id] = replace(counted, removed=True)
 
     def running(self) -> dict[str, Counted]:
         lately_s = self.at_s - RESTART_S

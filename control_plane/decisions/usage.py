@@ -49,6 +49,7 @@ class Counted:
     prepaid_s: float
     """What is left of the minimum that its start has cost."""
     removed: bool = False
+    """Also set while it is stopped."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,9 @@ _SERVICES: Final = {"storage_node", "db_instance", "endpoints", "control_plane"}
 
 PURE: Final = (
     "volume/",
+    "api/aurora_metrics.py",
+    "api/bill/charges.py",
+    "api/bill/metered.py",
     "archive/contents.py",
     "archive/drafts.py",
     "archive/envelope.py",
@@ -108,7 +111,17 @@ MAY_IMPORT: Final = {
     "api": {"volume", "runtime", "proto", "clients", "launcher"},
     "launcher": {"volume", "runtime", "proto", "clients"},
     "control_plane": {"archive", "volume", "runtime", "proto", "clients", "launcher"},
-    "sixfold": {"archive", "volume", "runtime", "proto", "clients", "launcher", "control_plane", "endpoints"},
+    "sixfold": {
+        "archive",
+        "volume",
+        "runtime",
+        "proto",
+        "clients",
+        "launcher",
+        "control_plane",
+        "endpoints",
+        "api",
+    },
 }
 """The command line asks the control plane. It shares the words for the answers, and the rule where an endpoint leads."""
 

@@ -69,11 +69,20 @@ def test_a_new_control_plane_counts_nothing_twice_and_loses_nothing(meter):
 
 def test_the_last_report_of_a_removed_instance_is_not_counted_for_its_namesake(meter):
     look(meter, 10, writes=5)
-    meter.keep_instances([])
+    meter.keep_instances({})
     look(meter, 10, cluster="other", writes=5)
     assert ("2026-03", "other") not in meter.usage
     look(meter, 20, started_s=15, cluster="other", writes=1)
     assert (seconds(meter, ("2026-03", "other")), meter.usage[MAIN].writes) == (600, 5)
+
+
+def test_a_stopped_instance_costs_nothing_until_its_next_start(meter):
+    meter.keep_instances({"db1": False})
+    look(meter, 5000)
+    assert (seconds(meter), meter.running()) == (600, {})
+    meter.keep_instances({"db1": True})
+    look(meter, 5010, started_s=5005)
+    assert seconds(meter) == 1200
 
 
 def test_only_beginnings_and_ends_are_news(meter):

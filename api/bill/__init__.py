@@ -1,0 +1,1 @@
+"""What a cluster would have cost in Aurora."""

@@ -1,0 +1,48 @@
+"""Turns what the meter has counted into the quantities of a bill. Pure."""
+
+from collections import defaultdict
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Final
+
+from api.bill.charges import Quantities
+from api.bill.prices import Prices
+from proto.meter_pb2 import Usage
+from volume.limits import GIB
+
+SERVERLESS: Final = "db.serverless"
+
+_HOUR_S: Final = 3600
+
+
+def quantities(
+    usage: Usage, prices: Prices, class_of: Callable[[str], str], acus: Decimal, ahead_s: float = 0.0
+) -> Quantities:
+    """`class_of`: the class that an instance's size is billed as. `acus`: the capacity of a serverless instance.
+
+    `ahead_s`: add this much of the future. Instances and space stay as they are. I/O and transfer keep their mean rate,
+    taken over at least an hour.
+    """
+    hours: defaultdict[str, Decimal] = defaultdict(Decimal)
+    for each in usage.instances:
+        more_s = max(0.0, ahead_s - each.prepaid_s) if each.runs else 0.0
+        hours[class_of(each.size)] += _exact(each.seconds + more_s) / _HOUR_S
+    acu_hours = hours.pop(SERVERLESS, 0) * acus
+    growth = 1 + ahead_s / max(usage.seconds, _HOUR_S) if any(it.runs for it in usage.instances) else 1
+
+    def gib_months(byte_s: float, present_bytes: float) -> Decimal:
+        return _exact(byte_s + present_bytes * ahead_s) / GIB / _HOUR_S / prices.hours_per_month
+
+    return Quantities(
+        hours,
+        acu_hours,
+        gib_months(usage.used_byte_s, usage.used_bytes),
+        gib_months(usage.high_water_byte_s, usage.high_water_bytes),
+        Decimal(round((usage.reads + usage.writes) * growth)),
+        gib_months(usage.backup_byte_s, usage.backup_bytes),
+        _exact(usage.region_bytes * growth) / GIB,
+    )
+
+
+def _exact(value: float) -> Decimal:
+    return Decimal(repr(value))

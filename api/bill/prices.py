@@ -1,0 +1,109 @@
+"""Reads a file of prices. prices.toml is the one that comes with Sixfold."""
+
+import tomllib
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, fields
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, Final
+
+OWN_PRICES: Final = Path(__file__).with_name("prices.toml")
+
+_BYTES_MAX: Final = 1024 * 1024
+_PRICE_MAX: Final = 10**9
+
+
+class BadPrices(Exception):
+    """The message says what to change."""
+
+
+@dataclass(frozen=True, slots=True)
+class Tariff:
+    """Standard or I/O-Optimized."""
+
+    instance_factor: Decimal
+    acu_hour: Decimal
+    storage_gib_month: Decimal
+    million_requests: Decimal
+
+
+@dataclass(frozen=True, slots=True)
+class Prices:
+    source: str
+    date: str
+    currency: str
+    hours_per_month: Decimal
+    backup_gib_month: Decimal
+    transfer_gib: Decimal
+    standard: Tariff
+    io_optimized: Tariff
+    instance_hour: Mapping[str, Decimal]
+
+
+def read_prices(path: Path = OWN_PRICES) -> Prices:
+    try:
+        with path.open("rb") as file:
+            content = file.read(_BYTES_MAX + 1)
+        if len(content) > _BYTES_MAX:
+            raise BadPrices("it is larger than 1 MiB")
+        return _prices(tomllib.loads(content.decode("utf-8-sig"), parse_float=Decimal))
+    except OSError as error:
+        problem = str(error.strerror)
+    except (ValueError, RecursionError) as error:
+        problem = f"it is not TOML in UTF-8: {error}"
+    except BadPrices as error:
+        problem = str(error)
+    raise BadPrices(f"prices in {path}: {problem}. `sixfold bill --show-prices` prints a file to begin with")
+
+
+def _prices(found: dict[str, Any]) -> Prices:
+    _check_keys(found, "", (each.name for each in fields(Prices)))
+    numbers = [_number(found[key], key) for key in ("hours_per_month", "backup_gib_month", "transfer_gib")]
+    hours, backup, transfer = numbers
+    if hours < 1:
+        raise BadPrices("hours_per_month must be at least 1; AWS takes 730")
+    classes = _table(found, "instance_hour")
+    return Prices(
+        str(found["source"]),
+        str(found["date"]),
+        str(found["currency"]),
+        hours,
+        backup,
+        transfer,
+        _tariff(found, "standard"),
+        _tariff(found, "io_optimized"),
+        {name: _class_price(name, price) for name, price in classes.items()},
+    )
+
+
+def _class_price(name: str, price: object) -> Decimal:
+    if isinstance(price, dict):
+        raise BadPrices('put each class of [instance_hour] in quotes, as in "db.r6g.large" = 0.26')
+    return _number(price, name)
+
+
+def _tariff(found: dict[str, Any], name: str) -> Tariff:
+    table = _table(found, name)
+    _check_keys(table, f"{name}.", (each.name for each in fields(Tariff)))
+    return Tariff(**{key: _number(value, f"{name}.{key}") for key, value in table.items()})
+
+
+def _table(found: dict[str, Any], name: str) -> dict[str, Any]:
+    if not isinstance(table := found[name], dict):
+        raise BadPrices(f"{name} must be a table that begins with the line [{name}]")
+    return table
+
+
+def _check_keys(table: dict[str, Any], prefix: str, names: Iterable[str]) -> None:
+    wanted = list(names)
+    for key in sorted(table.keys() - set(wanted)):
+        raise BadPrices(f"{prefix}{key} is unknown; there are {', '.join(wanted)}")
+    for key in sorted(set(wanted) - table.keys()):
+        raise BadPrices(f"{prefix}{key} is missing")
+
+
+def _number(value: object, name: str) -> Decimal:
+    is_number = isinstance(value, int | Decimal) and not isinstance(value, bool)
+    if not (is_number and (number := Decimal(str(value))).is_finite() and 0 <= number <= _PRICE_MAX):
+        raise BadPrices(f"{name} must be a number from 0 to {_PRICE_MAX}, without quotes, as in 0.26")
+    return number
