@@ -12,7 +12,9 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from api import secrets
 from api.console.routes import BrowserConsole
+from api.data.service import DataApi
 from api.errors import ApiError, from_plane
 from api.plane import Plane
 from api.query import error_xml
@@ -35,6 +37,8 @@ def make_app(plane: Plane, keys: KeyPair) -> Starlette:
     services: dict[str, SignedService] = {
         "console": console.new_code,
         "rds": partial(dispatch.answer, plane),
+        "rds-data": DataApi(plane).answer,
+        "secretsmanager": partial(secrets.answer, plane),
     }
     return Starlette(routes=console.routes(), middleware=[Middleware(_SignedRequests, keys, services)])
 

@@ -10,6 +10,7 @@ from api.rds.engines import ENGINES, engine_named, fetch_programs
 from api.rds.estate import Estate, look
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS
 from api.rds.listing import filtered, paged
+from api.rds.master_secret import password_change, secret_of
 from api.rds.model import to_remember
 from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
 from api.rds.snapshots import make_final_snapshot
@@ -57,8 +58,10 @@ def new_cluster(
         raise invalid(f"{source.name} has the engine {ENGINES[source.engine]}, and so has each copy")
     inherited = _inherited(estate, source) if source else {}
     record = _changed(estate, estate.record("cluster", name).with_fields(inherited), given)
+    user = source.options.admin.user or _FIRST_ADMIN if source else given.get("MasterUsername", "")
+    password, records = password_change(record, None, user, given)
     request = pb.MakeClusterRequest(
-        name=name, port=given.get("Port", 0), window_s=window_s_of(record.fields), record=[record.saved()]
+        name=name, port=given.get("Port", 0), window_s=window_s_of(record.fields), record=records
     )
     request.own_options = True
     request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
@@ -66,9 +69,12 @@ def new_cluster(
         request.options.settings.update(_use_group(estate, given, engine, request))
     if source is None:
         request.engine = engine
-        request.options.admin.CopyFrom(_admin(given))
+        request.options.admin.CopyFrom(_admin(given | {"MasterUserPassword": password}))
     else:
         request.source = source.name
+        if password:
+            request.options.admin.CopyFrom(source.options.admin)
+            request.options.admin.user, request.options.admin.password = user, password
     return request
 
 
@@ -134,13 +140,15 @@ async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
     if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
         raise ApiError("InvalidParameterCombination", "a cluster keeps its name: clone it under the new one")
     record = _changed(estate, estate.record("cluster", cluster.name), given)
+    secret = await secret_of(plane, record)
+    password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
     request = pb.ChangeClusterRequest(
         name=cluster.name,
-        password=given.get("MasterUserPassword"),
         user=_FIRST_ADMIN,
+        password=password,
         tokens=given.get("EnableIAMDatabaseAuthentication"),
         port=given.get("Port"),
-        record=[record.saved()],
+        record=records,
     )
     if given.keys() & {"BackupRetentionPeriod", "BacktrackWindow"}:
         days = given.get("BackupRetentionPeriod", cluster_fields(estate, cluster)["BackupRetentionPeriod"])

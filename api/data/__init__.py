@@ -1,0 +1,1 @@
+"""The Data API: SQL over HTTP, as Aurora offers it."""

@@ -1,0 +1,198 @@
+"""Owns the Data API's connections: how many there are, how long a call may use one, and which ones are transactions.
+
+A connection serves one call or one transaction, and is then closed. So nothing of a session reaches another caller.
+"""
+
+import asyncio
+import secrets
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from api.data.session import SqlSession, unavailable
+from api.data.target import CallTarget
+from api.errors import ApiError
+
+T = TypeVar("T")
+Work = Callable[[SqlSession], Awaitable[T]]
+
+_BROKEN_KEPT: Final = 1000
+
+
+@dataclass(frozen=True)
+class Limits:
+    connections: int = 64
+    transactions: int = 48
+    """Fewer than `connections`, so that forgotten transactions cannot lock out single statements."""
+    waiting_calls: int = 500
+    connect_s: float = 10
+    call_s: float = 45
+    idle_s: float = 180
+    life_s: float = 24 * 3600
+
+
+@dataclass
+class _Transaction:
+    id: str
+    target: CallTarget
+    session: SqlSession
+    ends_s: float
+    """By the loop's clock."""
+    expiry: asyncio.TimerHandle | None = None
+    """None while a call uses the transaction."""
+
+
+class Connections:
+    def __init__(self, limits: Limits) -> None:
+        self._limits = limits
+        self._free = asyncio.Semaphore(limits.connections)
+        self._waiting = 0
+        self._beginning = 0
+        self._transactions: dict[str, _Transaction] = {}
+        self._broken: deque[str] = deque(maxlen=_BROKEN_KEPT)
+        """Transactions that an error has ended. Clients roll back after an error, and must not get a second one."""
+        self._tasks: set[asyncio.Future[Any]] = set()
+
+    async def run(self, target: CallTarget, transaction_id: str, work: Work[T], *, go_on: bool = False) -> T:
+        """In the transaction, or without one. `go_on`: the work continues after the call has timed out."""
+        if transaction_id:
+            return await self._within_time(
+                self._in_transaction(self._take(target, transaction_id), work), go_on
+            )
+        return await self._within_time(self._alone(target, work), go_on)
+
+    async def begin(self, target: CallTarget) -> str:
+        if len(self._transactions) + self._beginning >= self._limits.transactions:
+            raise _busy(f"{self._limits.transactions} transactions are open. Commit or roll back some")
+        self._beginning += 1
+        try:
+            session = await self._open(target)
+        finally:
+            self._beginning -= 1
+        ends_s = asyncio.get_running_loop().time() + self._limits.life_s
+        transaction = _Transaction(secrets.token_urlsafe(48), target, session, ends_s)
+        self._transactions[transaction.id] = transaction
+        await self._within_time(self._in_transaction(transaction, lambda session: session.begin()))
+        return transaction.id
+
+    async def commit(self, target: CallTarget, transaction_id: str) -> None:
+        transaction = self._take(target, transaction_id)
+        try:
+            await self._within_time(transaction.session.commit())
+        except ApiError as error:
+            if error.code == "DatabaseErrorException" and transaction.session.usable:
+                self._broken.append(transaction_id)  # the engine has refused, so nothing was committed
+            raise
+        finally:
+            await self._end(transaction)
+
+    async def rollback(self, target: CallTarget, transaction_id: str) -> None:
+        if transaction_id in self._broken:
+            return
+        transaction = self._take(target, transaction_id)
+        try:
+            await self._within_time(transaction.session.rollback())
+        except ApiError:
+            pass  # the engine rolls back when the connection ends
+        finally:
+            await self._end(transaction)
+
+    def _take(self, target: CallTarget, transaction_id: str) -> _Transaction:
+        transaction = self._transactions.get(transaction_id)
+        if not transaction or transaction.target.owner != target.owner:
+            raise ApiError(
+                "TransactionNotFoundException",
+                f"Transaction {transaction_id} is not found. It has ended or expired, or has another cluster or secret.",
+            )
+        if target.database not in ("", transaction.target.database):
+            raise ApiError("BadRequestException", "Name the same database as in BeginTransaction, or none.")
+        if not transaction.expiry:
+            raise ApiError("DatabaseErrorException", "Transaction is still running a query")
+        transaction.expiry.cancel()
+        transaction.expiry = None
+        return transaction
+
+    async def _alone(self, target: CallTarget, work: Work[T]) -> T:
+        session = await self._open(target)
+        try:
+            async with asyncio.timeout(self._limits.life_s):
+                return await work(session)
+        finally:
+            await self._close(session)
+
+    async def _in_transaction(self, transaction: _Transaction, work: Work[T]) -> T:
+        try:
+            async with asyncio.timeout_at(transaction.ends_s):
+                return await work(transaction.session)
+        finally:
+            if transaction.session.usable:
+                loop = asyncio.get_running_loop()
+                due_s = min(loop.time() + self._limits.idle_s, transaction.ends_s)
+                transaction.expiry = loop.call_at(due_s, lambda: self._start(self._end(transaction)))
+            else:
+                self._broken.append(transaction.id)
+                await self._end(transaction)
+
+    async def _within_time(self, work: Awaitable[T], go_on: bool = False) -> T:
+        task = self._start(work)
+        try:
+            return await asyncio.wait_for(asyncio.shield(task) if go_on else task, self._limits.call_s)
+        except TimeoutError:
+            fate = (
+                "It goes on."
+                if go_on
+                else "It is cancelled, and so is its transaction. See continueAfterTimeout."
+            )
+            raise ApiError(
+                "StatementTimeoutException", f"The call took longer than {self._limits.call_s:g} s. {fate}"
+            ) from None
+
+    def _start(self, work: Awaitable[T]) -> "asyncio.Future[T]":
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
+    def _forget(self, task: "asyncio.Future[T]") -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # else asyncio would log the engine's words, which may quote a user's data
+
+    async def _open(self, target: CallTarget) -> SqlSession:
+        await self._wait_for_place()
+        try:
+            async with asyncio.timeout(self._limits.connect_s):
+                return await target.connect()
+        except BaseException as error:
+            self._free.release()
+            if isinstance(error, TimeoutError):
+                raise unavailable(f"no login within {self._limits.connect_s:g} s") from None
+            raise
+
+    async def _wait_for_place(self) -> None:
+        full = _busy(f"All {self._limits.connections} connections of the Data API are in use")
+        if self._waiting >= self._limits.waiting_calls:
+            raise full
+        self._waiting += 1
+        try:
+            async with asyncio.timeout(self._limits.connect_s):
+                await self._free.acquire()
+        except TimeoutError:
+            raise full from None
+        finally:
+            self._waiting -= 1
+
+    async def _end(self, transaction: _Transaction) -> None:
+        if self._transactions.pop(transaction.id, None):
+            await self._close(transaction.session)
+
+    async def _close(self, session: SqlSession) -> None:
+        try:
+            await session.close()
+        finally:
+            self._free.release()
+
+
+def _busy(reason: str) -> ApiError:
+    return ApiError("ServiceUnavailableError", f"{reason}. Try again later.")

@@ -1,0 +1,177 @@
+"""A session with MySQL.
+
+The driver pastes parameters into the text. Here the server binds them instead: PREPARE, then EXECUTE ... USING.
+The driver's cursors hide the columns' flags and read further results without a limit, so this module uses its results.
+"""
+
+import asyncio
+import ssl
+import uuid
+from contextlib import suppress
+from typing import Any, Final
+
+import aiomysql
+from pymysql.constants import CLIENT
+
+from api.data.mysql_types import column, literal
+from api.data.parameters import Parameter, Parameters
+from api.data.placeholders import for_mysql
+from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
+from api.data.session import Account, connection_lost, unavailable
+from api.errors import ApiError
+
+_CANCEL_S: Final = 2
+_ROWS_AT_ONCE: Final = 200
+_CLIENT_ERRORS: Final = range(2000, 3000)
+_SHUTDOWN: Final = 1053
+_REFUSALS: Final = (1044, 1045, 1049, 1102, 1130, 1820, 1862, 3118, 3159, 3955)
+"""Errors of a login that another try would meet again: the password, the account's state, or the database."""
+
+
+class _Connection(aiomysql.Connection):  # type: ignore[misc]
+    async def _read_bytes(self, num_bytes: int) -> Any:
+        if num_bytes > MAX_MESSAGE_BYTES:
+            raise row_too_large()
+        return await super()._read_bytes(num_bytes)
+
+
+async def connect(account: Account) -> "MysqlSession":
+    lock = f"data-api-{uuid.uuid4()}"
+    try:
+        return MysqlSession(await _log_in(account, f"DO GET_LOCK('{lock}', 0)"), account, lock)
+    except (aiomysql.Error, OSError) as error:
+        if error.args and error.args[0] in _REFUSALS:
+            raise ApiError("DatabaseErrorException", _words(error)) from None
+        raise unavailable(str(error.args[-1] if error.args else "no connection")) from None
+
+
+async def _log_in(account: Account, first_statement: str | None = None) -> _Connection:
+    connection = _Connection(
+        host=account.host,
+        port=account.port,
+        db=account.database,
+        user=account.user,
+        password=account.password.encode().decode("latin1"),  # the driver encodes it as Latin-1
+        charset="utf8mb4",
+        use_unicode=False,
+        conv={},
+        autocommit=True,
+        init_command=first_statement,
+        client_flag=CLIENT.FOUND_ROWS,
+        ssl=None if account.host.startswith("127.") else _unverified_tls(),
+        program_name="RDS Data API",
+    )
+    connection.client_flag &= ~CLIENT.MULTI_STATEMENTS
+    try:
+        await connection._connect()
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def _unverified_tls() -> ssl.SSLContext:
+    """Instances sign their own certificates."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+class MysqlSession:
+    def __init__(self, connection: _Connection, account: Account, lock: str) -> None:
+        """`lock`: the name of a lock that only this connection holds."""
+        self._lock = lock
+        self._connection = connection
+        self._account = account
+        self._in_transaction = False
+        self._in_statement = False
+        self._prepared = ""
+
+    @property
+    def usable(self) -> bool:
+        return not self._connection.closed and not self._in_statement
+
+    async def begin(self) -> None:
+        self._in_transaction = True
+        await self._execute("SET autocommit = 0", Rows())
+
+    async def run(self, sql: str, parameters: Parameters, rows: Rows, *, describe: bool = False) -> Result:
+        text, names = for_mysql(sql, parameters)
+        if not names:
+            return await self._execute(sql, rows)
+        variables = {name: f"@data_api_{number}" for number, name in enumerate(dict.fromkeys(names))}
+        values = ", ".join(
+            f"{variable} = {literal(parameters[name])}" for name, variable in variables.items()
+        )
+        if text != self._prepared:
+            self._prepared = ""
+            await self._execute(f"SET @data_api = {literal(Parameter(text))}", Rows())
+            await self._execute("PREPARE data_api FROM @data_api", Rows())
+            self._prepared = text
+        await self._execute(f"SET {values}", Rows())
+        return await self._execute(
+            f"EXECUTE data_api USING {', '.join(variables[name] for name in names)}", rows
+        )
+
+    async def commit(self) -> None:
+        await self._execute("COMMIT", Rows())
+
+    async def rollback(self) -> None:
+        await self._execute("ROLLBACK", Rows())
+
+    async def close(self) -> None:
+        try:
+            with suppress(aiomysql.Error, OSError):
+                async with asyncio.timeout(_CANCEL_S):
+                    await (self._kill() if self._in_statement else self._connection.ensure_closed())
+        finally:
+            self._connection.close()
+
+    async def _kill(self) -> None:
+        """MySQL would finish the statement although its client has gone.
+
+        The endpoint may lead to another server by now, where this connection's id is somebody else's.
+        """
+        async with await _log_in(self._account) as other:
+            await other.query(f"SELECT IS_USED_LOCK('{self._lock}')")
+            if holder := other._result.rows[0][0]:
+                await other.query(f"KILL {int(holder)}")
+
+    async def _execute(self, sql: str, rows: Rows) -> Result:
+        self._in_statement = True
+        try:
+            await self._connection.query(sql.encode(), unbuffered=True)
+            result = await self._read(rows)
+            while self._connection._result.has_next:  # CALL: only the first result is answered
+                await self._connection._read_query_result(unbuffered=True)
+                await self._read(None)
+        except (aiomysql.Error, OSError) as error:
+            self._in_statement = False
+            number = error.args[0] if error.args and isinstance(error, aiomysql.Error) else None
+            if not isinstance(number, int) or number in _CLIENT_ERRORS or number == _SHUTDOWN:
+                self._connection.close()
+                raise connection_lost() from None
+            self._connection._result = None  # an error is the last result
+            raise ApiError("DatabaseErrorException", _words(error)) from None
+        self._in_statement = False
+        if rows.refusal:
+            raise rows.refusal
+        return result
+
+    async def _read(self, rows: Rows | None) -> Result:
+        result, count = self._connection._result, 0
+        if not result.field_count:
+            return Result(updated=result.affected_rows, generated=result.insert_id)
+        while (row := await result._read_rowdata_packet_unbuffered()) is not None:
+            if rows:
+                rows.add(row)
+                if rows.refusal and not self._in_transaction:
+                    raise rows.refusal  # a transaction reads to the end instead, and can go on
+            if (count := count + 1) % _ROWS_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        return Result([column(field) for field in result.fields], rows.kept if rows else ())
+
+
+def _words(error: Exception) -> str:
+    """As Aurora writes them, which clients parse."""
+    return f"{error.args[-1]}; Error code: {error.args[0]}; SQLState: {getattr(error, 'sqlstate', None) or 'HY000'}"

@@ -1,0 +1,95 @@
+"""The parameters of a request, checked and typed. Pure."""
+
+import base64
+import re
+from collections.abc import Iterable, Mapping
+from datetime import date, datetime, time
+from typing import Any, Final, NamedTuple
+
+from api.errors import ApiError
+
+_DATE: Final = r"\d{4}-\d\d-\d\d"
+_TIME: Final = r"\d\d:\d\d(:\d\d(\.\d{1,9})?)?"
+_ZONE: Final = r"(Z|[+-]\d\d(:?\d\d)?)?"
+
+_FORMS: Final = {
+    "DATE": (_DATE, date.fromisoformat, "YYYY-MM-DD"),
+    "TIME": (_TIME, time.fromisoformat, "HH:MM:SS[.FFF]"),
+    "TIMESTAMP": (f"{_DATE}([ T]{_TIME}{_ZONE})?", datetime.fromisoformat, "YYYY-MM-DD HH:MM:SS[.FFF]"),
+    "DECIMAL": (r"[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d{1,3})?", str, "a number such as 12.50"),
+}
+"""For a hint: the form of its text, a check of the ranges, and the form in words. The engine checks JSON and UUID."""
+
+
+class Parameter(NamedTuple):
+    value: bool | int | float | str | bytes | None
+    hint: str = ""
+    """With a hint, the value is a string or None."""
+
+
+Parameters = Mapping[str, Parameter]
+
+
+def read_parameters(listed: Iterable[Mapping[str, Any]]) -> Parameters:
+    """`listed` has passed the check against the service's model."""
+    parameters: dict[str, Parameter] = {}
+    for each in listed:
+        name = each.get("name")
+        if not name:
+            raise ApiError("BadRequestException", "Every parameter needs a name.")
+        if name in parameters:
+            raise ApiError("BadRequestException", f"The parameter {name} is given twice.")
+        try:
+            parameters[name] = _hinted(_value(each.get("value", {})), each.get("typeHint", ""))
+        except ValueError as error:
+            raise ApiError("BadRequestException", f"Cannot use the parameter {name}: {error}.") from None
+    return parameters
+
+
+def _value(field: Mapping[str, Any]) -> Any:
+    if "arrayValue" in field:
+        raise ValueError("array parameters are not supported. Send a string such as {1,2}, and cast it")
+    kinds = [kind for kind in field if kind != "isNull" or field[kind]]
+    if len(kinds) != 1:
+        raise ValueError(
+            "give exactly one of isNull, booleanValue, longValue, doubleValue, stringValue, blobValue"
+        )
+    match kinds[0]:
+        case "isNull":
+            return None
+        case "blobValue":
+            return base64.b64decode(field["blobValue"])
+        case "doubleValue":
+            return float(field["doubleValue"])
+        case kind:
+            return field[kind]
+
+
+def _hinted(value: Any, hint: str) -> Parameter:
+    if not hint or value is None:
+        return Parameter(value, hint)
+    if hint == "DECIMAL" and type(value) in (int, float):
+        value = repr(value)
+    if not isinstance(value, str):
+        raise ValueError(f"the typeHint {hint} needs a stringValue")
+    if hint in _FORMS:
+        _check_form(value, hint)
+    if hint == "TIMESTAMP" and (moment := datetime.fromisoformat(value)).tzinfo:
+        value = _in_utc(moment)  # PostgreSQL would drop the offset
+    return Parameter(value, hint)
+
+
+def _check_form(text: str, hint: str) -> None:
+    form, check_ranges, words = _FORMS[hint]
+    if not re.fullmatch(form, text, re.ASCII):
+        raise ValueError(f"write a {hint} as {words}")
+    check_ranges(text)
+
+
+def _in_utc(moment: datetime) -> str:
+    offset = moment.utcoffset()
+    assert offset is not None
+    try:
+        return str(moment.replace(tzinfo=None) - offset)
+    except OverflowError:
+        raise ValueError("the year is out of range") from None

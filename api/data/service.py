@@ -1,0 +1,103 @@
+"""The operations of the Data API."""
+
+import asyncio
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from api.data import results
+from api.data.connections import Connections, Limits
+from api.data.parameters import read_parameters
+from api.data.results import MAX_JSON_BYTES, MAX_RESULT_BYTES, Result, Rows
+from api.data.session import SqlSession
+from api.data.target import CallTarget, find_target
+from api.errors import ApiError
+from api.json_protocol import BadBody, read_json
+from api.plane import Plane
+from api.records import Fields
+from runtime.aws_signature import Signed
+from volume.errors import VolumeError
+
+_STATUS: Final = {
+    "DatabaseNotFoundException": 404,
+    "TransactionNotFoundException": 404,
+    "ServiceUnavailableError": 503,
+    "DatabaseUnavailableException": 504,
+}
+
+
+class DataApi:
+    def __init__(self, plane: Plane, limits: Limits | None = None) -> None:
+        self._plane = plane
+        self._connections = Connections(limits or Limits())
+        self._operations = {
+            "/Execute": ("ExecuteStatement", self._execute),
+            "/BatchExecute": ("BatchExecuteStatement", self._batch_execute),
+            "/BeginTransaction": ("BeginTransaction", self._begin),
+            "/CommitTransaction": ("CommitTransaction", self._commit),
+            "/RollbackTransaction": ("RollbackTransaction", self._rollback),
+        }
+
+    async def answer(self, request: Request, body: bytes, _: Signed) -> Response:
+        try:
+            reply = await self.call(request.scope["path"], body)
+        except ApiError as error:
+            raise ApiError(error.code, error.message, _STATUS.get(error.code, error.status)) from None
+        return await asyncio.to_thread(JSONResponse, reply)
+
+    async def call(self, path: str, body: bytes) -> Fields:
+        if path not in self._operations:  # Aurora, too, has ExecuteSql only for Serverless v1
+            known = ", ".join(name for name, _ in self._operations.values())
+            raise ApiError("BadRequestException", f"The Data API does not offer {path[1:64]}. Use {known}.")
+        name, operation = self._operations[path]
+        try:
+            given = await asyncio.to_thread(read_json, "rds-data", name, body)
+            target = await find_target(self._plane, given)
+        except BadBody as error:
+            raise ApiError("BadRequestException", str(error)) from None
+        except VolumeError as error:
+            raise ApiError("ServiceUnavailableError", f"The control plane does not answer: {error}") from None
+        return await operation(target, given)
+
+    async def _execute(self, target: CallTarget, given: Fields) -> Fields:
+        parameters = await asyncio.to_thread(read_parameters, given.get("parameters", ()))
+        rows = Rows(MAX_JSON_BYTES if given.get("formatRecordsAs") == "JSON" else MAX_RESULT_BYTES)
+        describe = given.get("includeResultMetadata", False)
+        result = await self._connections.run(
+            target,
+            given.get("transactionId", ""),
+            lambda session: session.run(given["sql"], parameters, rows, describe=describe),
+            go_on=given.get("continueAfterTimeout", False),
+        )
+        return await asyncio.to_thread(results.answer, result, given)
+
+    async def _batch_execute(self, target: CallTarget, given: Fields) -> Fields:
+        """Outside a transaction, the batch is one of its own: all sets take effect, or none."""
+        sets = await asyncio.to_thread(list, map(read_parameters, given.get("parameterSets", ())))
+        transaction_id = given.get("transactionId", "")
+
+        async def run_all(session: SqlSession) -> list[Fields]:
+            if not transaction_id:
+                await session.begin()
+            updates = [_update(await session.run(given["sql"], each, Rows())) for each in sets]
+            if not transaction_id:
+                await session.commit()
+            return updates
+
+        return {"updateResults": await self._connections.run(target, transaction_id, run_all)}
+
+    async def _begin(self, target: CallTarget, _: Fields) -> Fields:
+        return {"transactionId": await self._connections.begin(target)}
+
+    async def _commit(self, target: CallTarget, given: Fields) -> Fields:
+        await self._connections.commit(target, given["transactionId"])
+        return {"transactionStatus": "Transaction Committed"}
+
+    async def _rollback(self, target: CallTarget, given: Fields) -> Fields:
+        await self._connections.rollback(target, given["transactionId"])
+        return {"transactionStatus": "Rollback Complete"}
+
+
+def _update(result: Result) -> Fields:
+    return {"generatedFields": results.generated_fields(result)}

@@ -1,0 +1,109 @@
+"""Where a call leads: the cluster's writer, and the account in the secret."""
+
+import json
+import re
+from typing import NamedTuple
+
+from api.arns import arn
+from api.data import mysql, postgres
+from api.data.session import Account, SqlSession, unavailable
+from api.errors import ApiError
+from api.plane import Plane
+from api.records import Fields, Kept, get_records
+from api.secrets import find_secret
+from proto import clusters_pb2 as pb
+from volume.database import Login
+
+
+class CallTarget(NamedTuple):
+    cluster: pb.Cluster
+    secret: Kept
+    database: str
+    """Empty if the call names none."""
+
+    @property
+    def owner(self) -> tuple[str, int, str]:
+        """Only calls with the same owner may use a transaction."""
+        return self.cluster.name, self.cluster.number, self.secret.fields["ARN"]
+
+    async def connect(self) -> SqlSession:
+        _check_writer(self.cluster)
+        try:
+            return await self._log_in()
+        except ApiError:
+            if self.secret.cluster and any(each.writes and each.applying for each in self.cluster.instance):
+                raise unavailable("it is taking new options, perhaps a new password") from None
+            raise
+
+    async def _log_in(self) -> SqlSession:
+        host, _, port = self.cluster.endpoint.rpartition(":")
+        user, password = _credentials(self.secret)
+        if self.cluster.engine == "mysql":
+            return await mysql.connect(Account(host, int(port), self.database, user, password))
+        database = self.database or self.cluster.options.admin.database or Login().database
+        return await postgres.connect(Account(host, int(port), database, user, password))
+
+
+async def find_target(plane: Plane, given: Fields) -> CallTarget:
+    if given.get("schema"):
+        raise ApiError(
+            "BadRequestException", "The parameter schema is not supported. Name the schema in the SQL."
+        )
+    if "\0" in given.get("database", ""):
+        raise ApiError("BadRequestException", "The name of a database cannot hold U+0000.")
+    secret = await find_secret(
+        plane, given["secretArn"]
+    )  # first: a rotation that it shows is in the cluster, too
+    cluster = await _cluster(plane, given["resourceArn"])
+    key = arn("cluster", cluster.name)
+    if not (await get_records(plane, key)).get(key, Kept(key)).fields.get("HttpEndpointEnabled"):
+        raise ApiError(
+            "HttpEndpointNotEnabledException",
+            f"HttpEndpoint is not enabled for resource {key}. Call EnableHttpEndpoint.",
+        )
+    if not secret or "DeletedDate" in secret.fields:
+        raise ApiError(
+            "SecretsErrorException", "The secret in secretArn does not exist, or is marked for deletion."
+        )
+    return CallTarget(cluster, secret, given.get("database", ""))
+
+
+async def _cluster(plane: Plane, resource: str) -> pb.Cluster:
+    named = re.fullmatch(r"arn:[^:]*:rds:[^:]*:[^:]*:cluster:(.+)", resource.lower())
+    for cluster in (await plane.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster:
+        if named and cluster.name == named[1] and not cluster.is_snapshot:
+            return cluster
+    raise ApiError(
+        "BadRequestException", f"No cluster has the ARN {resource}. DescribeDBClusters shows DBClusterArn."
+    )
+
+
+def _check_writer(cluster: pb.Cluster) -> None:
+    if cluster.stopped:
+        raise ApiError(
+            "InvalidResourceStateException", f"The cluster {cluster.name} is stopped. Call StartDBCluster."
+        )
+    if not cluster.instance:
+        raise ApiError(
+            "DatabaseNotFoundException", f"The cluster {cluster.name} has no instance. Call CreateDBInstance."
+        )
+    if not any(each.has_served for each in cluster.instance):
+        raise ApiError(
+            "DatabaseResumingException",
+            f"The cluster {cluster.name} is starting. Try again in a few seconds.",
+        )
+    if not any(each.writes and each.serves for each in cluster.instance):
+        raise unavailable("it restarts, or another instance takes over")
+
+
+def _credentials(secret: Kept) -> tuple[str, str]:
+    try:
+        value = json.loads(secret.fields["SecretString"])
+        user, password = value["username"], value["password"]
+        if user and b"\0" not in str.encode(user) + str.encode(password):
+            return user, password
+    except (ValueError, KeyError, TypeError, RecursionError):
+        pass  # the error's own words could quote the secret
+    raise ApiError(
+        "InvalidSecretException", 'The secret must be JSON with the strings "username" and "password".'
+    )

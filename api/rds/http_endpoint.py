@@ -1,0 +1,25 @@
+"""The switch of the Data API."""
+
+from api.arns import arn, kind_and_name
+from api.errors import ApiError
+from api.plane import Plane
+from api.rds.estate import look
+from api.records import Fields, put_records
+
+
+async def enable_http_endpoint(plane: Plane, given: Fields) -> Fields:
+    return await _switch(plane, given["ResourceArn"], True)
+
+
+async def disable_http_endpoint(plane: Plane, given: Fields) -> Fields:
+    return await _switch(plane, given["ResourceArn"], False)
+
+
+async def _switch(plane: Plane, resource: str, enabled: bool) -> Fields:
+    kind, name = kind_and_name(resource)
+    estate = await look(plane)
+    if kind != "cluster" or name not in estate.clusters:
+        raise ApiError("ResourceNotFoundFault", f"No cluster has the ARN {resource}.")
+    change = {"HttpEndpointEnabled": enabled}
+    await put_records(plane, estate.record("cluster", name).with_fields(change).saved())
+    return {"ResourceArn": arn("cluster", name)} | change

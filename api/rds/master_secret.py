@@ -1,0 +1,63 @@
+"""ManageMasterUserPassword: the master user's password is random, and stands in a secret that goes with the cluster."""
+
+import json
+import secrets
+import time
+import uuid
+from typing import Final, NamedTuple
+
+from api.errors import ApiError
+from api.plane import Plane
+from api.records import Fields, Kept
+from api.secrets import find_secret, new_secret
+from proto import clusters_pb2 as pb
+
+_FIELD: Final = "MasterUserSecret"
+
+
+class PasswordChange(NamedTuple):
+    """Its parts go into one request, so the secret and the cluster change together."""
+
+    password: str | None
+    """None: it stays."""
+    records: list[pb.Record]
+    """The cluster's, and the secret's if that changes."""
+
+
+async def secret_of(plane: Plane, cluster: Kept) -> Kept | None:
+    managed = cluster.fields.get(_FIELD)
+    return await find_secret(plane, managed["SecretArn"]) if managed else None
+
+
+def password_change(cluster: Kept, secret: Kept | None, user: str, given: Fields) -> PasswordChange:
+    """`cluster`: its record, with the request's other changes. `secret`: the managed one that it has so far."""
+    managed = given.get("ManageMasterUserPassword", secret is not None)
+    password, rotate = given.get("MasterUserPassword"), given.get("RotateMasterUserPassword")
+    if managed and password:
+        raise _conflict(
+            "a managed password cannot be set: give MasterUserPassword with ManageMasterUserPassword=false"
+        )
+    if rotate and not managed:
+        raise _conflict("RotateMasterUserPassword needs ManageMasterUserPassword")
+    if secret and not managed:
+        if not password:
+            raise _conflict("give a MasterUserPassword in place of the managed one")
+        return PasswordChange(password, [cluster.with_fields({_FIELD: None}).saved(), secret.removed()])
+    if not managed or (secret and not rotate):
+        return PasswordChange(password, [cluster.saved()])
+    return _with_new_password(cluster, secret, user, given.get("MasterUserSecretKmsKeyId"))
+
+
+def _with_new_password(cluster: Kept, secret: Kept | None, user: str, key_id: str | None) -> PasswordChange:
+    password = secrets.token_urlsafe(21)
+    if not secret:
+        secret = new_secret(f"rds!cluster-{uuid.uuid4()}", {"OwningService": "rds"}, cluster.cluster)
+        shown = {"SecretArn": secret.fields["ARN"], "SecretStatus": "active", "KmsKeyId": key_id}
+        cluster = cluster.with_fields({_FIELD: shown})
+    value = json.dumps({"username": user, "password": password})
+    version = {"SecretString": value, "VersionId": str(uuid.uuid4()), "LastChangedDate": time.time()}
+    return PasswordChange(password, [cluster.saved(), secret.with_fields(version).saved()])
+
+
+def _conflict(message: str) -> ApiError:
+    return ApiError("InvalidParameterCombination", message)

@@ -1,0 +1,165 @@
+"""As much of Secrets Manager as clients of a database need. A secret is one record, and has one version."""
+
+import asyncio
+import re
+import time
+import uuid
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from api.arns import arn
+from api.errors import ApiError
+from api.json_protocol import BadBody, read_json
+from api.plane import Plane
+from api.records import Fields, Kept, get_records, put_records
+from runtime.aws_signature import Signed
+
+_PREFIX: Final = arn("secret", "", "secretsmanager")
+"""A record's key is this and the name. The secret's ARN has a random suffix besides."""
+
+_SUFFIX_LENGTH: Final = len("-a1b2c3")
+_STAGE: Final = "AWSCURRENT"
+_VALUES: Final = ("SecretString", "SecretBinary")
+_DESCRIBED: Final = (
+    "ARN",
+    "Name",
+    "Description",
+    "KmsKeyId",
+    "Tags",
+    "CreatedDate",
+    "DeletedDate",
+    "OwningService",
+)
+_DAY_S: Final = 24 * 3600
+
+
+def new_secret(name: str, fields: Fields, cluster: str = "") -> Kept:
+    """The record of a secret that does not exist yet. With `cluster`, the secret goes when that cluster goes."""
+    own = {"Name": name, "ARN": f"{_PREFIX}{name}-{uuid.uuid4().hex[:6]}", "CreatedDate": time.time()}
+    return Kept(_PREFIX + name, {"VersionId": str(uuid.uuid4())} | fields | own, cluster)
+
+
+async def find_secret(plane: Plane, secret_id: str) -> Kept | None:
+    """By its name or its ARN, with or without the suffix. A secret whose recovery window is over is removed."""
+    name = re.sub(r"^arn:[\w-]+:secretsmanager:[\w-]*:\d*:secret:", "", secret_id)
+    keys = [_PREFIX + name] if name == secret_id else [_PREFIX + name[:-_SUFFIX_LENGTH], _PREFIX + name]
+    for key in keys:
+        secret = (await get_records(plane, key)).get(key) if key != _PREFIX else None
+        if not secret or _PREFIX + name not in (key, secret.fields["ARN"]):
+            continue
+        if secret.fields.get("DeletionDate", float("inf")) > time.time():
+            return secret
+        await put_records(plane, secret.removed())
+    return None
+
+
+async def _existing(plane: Plane, given: Fields) -> Kept:
+    if secret := await find_secret(plane, given["SecretId"]):
+        return secret
+    raise ApiError("ResourceNotFoundException", "Secrets Manager can't find the specified secret.")
+
+
+def _refuse_deleted(secret: Kept) -> None:
+    if "DeletedDate" in secret.fields:
+        raise ApiError(
+            "InvalidRequestException",
+            "The secret is marked for deletion. Use RestoreSecret, or DeleteSecret with ForceDeleteWithoutRecovery.",
+        )
+
+
+def _only(fields: Fields, *names: str) -> Fields:
+    return {name: fields[name] for name in names if name in fields}
+
+
+async def _create_secret(plane: Plane, given: Fields) -> Fields:
+    if not re.fullmatch(r"[A-Za-z0-9/_+=.@-]+", given["Name"]):
+        raise ApiError("InvalidParameterException", "A name consists of letters, digits and /_+=.@-")
+    if len(_only(given, *_VALUES)) != 1:
+        raise ApiError("InvalidParameterException", "Give either SecretString or SecretBinary.")
+    if given.get("AddReplicaRegions"):
+        raise ApiError(
+            "InvalidParameterException", "Sixfold does not replicate secrets: leave out AddReplicaRegions."
+        )
+    fields = _only(given, *_VALUES, "Description", "KmsKeyId", "Tags")
+    fields["VersionId"] = given.get("ClientRequestToken") or str(uuid.uuid4())
+    if secret := await find_secret(plane, given["Name"]):
+        _refuse_deleted(secret)
+        if _only(secret.fields, *fields) != fields:  # else the client has repeated its request
+            raise ApiError("ResourceExistsException", f"The secret {given['Name']} already exists.")
+    else:
+        secret = new_secret(given["Name"], fields)
+        await put_records(plane, secret.saved())
+    return _only(secret.fields, "ARN", "Name", "VersionId")
+
+
+async def _get_secret_value(plane: Plane, given: Fields) -> Fields:
+    secret = await _existing(plane, given)
+    _refuse_deleted(secret)
+    version = secret.fields["VersionId"]
+    if (given.get("VersionId", version), given.get("VersionStage", _STAGE)) != (version, _STAGE):
+        raise ApiError("ResourceNotFoundException", f"Only the version {_STAGE} of a secret is kept.")
+    return _only(secret.fields, "ARN", "Name", "VersionId", "CreatedDate", *_VALUES) | {
+        "VersionStages": [_STAGE]
+    }
+
+
+async def _describe_secret(plane: Plane, given: Fields) -> Fields:
+    fields = (await _existing(plane, given)).fields
+    return _only(fields, *_DESCRIBED) | {
+        "VersionIdsToStages": {fields["VersionId"]: [_STAGE]},
+        "LastChangedDate": fields.get("LastChangedDate", fields["CreatedDate"]),
+        "RotationEnabled": False,
+    }
+
+
+async def _delete_secret(plane: Plane, given: Fields) -> Fields:
+    at_once, days = given.get("ForceDeleteWithoutRecovery"), given.get("RecoveryWindowInDays", 30)
+    if not 7 <= days <= 30 or (at_once and "RecoveryWindowInDays" in given):
+        raise ApiError(
+            "InvalidParameterException",
+            "Give RecoveryWindowInDays from 7 to 30, or ForceDeleteWithoutRecovery.",
+        )
+    secret, now_s = await _existing(plane, given), time.time()
+    if secret.cluster:
+        raise ApiError(
+            "InvalidRequestException",
+            f"The cluster {secret.cluster} manages this secret. Modify the cluster with ManageMasterUserPassword=false.",
+        )
+    secret = secret.with_fields(
+        {"DeletedDate": now_s, "DeletionDate": now_s + (0 if at_once else days * _DAY_S)}
+    )
+    await put_records(plane, secret.removed() if at_once else secret.saved())
+    return _only(secret.fields, "ARN", "Name", "DeletionDate")
+
+
+async def _restore_secret(plane: Plane, given: Fields) -> Fields:
+    secret = await _existing(plane, given)
+    fields = _only(secret.fields, *secret.fields.keys() - {"DeletedDate", "DeletionDate"})
+    await put_records(plane, Kept(secret.key, fields, secret.cluster, version=secret.version).saved())
+    return _only(fields, "ARN", "Name")
+
+
+_OPERATIONS: Final[dict[str, Callable[[Plane, Fields], Awaitable[Fields]]]] = {
+    "CreateSecret": _create_secret,
+    "GetSecretValue": _get_secret_value,
+    "DescribeSecret": _describe_secret,
+    "DeleteSecret": _delete_secret,
+    "RestoreSecret": _restore_secret,
+}
+
+
+async def answer(plane: Plane, request: Request, body: bytes, _: Signed) -> Response:
+    action = request.headers.get("x-amz-target", "").removeprefix("secretsmanager.")
+    if action not in _OPERATIONS:
+        known = ", ".join(_OPERATIONS)
+        raise ApiError(
+            "InvalidAction", f"Sixfold's Secrets Manager does not offer {action[:64]}, only {known}."
+        )
+    try:
+        given = await asyncio.to_thread(read_json, "secretsmanager", action, body)
+    except BadBody as error:
+        raise ApiError("InvalidParameterException", str(error)) from None
+    return JSONResponse(await _OPERATIONS[action](plane, given), media_type="application/x-amz-json-1.1")

@@ -1,0 +1,351 @@
+"""The Data API of both engines, judged by boto3, aurora-data-api and drizzle-orm."""
+
+import asyncio
+import datetime
+import hashlib
+import json
+import shutil
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from decimal import Decimal
+from pathlib import Path
+
+import aurora_data_api
+import pytest
+from botocore.exceptions import ClientError
+
+from api.data.connections import Limits
+from api.data.service import DataApi
+from api.errors import ApiError
+from api.plane import Plane
+from runtime.socket_transport import SocketTransport
+from tests.aws.aws_tools import environment_of, refused, wait
+from tests.aws.data_tools import add_instance, cluster_with_data_api, parameters
+
+ERROR = "DatabaseErrorException"
+DIGITS = (
+    "(SELECT 0 n UNION SELECT 1 UNION SELECT 2 UNION SELECT 3 UNION SELECT 4 UNION SELECT 5 UNION SELECT 6)"
+)
+
+
+@pytest.fixture(scope="module")
+def postgresql(aws):
+    with cluster_with_data_api(aws, "data-pg", "postgresql") as caller:
+        yield caller
+
+
+@pytest.fixture(scope="module")
+def mysql(aws):
+    with cluster_with_data_api(aws, "data-my", "mysql") as caller:
+        yield caller
+
+
+@pytest.fixture(params=["postgresql", "mysql"])
+def db(request):
+    return request.getfixturevalue(request.param)
+
+
+def test_values_come_back_as_they_were_sent(db):
+    blob, moment = ("bytea", "timestamp(3)") if db.engine == "postgresql" else ("blob", "datetime(3)")
+    db.execute(
+        f"CREATE TABLE kinds (a boolean, b bigint NOT NULL, c double precision, d varchar(50), e {blob},"
+        f" f decimal(6, 2), g date, h time, i {moment}, j json, k text, l {blob})"
+    )
+    values = {
+        **{
+            "a": True,
+            "b": -(2**63),
+            "c": 0.1,
+            "d": "'); DROP TABLE kinds; -- \\ :a %s ? 🐘",
+            "e": b"\0\xff'",
+        },
+        **{"f": ("DECIMAL", "12.50"), "g": ("DATE", "2025-01-31"), "h": ("TIME", "23:59:01")},
+        **{"i": ("TIMESTAMP", "2025-01-31 01:02:03.456"), "j": ("JSON", '{"x": 1}'), "k": None, "l": b""},
+    }
+    insert = f"INSERT INTO kinds VALUES ({', '.join(f':{name}' for name in values)})"
+    assert db.execute(insert, parameters=parameters(**values))["numberOfRecordsUpdated"] == 1
+    sent = [each[1] if isinstance(each, tuple) else each for each in values.values()]
+    found = db.rows("SELECT * FROM kinds WHERE d = :d LIMIT :n", d=values["d"], n=1)
+    assert found == [sent] and found[0][0] is True
+
+    empty = db.execute("SELECT b, f AS price FROM kinds WHERE b = 0", includeResultMetadata=True)
+    b, f = empty["columnMetadata"]
+    assert empty["records"] == [] and b["typeName"] == ("int8" if db.engine == "postgresql" else "BIGINT")
+    assert (b["tableName"], b["nullable"], f["label"], f["precision"], f["scale"]) == (
+        "kinds",
+        0,
+        "price",
+        6,
+        2,
+    )
+
+    options = {"decimalReturnType": "DOUBLE_OR_LONG", "longReturnType": "STRING"}
+    formatted = db.execute("SELECT b, f, k FROM kinds", formatRecordsAs="JSON", resultSetOptions=options)
+    assert json.loads(formatted["formattedRecords"]) == [{"b": str(-(2**63)), "f": 12.5, "k": None}]
+    assert "records" not in formatted
+
+
+def test_postgresqls_own_types(postgresql):
+    db, key = postgresql, "7c9e6679-7425-40de-944b-e07fc1f90ae7"
+    db.execute("CREATE TYPE mood AS ENUM ('ok')")
+    assert db.rows("SELECT 'ok'::mood, '{ok}'::mood[], array_agg(1), '2025-01-01 01:00+01'::timestamptz") == [
+        ["ok", {"stringValues": ["ok"]}, {"longValues": [1]}, "2025-01-01 00:00:00"]
+    ]
+    assert db.rows(f"SELECT '{key}'::uuid = :id", id=("UUID", key)) == [[True]]
+    with refused(ERROR, "uuid = character varying"):
+        db.rows(f"SELECT '{key}'::uuid = :id", id=key)
+    with refused("UnsupportedResultException", "array of arrays"):
+        db.rows("SELECT ARRAY[[1]]")
+    with refused("BadRequestException", "U+0000"):
+        db.rows("SELECT :a", a="cut\0off")
+    with refused("BadRequestException", "no COPY"):
+        db.rows("COPY (SELECT 1) TO STDOUT")
+
+
+def test_mysqls_own_ways(mysql):
+    db = mysql
+    db.execute("CREATE TABLE keyed (id serial, name varchar(9) COLLATE utf8mb4_unicode_ci)")
+    added = db.execute("INSERT INTO keyed (name) VALUES (:a)", parameters=parameters(a="é"))
+    assert added["generatedFields"] == [{"longValue": 1}]
+    assert db.rows("SELECT id, ~0 FROM keyed WHERE name = :a", a="É") == [[1, str(2**64 - 1)]]
+    db.execute("CREATE PROCEDURE two(x int) BEGIN SELECT x; SELECT 2; END")
+    inside = db.begin()
+    assert inside.rows("CALL two(:x)", x=7) == [[7]]
+    inside.execute("SET sql_mode = 'NO_BACKSLASH_ESCAPES'")
+    assert inside.rows("SELECT :a", a="\\' OR 1 -- ") == [["\\' OR 1 -- "]]
+    inside.rollback()
+
+
+def test_transactions_and_batches(db):
+    db.execute("CREATE TABLE ledger (n int PRIMARY KEY)")
+
+    def insert(caller, *numbers):
+        sets = [parameters(n=n) for n in numbers]
+        sql = "INSERT INTO ledger VALUES (:n)"
+        return caller.client.batch_execute_statement(
+            **caller.arns, **caller.extra, sql=sql, parameterSets=sets
+        )
+
+    kept, undone = db.begin(), db.begin()
+    assert insert(kept, 1, 2)["updateResults"] == [{"generatedFields": []}] * 2
+    undone.execute("COMMIT")
+    insert(undone, 3)
+    assert db.rows("SELECT n FROM ledger") == []
+    assert (kept.commit(), undone.rollback()) == ("Transaction Committed", "Rollback Complete")
+    with refused("TransactionNotFoundException"):
+        kept.rollback()
+    with refused(ERROR, "SQLState: 23"):
+        insert(db, 4, 1)
+    insert(db, 5)
+    assert db.rows("SELECT n FROM ledger ORDER BY n") == [[1], [2], [5]]
+
+
+def test_a_failed_transaction_is_not_called_committed(postgresql):
+    inside = postgresql.begin()
+    with refused(ERROR, "SQLState: 22012"):
+        inside.rows("SELECT 1 / 0")
+    with refused(ERROR, "rolled back"):
+        inside.commit()
+    assert inside.rollback() == "Rollback Complete"
+
+
+def test_nothing_of_a_session_reaches_the_next_call(db):
+    db.execute("CREATE TEMPORARY TABLE mine (n int)")
+    with refused(ERROR, "SQLState: 42"):
+        db.rows("SELECT * FROM mine")
+    inside = db.begin()
+    with refused("TransactionNotFoundException"):
+        inside.with_secret("other", {"username": "sixfold", "password": ""}).rows("SELECT 1")
+    inside.rollback()
+
+
+def test_results_are_limited_while_they_are_read(db):
+    endless = "SELECT repeat('x', 999) FROM " + ", ".join(f"{DIGITS} t{n}" for n in range(14))
+    with refused("BadRequestException", "Database response exceeded size limit"):
+        db.rows(endless)
+    inside = db.begin()
+    assert len(inside.rows("SELECT repeat('x', 65536)")[0][0]) == 65536
+    with refused("UnsupportedResultException", "64 KiB"):
+        inside.rows("SELECT repeat('x', 65537)")
+    assert inside.rows("SELECT 1") == [[1]]
+    with refused("UnsupportedResultException", "64 KiB"):
+        inside.rows("SELECT repeat('x', 40000000)")
+    with refused("TransactionNotFoundException"):  # the row was not read to its end
+        inside.rows("SELECT 1")
+
+
+def test_a_wrong_password_is_refused(db):
+    password = "gehe\u00adim-ü" if db.engine == "postgresql" else "geheim-ü"
+    db.execute(
+        f"CREATE USER jane {'PASSWORD' if db.engine == 'postgresql' else 'IDENTIFIED BY'} '{password}'"
+    )
+    db = replace(db, extra={})
+    assert (
+        db.with_secret("jane", {"username": "jane", "password": password}).rows("SELECT current_user")[0][0][
+            :4
+        ]
+        == "jane"
+    )
+    for number, (user, wrong) in enumerate(
+        [("jane", "x"), ("jane", ""), ("boss", "x"), ("boss", ""), ("nobody", "x")]
+    ):
+        with refused(ERROR, "SQLState: 28"):
+            db.with_secret(f"wrong{number}", {"username": user, "password": wrong}).rows("SELECT 1")
+
+
+def test_bad_calls_say_what_is_wrong(db, rds):
+    with refused(ERROR):
+        db.rows("SELECT 1; SELECT 2")
+    with refused(ERROR, "nowhere"):
+        db.execute("SELECT 1", database="nowhere")
+    with refused("BadRequestException", "schema"):
+        db.execute("SELECT 1", schema="public")
+    with refused("BadRequestException", "No cluster"):
+        replace(db, arns=db.arns | {"resourceArn": db.arns["resourceArn"] + "x"}).rows("SELECT 1")
+    with refused("SecretsErrorException"):
+        replace(db, arns=db.arns | {"secretArn": "no-such-secret"}).rows("SELECT 1")
+    with refused("InvalidSecretException"):
+        db.with_secret("plain", "hunter2").rows("SELECT 1")
+    assert not rds.disable_http_endpoint(ResourceArn=db.arns["resourceArn"])["HttpEndpointEnabled"]
+    with refused("HttpEndpointNotEnabledException"):
+        db.rows("SELECT 1")
+    rds.enable_http_endpoint(ResourceArn=db.arns["resourceArn"])
+    assert db.rows("SELECT 1;") == [[1]]
+
+
+async def test_calls_and_transactions_are_bounded_and_expire(db, cluster):
+    """With a DataApi of its own, whose limits are small."""
+    transport = SocketTransport()
+    plane = Plane(transport, cluster.spec().process("control").address, cluster.folder.data_dir("api"))
+    api = DataApi(plane, Limits(connections=2, transactions=1, waiting_calls=1, call_s=2, idle_s=1))
+
+    async def call(path, **given):
+        try:
+            return await api.call(path, json.dumps(db.arns | given).encode())
+        except ApiError as error:
+            return {"error": f"{error.code}: {error.message}"}
+
+    async def until(condition):
+        await asyncio.to_thread(cluster.until, condition)
+
+    inside = await call("/BeginTransaction")
+    slow = asyncio.gather(
+        call("/Execute", sql=db.sleep(100), **inside),
+        call("/Execute", sql=db.sleep(100), continueAfterTimeout=True),
+    )
+    assert "1 transactions are open" in (await call("/BeginTransaction"))["error"]
+    await until(lambda: len(db.sleepers()) == 2)
+    assert "still running a query" in (await call("/Execute", sql="SELECT 1", **inside))["error"]
+    assert "ServiceUnavailableError" in str(
+        await asyncio.gather(*(call("/Execute", sql="SELECT 1") for _ in "ab"))
+    )
+    assert all("StatementTimeoutException" in each["error"] for each in await slow)
+    await until(lambda: len(db.sleepers()) == 1)
+    assert await call("/RollbackTransaction", **inside) == {"transactionStatus": "Rollback Complete"}
+    ((left,),) = db.sleepers()
+    db.execute(f"SELECT pg_terminate_backend({left})" if db.engine == "postgresql" else f"KILL {left}")
+
+    forgotten = await call("/BeginTransaction")
+    while "error" in (later := await call("/BeginTransaction")):
+        await asyncio.sleep(0.1)
+    assert "TransactionNotFoundException" in (await call("/CommitTransaction", **forgotten))["error"]
+    await call("/RollbackTransaction", **later)
+    await transport.close()
+
+
+def test_aurora_data_api(db):
+    def connect():
+        return aurora_data_api.connect(*db.arns.values(), rds_data_client=db.client, database="shop")
+
+    errors = aurora_data_api.exceptions
+    missing = (
+        errors.PostgreSQLError.ER_UNDEF_TABLE
+        if db.engine == "postgresql"
+        else errors.MySQLError.ER_NO_SUCH_TABLE
+    )
+    rows = [(n, Decimal("1.50"), datetime.date(2025, 1, 2), "x" * 5000) for n in range(250)]
+    with connect() as connection, connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE pages (n int, price decimal(4, 2), day date, body text)")
+        cursor.executemany(
+            "INSERT INTO pages VALUES (:a, :b, :c, :d)", [dict(zip("abcd", row, strict=True)) for row in rows]
+        )
+    with connect() as connection, connection.cursor() as cursor:
+        count = (
+            250 if db.engine == "postgresql" else 9
+        )  # past 1 MiB it reads in pages, which only PostgreSQL can
+        cursor.execute("SELECT * FROM pages WHERE n < :count ORDER BY n", {"count": count})
+        assert cursor.fetchall() == rows[:count]
+    with pytest.raises(missing), connect() as connection:
+        connection.cursor().execute("SELECT * FROM missing")
+
+
+def test_drizzle(postgresql, cluster):
+    if not (shutil.which("node") and shutil.which("npm")):
+        pytest.skip("node and npm are missing: .ci/run installs them")
+    source = Path(__file__).with_name("drizzle")
+    pins = hashlib.sha256((source / "package.json").read_bytes()).hexdigest()[:12]
+    cache = Path.home() / ".cache" / "sixfold-tests" / f"drizzle-{pins}"
+    shutil.copytree(source, cache, dirs_exist_ok=True)
+    if not (cache / "installed").exists():
+        subprocess.run(
+            ["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund"], cwd=cache, check=True
+        )
+        (cache / "installed").touch()
+    command = ["node", "judge.js", *postgresql.arns.values(), "shop"]
+    ran = subprocess.run(command, cwd=cache, env=environment_of(cluster), capture_output=True, text=True)
+    assert ran.stdout == "drizzle agrees\n", ran.stderr
+
+
+def test_a_managed_password_is_rotated_and_shows_nowhere(postgresql, rds, cluster):
+    db, secret = postgresql, postgresql.arns["secretArn"]
+    old = json.loads(db.secrets.get_secret_value(SecretId=secret)["SecretString"])
+    with refused("InvalidRequestException", "manages this secret"):
+        db.secrets.delete_secret(SecretId=secret)
+    with refused("InvalidParameterCombination"):
+        rds.modify_db_cluster(DBClusterIdentifier=db.name, MasterUserPassword="another-one")
+    rds.modify_db_cluster(DBClusterIdentifier=db.name, RotateMasterUserPassword=True, ApplyImmediately=True)
+    wait(rds, "db_cluster_available", DBClusterIdentifier=db.name)
+    assert db.rows("SELECT current_user") == [["boss"]]
+    with refused(ERROR, "28P01"):
+        db.with_secret("old", old).rows("SELECT 1")
+
+    password = json.loads(db.secrets.get_secret_value(SecretId=secret)["SecretString"])["password"]
+    assert password not in str([rds.describe_db_clusters(), db.secrets.describe_secret(SecretId=secret)])
+    found = subprocess.run(
+        ["grep", "-rlF", "-D", "skip", password, cluster.folder.path], capture_output=True, text=True
+    )
+    holders = {
+        (Path(each).parent.name, Path(each).stat().st_mode & 0o777) for each in found.stdout.splitlines()
+    }
+    assert holders == {("control", 0o600)}
+
+
+def test_a_failover_ends_transactions_and_then_calls_work_again(db, rds, cluster):
+    add_instance(rds, db.name, db.engine, f"{db.name}-2")
+    db.execute("CREATE TABLE across (n int)")
+    db.execute("INSERT INTO across VALUES (1)")
+    inside = db.begin()
+    inside.execute("INSERT INTO across VALUES (2)")
+
+    def answers():
+        try:
+            return db.rows("SELECT n FROM across") == [[1]]
+        except ClientError as error:
+            answer = error.response
+        assert (answer["Error"]["Code"], answer["ResponseMetadata"]["HTTPStatusCode"]) == (
+            "DatabaseUnavailableException",
+            504,
+        )
+
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(db.rows, db.sleep(40))
+        cluster.until(db.sleepers)
+        cluster.kill(f"{db.name}-1")
+        with refused(ERROR, "SQLState: 08006"):
+            running.result()
+    with refused(ERROR, "SQLState: 08006"):
+        inside.execute("INSERT INTO across VALUES (3)")
+    assert inside.rollback() == "Rollback Complete"
+    cluster.until(answers)
+    assert db.execute("INSERT INTO across VALUES (4)")["numberOfRecordsUpdated"] == 1
