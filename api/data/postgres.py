@@ -5,10 +5,9 @@ of an empty result and the count of changed rows.
 """
 
 import asyncio
-import fcntl
 import re
+import socket
 import sys
-import termios
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -75,6 +74,9 @@ async def _log_in(account: Account) -> psycopg.AsyncConnection:
             user=account.user,
             password=account.password,
             passfile="/dev/null/none",  # an empty password must not be filled in from ~/.pgpass
+            sslmode="allow"
+            if account.host.startswith("127.")
+            else "prefer",  # a handshake for each call is slow
             application_name="RDS Data API",
             client_encoding="UTF8",
             options="-c TimeZone=UTC -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on",
@@ -111,7 +113,8 @@ class PostgresSession:
         self._connection = connection
         self._libpq = connection.pgconn
         self._in_transaction = False
-        self._unparsed_bytes = 0
+        self._message_start: int | None = None
+        """How many bytes had arrived when the wait for the current row began."""
         self._libpq.notice_handler = self._message_ended
 
     @property
@@ -209,30 +212,33 @@ class PostgresSession:
     async def _next_result(self) -> PGresult | None:
         self._message_ended()
         while self._libpq.is_busy():
-            await self._wait(writing=False)
-            self._unparsed_bytes += _waiting_bytes(self._libpq.socket)
-            if self._unparsed_bytes > MAX_MESSAGE_BYTES:
+            received = _received_bytes(self._libpq.socket)
+            self._message_start = self._message_start or received
+            if received - self._message_start > MAX_MESSAGE_BYTES:
                 raise row_too_large()
+            await self._wait(writing=False)
             self._libpq.consume_input()
         return self._libpq.get_result()
 
     def _message_ended(self, _: object = None) -> None:
-        self._unparsed_bytes = 0
+        self._message_start = None
 
     async def _wait(self, *, writing: bool) -> None:
-        loop, ready, socket = asyncio.get_running_loop(), asyncio.Event(), self._libpq.socket
+        loop, ready, file = asyncio.get_running_loop(), asyncio.Event(), self._libpq.socket
         watch, forget = (
             (loop.add_writer, loop.remove_writer) if writing else (loop.add_reader, loop.remove_reader)
         )
-        watch(socket, ready.set)
+        watch(file, ready.set)
         try:
             await ready.wait()
         finally:
-            forget(socket)
+            forget(file)
 
 
-def _waiting_bytes(socket: int) -> int:
-    return int.from_bytes(fcntl.ioctl(socket, termios.FIONREAD, bytes(4)), sys.byteorder)
+def _received_bytes(file: int) -> int:
+    """libpq does not tell how much of a row it has read, but the kernel counts: `tcpi_bytes_received`."""
+    with socket.fromfd(file, socket.AF_INET, socket.SOCK_STREAM) as copy:
+        return int.from_bytes(copy.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 136)[128:], sys.byteorder)
 
 
 def _built_in(oid: int) -> Source | None:
