@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from api.data.session import SqlSession, unavailable
+from api.data.session import DataSession, unavailable
 from api.data.target import CallTarget
 from api.errors import ApiError
 
 T = TypeVar("T")
-Work = Callable[[SqlSession], Awaitable[T]]
+Work = Callable[[DataSession], Awaitable[T]]
 
 _BROKEN_KEPT: Final = 1000
 
@@ -36,7 +36,7 @@ class Limits:
 class _Transaction:
     id: str
     target: CallTarget
-    session: SqlSession
+    session: DataSession
     ends_s: float
     """By the loop's clock."""
     expiry: asyncio.TimerHandle | None = None
@@ -159,7 +159,7 @@ class Connections:
         if not task.cancelled():
             task.exception()  # else asyncio would log the engine's words, which may quote a user's data
 
-    async def _open(self, target: CallTarget) -> SqlSession:
+    async def _open(self, target: CallTarget) -> DataSession:
         await self._wait_for_place()
         try:
             async with asyncio.timeout(self._limits.connect_s):
@@ -187,7 +187,7 @@ class Connections:
         if self._transactions.pop(transaction.id, None):
             await self._close(transaction.session)
 
-    async def _close(self, session: SqlSession) -> None:
+    async def _close(self, session: DataSession) -> None:
         try:
             await session.close()
         finally:

@@ -6,8 +6,6 @@ of an empty result and the count of changed rows.
 
 import asyncio
 import re
-import socket
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -23,11 +21,11 @@ from api.data.placeholders import for_postgres
 from api.data.postgres_types import PostgresValue, Source, bound, column, without_nul
 from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable
+from api.data.tap import Tap
 from api.errors import ApiError
 from volume.database import Login
 
 _CANCEL_S: Final = 2
-_ROWS_AT_ONCE: Final = 200
 _CHANGES: Final = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")
 _COPIES: Final = (ExecStatus.COPY_IN, ExecStatus.COPY_OUT, ExecStatus.COPY_BOTH)
 _REFUSAL: Final = re.compile(
@@ -113,8 +111,8 @@ class PostgresSession:
         self._connection = connection
         self._libpq = connection.pgconn
         self._in_transaction = False
-        self._message_start: int | None = None
-        """How many bytes had arrived when the wait for the current row began."""
+        self._tap = Tap(self._libpq.socket)
+        self._message_bytes = 0
         self._libpq.notice_handler = self._message_ended
 
     @property
@@ -152,7 +150,8 @@ class PostgresSession:
                 with suppress(psycopg.Error):
                     await self._connection.cancel_safe(timeout=_CANCEL_S)
         finally:
-            await self._connection.close()
+            self._libpq.finish()
+            self._tap.close()
 
     async def _columns(self, result: PGresult, describe: bool) -> list[Column]:
         places = range(result.nfields)
@@ -177,7 +176,7 @@ class PostgresSession:
         try:
             await self._send(sql, values)
             end = await self._read(rows)
-        except psycopg.Error:
+        except (psycopg.Error, OSError):
             raise connection_lost() from None
         if end.status == ExecStatus.FATAL_ERROR:
             raise _error(end)
@@ -190,16 +189,14 @@ class PostgresSession:
         self._libpq.send_query_params(sql, data, oids, [int(each.binary) for each in values])
         self._libpq.set_single_row_mode()
         while self._libpq.flush():
-            await self._wait(writing=True)
+            await self._tap.send()
+        await self._tap.send()
 
     async def _read(self, rows: Rows) -> PGresult:
-        count = 0
         while (result := await self._next_result()) and result.status == ExecStatus.SINGLE_TUPLE:
             rows.add([result.get_value(0, place) for place in range(result.nfields)])
             if rows.refusal and not self._in_transaction:
                 raise rows.refusal  # a transaction reads to the end instead: cancelling would abort it
-            if (count := count + 1) % _ROWS_AT_ONCE == 0:
-                await asyncio.sleep(0)
         assert result is not None
         if result.status in _COPIES:
             raise ApiError(
@@ -212,33 +209,15 @@ class PostgresSession:
     async def _next_result(self) -> PGresult | None:
         self._message_ended()
         while self._libpq.is_busy():
-            received = _received_bytes(self._libpq.socket)
-            self._message_start = self._message_start or received
-            if received - self._message_start > MAX_MESSAGE_BYTES:
+            self._message_bytes += await self._tap.receive()
+            if self._message_bytes > MAX_MESSAGE_BYTES:
                 raise row_too_large()
-            await self._wait(writing=False)
+            await asyncio.sleep(0)  # a server that always has more must not keep the loop
             self._libpq.consume_input()
         return self._libpq.get_result()
 
     def _message_ended(self, _: object = None) -> None:
-        self._message_start = None
-
-    async def _wait(self, *, writing: bool) -> None:
-        loop, ready, file = asyncio.get_running_loop(), asyncio.Event(), self._libpq.socket
-        watch, forget = (
-            (loop.add_writer, loop.remove_writer) if writing else (loop.add_reader, loop.remove_reader)
-        )
-        watch(file, ready.set)
-        try:
-            await ready.wait()
-        finally:
-            forget(file)
-
-
-def _received_bytes(file: int) -> int:
-    """libpq does not tell how much of a row it has read, but the kernel counts: `tcpi_bytes_received`."""
-    with socket.fromfd(file, socket.AF_INET, socket.SOCK_STREAM) as copy:
-        return int.from_bytes(copy.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 136)[128:], sys.byteorder)
+        self._message_bytes = 0
 
 
 def _built_in(oid: int) -> Source | None:

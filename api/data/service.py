@@ -10,7 +10,7 @@ from api.data import results
 from api.data.connections import Connections, Limits
 from api.data.parameters import read_parameters
 from api.data.results import MAX_JSON_BYTES, MAX_RESULT_BYTES, Result, Rows
-from api.data.session import SqlSession
+from api.data.session import DataSession
 from api.data.target import CallTarget, find_target
 from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
@@ -77,7 +77,7 @@ class DataApi:
         sets = await asyncio.to_thread(list, map(read_parameters, given.get("parameterSets", ())))
         transaction_id = given.get("transactionId", "")
 
-        async def run_all(session: SqlSession) -> list[Fields]:
+        async def run_all(session: DataSession) -> list[Fields]:
             if not transaction_id:
                 await session.begin()
             updates = [_update(await session.run(given["sql"], each, Rows())) for each in sets]

@@ -17,7 +17,7 @@ class Account:
     password: str = field(repr=False)
 
 
-class SqlSession(Protocol):
+class DataSession(Protocol):
     """One connection. It serves one call or one transaction, and nobody afterwards. Methods raise ApiError."""
 
     @property

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from api.arns import arn
 from api.data import mysql, postgres
-from api.data.session import Account, SqlSession, unavailable
+from api.data.session import Account, DataSession, unavailable
 from api.errors import ApiError
 from api.plane import Plane
 from api.records import Fields, Kept, get_records
@@ -26,7 +26,7 @@ class CallTarget(NamedTuple):
         """Only calls with the same owner may use a transaction."""
         return self.cluster.name, self.cluster.number, self.secret.fields["ARN"]
 
-    async def connect(self) -> SqlSession:
+    async def connect(self) -> DataSession:
         _check_writer(self.cluster)
         try:
             return await self._log_in()
@@ -35,7 +35,7 @@ class CallTarget(NamedTuple):
                 raise unavailable("it is taking new options, perhaps a new password") from None
             raise
 
-    async def _log_in(self) -> SqlSession:
+    async def _log_in(self) -> DataSession:
         host, _, port = self.cluster.endpoint.rpartition(":")
         user, password = _credentials(self.secret)
         if self.cluster.engine == "mysql":

@@ -37,3 +37,27 @@ def test_bad_requests_say_what_is_wrong(aws):
         secrets.create_secret(Name="long", SecretString="x" * 65537)
     with refused("InvalidAction", "does not offer ListSecrets"):
         secrets.list_secrets()
+
+
+def test_a_managed_secret_comes_and_goes_with_its_cluster(aws, rds):
+    secrets, named = aws("secretsmanager"), {"DBClusterIdentifier": "managed"}
+    made = rds.create_db_cluster(
+        **named,
+        Engine="aurora-postgresql",
+        MasterUsername="boss",
+        ManageMasterUserPassword=True,
+        EnableHttpEndpoint=True,
+    )["DBCluster"]
+    first = made["MasterUserSecret"]["SecretArn"]
+    with refused("DatabaseNotFoundException", "no instance"):
+        aws("rds-data").begin_transaction(resourceArn=made["DBClusterArn"], secretArn=first)
+    with refused("InvalidParameterCombination", "MasterUserPassword"):
+        rds.modify_db_cluster(**named, ManageMasterUserPassword=False)
+    own = rds.modify_db_cluster(**named, ManageMasterUserPassword=False, MasterUserPassword="my-own-one")
+    assert "MasterUserSecret" not in own["DBCluster"]
+    second = rds.modify_db_cluster(**named, ManageMasterUserPassword=True)["DBCluster"]["MasterUserSecret"]
+    assert '"username": "boss"' in secrets.get_secret_value(SecretId=second["SecretArn"])["SecretString"]
+    rds.delete_db_cluster(**named, SkipFinalSnapshot=True)
+    for gone in (first, second["SecretArn"]):
+        with refused("ResourceNotFoundException"):
+            secrets.describe_secret(SecretId=gone)
