@@ -24,11 +24,13 @@ from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest
 from proto.clusters_pb2 import (
     ChangeClusterRequest,
     ChangeReply,
+    DropEndpointRequest,
     Event,
     GetEventsReply,
     GetEventsRequest,
     MakeClusterReply,
     MakeClusterRequest,
+    PutEndpointRequest,
 )
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest
 from proto.restore_pb2 import RestoreReply, RestoreRequest
@@ -125,7 +127,9 @@ class ControlClient:
     def events(self) -> Sequence[Event]:
         return self._run(lambda it: CLUSTERS.ask(it, self._address, GetEventsRequest(), GetEventsReply)).event
 
-    def change_cluster(self, request: ChangeClusterRequest) -> None:
+    def change_cluster(
+        self, request: ChangeClusterRequest | PutEndpointRequest | DropEndpointRequest
+    ) -> None:
         self._run(lambda it: CLUSTERS.ask(it, self._address, request, ChangeReply, SLOW_S_MAX))
 
     def create_empty_cluster(self, name: str, engine: EngineName) -> pb.CreateClusterReply:
@@ -198,7 +202,11 @@ class ControlClient:
 
     def set_endpoint(self, endpoint: Endpoint) -> None:
         message = pb.Endpoint(
-            name=endpoint.name, address=endpoint.address, only=endpoint.only, besides=endpoint.besides
+            name=endpoint.name,
+            address=endpoint.address,
+            only=endpoint.only,
+            besides=endpoint.besides,
+            spread=endpoint.spread,
         )
         self._call(pb.SetEndpointRequest(endpoint=message), pb.SetEndpointReply)
 

@@ -1,6 +1,7 @@
 """`sixfold endpoints`: the addresses that lead to instances, and those that a user adds."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Annotated, Final
 
 import typer
@@ -8,13 +9,14 @@ from rich import box
 from rich.table import Table
 
 from endpoints.choice import in_order, readers_or_writer
+from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.region_status import follows
-from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, Spread
 from volume.ids import MAIN_VOLUME
 
 ADDED_PORTS: Final = range(2, 10)
@@ -41,24 +43,39 @@ def endpoints(
     The cluster endpoint leads to the writer, or spreads connections over several
     writers. The reader endpoint spreads them over the readers, if there are any.
     --add makes another one like it, for the instances named with --only, or for
-    all but those of --except. Only the first cluster can have more endpoints.
+    all but those of --except.
     """
-    if cluster != MAIN_VOLUME and (add, remove) != (None, None):
-        raise typer.BadParameter("only the first cluster's endpoints can be changed")
     if remove == READER_ENDPOINT:
         raise CommandFailed("the reader endpoint cannot be removed")
     with ControlClient(control_address(dir, control)) as client:
         if add is not None:
-            endpoints = client.endpoints().endpoints
-            known = {each.name: each.address for each in endpoints if each.cluster == cluster}
-            address = known.get(add) or _free_address(known)
-            client.set_endpoint(Endpoint(add, address, tuple(only or []), tuple(besides or [])))
-            console.out(f"The endpoint {add} listens at {address}.")
+            wish = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
+            console.out(f"The endpoint {add} listens at {_put(client, wish)}.")
         elif remove is not None:
-            client.remove_endpoint(remove)
+            if cluster == MAIN_VOLUME:
+                client.remove_endpoint(remove)
+            else:
+                client.change_cluster(DropEndpointRequest(cluster=cluster, name=remove))
             console.out(f"The endpoint {remove} is removed. Its connections stay open.")
         else:
             console.print(_table(cluster, client))
+
+
+def _put(client: ControlClient, wish: Endpoint) -> str:
+    """Returns the address. A new endpoint of the first cluster gets a port of its own; any other gets a host."""
+    known = _endpoints_of(client, wish.cluster)
+    wish = replace(known.get(wish.name, wish), only=wish.only, besides=wish.besides)
+    if wish.cluster == MAIN_VOLUME:
+        address = wish.address or _free_address({name: each.address for name, each in known.items()})
+        client.set_endpoint(replace(wish, address=address))
+        return address
+    told = CustomEndpoint(name=wish.name, only=wish.only, besides=wish.besides, spread=wish.spread)
+    client.change_cluster(PutEndpointRequest(cluster=wish.cluster, endpoint=told))
+    return _endpoints_of(client, wish.cluster)[wish.name].address
+
+
+def _endpoints_of(client: ControlClient, cluster: str) -> dict[str, Endpoint]:
+    return {each.name: each for each in client.endpoints().endpoints if each.cluster == cluster}
 
 
 def _free_address(known: Mapping[str, str]) -> str:
@@ -87,7 +104,8 @@ def _table(cluster: str, client: ControlClient) -> Table:
     )
     for endpoint in endpoints:
         if endpoint.cluster == cluster and endpoint.name not in (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT):
-            readers = readers_or_writer(in_order(endpoint, here, {}))
+            members = [each for each in in_order(endpoint, here, {}) if each.serves]
+            readers = members if endpoint.spread is Spread.ALL else readers_or_writer(members)
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
     for target in here:
         table.add_row(target.id, target.sql, target.id if target.serves else "does not answer now")

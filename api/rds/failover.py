@@ -1,6 +1,7 @@
 """Operations that interrupt a cluster's clients: failover, stop and start."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -11,7 +12,7 @@ from api.rds.estate import look
 from api.records import Fields
 from proto import clusters_pb2 as pb
 from proto import control_pb2
-from volume.errors import InvalidRequest, VolumeBusy
+from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 
 _STATE: Final = "InvalidDBClusterStateFault"
 _SERVES_S_MAX: Final = 20.0
@@ -61,7 +62,13 @@ async def _set_stopped(plane: Plane, given: Fields, *, stopped: bool) -> Fields:
         )
     except InvalidRequest as error:
         raise ApiError(_STATE, str(error)) from error
+    if cluster.instance and not stopped:
+        await _wait_until(lambda: _writer_serves(plane, cluster.name))
     return await cluster_answer(plane, cluster.name)
+
+
+async def _writer_serves(plane: Plane, name: str) -> bool:
+    return any(each.writes and each.serves for each in (await look(plane)).cluster(name).instance)
 
 
 def check_runs(cluster: pb.Cluster) -> None:
@@ -72,15 +79,21 @@ def check_runs(cluster: pb.Cluster) -> None:
 
 
 async def wait_for_writer(plane: Plane, cluster: str, term: int) -> None:
-    """Return once the writer of this term, or a later one, answers clients; or after a while, for the change is made.
+    """Wait for the writer of this term, or a later one, to answer clients."""
 
-    No status can tell a client to wait instead: Terraform gives up on a cluster that says "failing-over".
+    async def has_served() -> bool:
+        reply = await plane.ask(control_pb2.GetWritersRequest(cluster=cluster), control_pb2.GetWritersReply)
+        return any(each.term >= term and each.served_at_s for each in reply.writer)
+
+    await _wait_until(has_served)
+
+
+async def _wait_until(is_done: Callable[[], Awaitable[bool]]) -> None:
+    """Gives up without an error, because the change is made and a client must not repeat it.
+
+    No status can tell a client to wait instead: Terraform ends at a cluster that says "failing-over".
     """
-    request = control_pb2.GetWritersRequest(cluster=cluster)
-    with suppress(TimeoutError):
+    with suppress(TimeoutError, VolumeError):
         async with asyncio.timeout(_SERVES_S_MAX):
-            while True:
-                writers = (await plane.ask(request, control_pb2.GetWritersReply)).writer
-                if any(each.term >= term and each.served_at_s for each in writers):
-                    return
+            while not await is_done():
                 await asyncio.sleep(_LOOK_S)

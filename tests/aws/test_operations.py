@@ -10,6 +10,7 @@ from tests.aws.aws_tools import refused, wait
 NAME, ONE, TWO = "ops", "ops-one", "ops-two"
 ENGINE = "aurora-postgresql"
 LOGIN = {"user": "owner", "password": "owner's secret", "dbname": "shop"}
+WHO = "SELECT instance_name FROM aurora_replica_status() WHERE is_current"
 TAGS = [{"Key": "team", "Value": "ops"}]
 
 
@@ -187,7 +188,7 @@ def test_endpoints_lead_to_their_members_through_a_failover(rds, shop, cluster):
             held = [connect(shop | {"Endpoint": host}) for _ in range(connections)]
         except psycopg.OperationalError:
             return set()
-        found = {each.execute("SELECT aurora_db_instance_identifier()").fetchone()[0] for each in held}
+        found = {each.execute(WHO).fetchone()[0] for each in held}
         for each in held:
             each.close()
         return found
@@ -221,6 +222,11 @@ def test_endpoints_lead_to_their_members_through_a_failover(rds, shop, cluster):
     changed = rds.modify_db_cluster_endpoint(DBClusterEndpointIdentifier="ops-any", ExcludedMembers=[writer])
     assert changed["Endpoint"] == everyone["Endpoint"]
     cluster.until(lambda: reached(everyone["Endpoint"], 2) == {reader})
+    cluster.must("endpoints", "--cluster", NAME, "--add", "ops-any", "--only", writer)
+    cluster.until(lambda: reached(everyone["Endpoint"], 2) == {writer})
+    cluster.must("endpoints", "--cluster", NAME, "--remove", "ops-any")
+    endpoint("ops-any", EndpointType="ANY")
+    assert rds.list_tags_for_resource(ResourceName=everyone["DBClusterEndpointArn"])["TagList"] == []
     for name in ("ops-any", "ops-readers"):
         rds.delete_db_cluster_endpoint(DBClusterEndpointIdentifier=name)
     cluster.until(lambda: not reached(everyone["Endpoint"]))
@@ -259,7 +265,7 @@ def test_a_stopped_cluster_has_no_processes_and_keeps_its_rows(rds, shop, cluste
 
 def test_the_log_has_what_the_engine_wrote(rds, shop, cluster):
     file = {"DBInstanceIdentifier": roles(rds)[0], "LogFileName": "postgresql.log"}
-    with pytest.raises(psycopg.Error):
+    with pytest.raises(psycopg.errors.UndefinedColumn):
         sql(shop, 'SELECT "<ärger & co>"')
     cluster.until(lambda: "<ärger & co>" in rds.download_db_log_file_portion(**file)["LogFileData"])
     whole = rds.download_db_log_file_portion(**file)["LogFileData"]
