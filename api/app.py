@@ -12,7 +12,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from api import secrets
+from api import cloudwatch, secrets
 from api.console.routes import BrowserConsole
 from api.data.service import DataApi
 from api.errors import ApiError, from_plane
@@ -36,6 +36,7 @@ def make_app(plane: Plane, keys: KeyPair) -> Starlette:
     console = BrowserConsole(plane, read_body)
     services: dict[str, SignedService] = {
         "console": console.new_code,
+        "monitoring": partial(cloudwatch.answer, plane),
         "rds": partial(dispatch.answer, plane),
         "rds-data": DataApi(plane).answer,
         "secretsmanager": partial(secrets.answer, plane),

@@ -20,6 +20,7 @@ _TYPES: Final[dict[str, tuple[str, tuple[type, ...]]]] = {
     "integer": ("a whole number", (int,)),
     "long": ("a whole number", (int,)),
     "double": ("a number", (int, float)),
+    "timestamp": ("a number of seconds since 1970", (int, float)),
 }
 
 

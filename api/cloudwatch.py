@@ -1,0 +1,205 @@
+"""CloudWatch's GetMetricData, GetMetricStatistics and ListMetrics, in the JSON and the Query protocol."""
+
+import asyncio
+import json
+import re
+import time
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from api.aurora_metrics import (
+    CLUSTER,
+    INSTANCE,
+    METRICS,
+    NAMESPACE,
+    ROLE,
+    Dimensions,
+    dimensions_of,
+    periods,
+    statistic,
+)
+from api.errors import ApiError, invalid
+from api.json_protocol import BadBody, read_json
+from api.plane import Plane
+from api.query import QueryCodec
+from api.records import Fields
+from proto.meter_pb2 import GetSeriesReply, GetSeriesRequest
+from runtime.aws_signature import Signed
+
+_CODEC: Final = QueryCodec("cloudwatch")
+_QUERIES_MAX: Final = 500
+_POINTS_MAX: Final = 100_800
+_METRICS_PER_PAGE: Final = 500
+_RECENT_S: Final = 3 * 3600
+_TIME_S_MAX: Final = 2**37
+_SHORT_PERIODS_S: Final = (1, 5, 10, 20, 30)
+"""CloudWatch takes these for metrics with one value a minute, too."""
+
+
+async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
+    if "cbor" in request.headers.get("content-type", ""):
+        raise ApiError(
+            "UnsupportedOperation", "Sixfold speaks JSON and Query to CloudWatch's clients, not CBOR"
+        )
+    if target := request.headers.get("x-amz-target"):
+        action = _offered(target.rpartition(".")[2])
+        try:
+            given = await asyncio.to_thread(read_json, "cloudwatch", action, body)
+        except BadBody as error:
+            raise invalid(str(error)) from None
+        content = await asyncio.to_thread(json.dumps, await _ACTIONS[action](plane, given))
+        return Response(content, media_type="application/x-amz-json-1.0")
+    action, given = _CODEC.read(body)
+    result = await _ACTIONS[_offered(action)](plane, given)
+    return Response(await asyncio.to_thread(_CODEC.write, action, result), media_type="text/xml")
+
+
+def _offered(action: str) -> str:
+    if action not in _ACTIONS:
+        raise ApiError(
+            "UnsupportedOperation", f"Sixfold does not offer {action!r}, only {', '.join(_ACTIONS)}"
+        )
+    return action
+
+
+async def list_metrics(plane: Plane, given: Fields) -> Fields:
+    since_s = time.time() - _RECENT_S if "RecentlyActive" in given else 0
+    reply = await plane.ask(GetSeriesRequest(since_s=since_s, newest=True), GetSeriesReply)
+    found = {
+        json.dumps([name, dimensions]): (name, dimensions)
+        for name, metric in METRICS.items()
+        if given.get("Namespace", NAMESPACE) == NAMESPACE and given.get("MetricName", name) == name
+        for series in reply.series
+        for dimensions in dimensions_of(metric, series, 0)
+        if _has_all(dimensions, given.get("Dimensions", []))
+    }
+    if not (token := given.get("NextToken", "[")).startswith("["):
+        raise invalid("NextToken is not from an answer of ListMetrics")
+    keys = sorted(key for key in found if key >= token)
+    metrics = [
+        {
+            "Namespace": NAMESPACE,
+            "MetricName": name,
+            "Dimensions": [{"Name": key, "Value": value} for key, value in dimensions.items()],
+        }
+        for name, dimensions in (found[key] for key in keys[:_METRICS_PER_PAGE])
+    ]
+    return {"Metrics": metrics} | ({"NextToken": keys[len(metrics)]} if keys[len(metrics) :] else {})
+
+
+def _has_all(dimensions: Dimensions, filters: Iterable[Fields]) -> bool:
+    return all(
+        it["Name"] in dimensions and it.get("Value") in (None, dimensions[it["Name"]]) for it in filters
+    )
+
+
+async def get_metric_data(plane: Plane, given: Fields) -> Fields:
+    """A NextToken names the query and the time of the next point. So new samples do not shift the pages."""
+    queries, room = (
+        _queries(given["MetricDataQueries"]),
+        min(given.get("MaxDatapoints", _POINTS_MAX), _POINTS_MAX),
+    )
+    if room < 1:
+        raise invalid("MaxDatapoints must be at least 1")
+    if (order := given.get("ScanBy", "TimestampDescending")) not in (
+        "TimestampAscending",
+        "TimestampDescending",
+    ):
+        raise invalid("ScanBy must be TimestampAscending or TimestampDescending")
+    sign = 1 if order == "TimestampAscending" else -1
+    first, from_s = _position(given.get("NextToken"), len(queries))
+    results: list[Fields] = []
+    for number, query in list(enumerate(queries))[first:]:
+        stat = query["MetricStat"]
+        value_of, values = statistic(stat["Stat"]), await _values(plane, given | stat | stat["Metric"])
+        times = sorted(values, reverse=sign < 0)
+        if number == first and from_s is not None:
+            times = [each for each in times if sign * each >= sign * from_s]
+        times, rest = times[:room], times[room:]
+        room -= len(times)
+        results.append(
+            {
+                "Id": query["Id"],
+                "Label": query.get("Label", stat["Metric"]["MetricName"]),
+                "Timestamps": times,
+                "Values": [float(value_of(values[each])) for each in times],
+                "StatusCode": "PartialData" if rest else "Complete",
+            }
+        )
+        if rest:
+            return {"MetricDataResults": results, "Messages": [], "NextToken": f"{number}-{rest[0]}"}
+    return {"MetricDataResults": results, "Messages": []}
+
+
+def _queries(queries: Sequence[Fields]) -> list[Fields]:
+    """Those whose data is wanted."""
+    if not 1 <= len(queries) <= _QUERIES_MAX:
+        raise invalid(f"MetricDataQueries must have 1 to {_QUERIES_MAX} queries")
+    ids = [each["Id"] for each in queries]
+    if len(set(ids)) < len(ids) or not all(re.fullmatch(r"[a-z][a-zA-Z0-9_]*", id) for id in ids):
+        raise invalid("each query needs its own Id of letters, digits and _, with a lower-case letter first")
+    if any("Expression" in each or "MetricStat" not in each for each in queries):
+        raise invalid("Sixfold has no metric math: give each query a MetricStat, and no Expression")
+    return [each for each in queries if each.get("ReturnData", True)]
+
+
+def _position(token: str | None, queries: int) -> tuple[int, int | None]:
+    if token is None:
+        return 0, None
+    found = re.fullmatch(r"([0-9]{1,3})-([0-9]{1,12})", token)
+    if not found or int(found[1]) >= queries:
+        raise ApiError("InvalidNextToken", "NextToken is not from an answer to these queries")
+    return int(found[1]), int(found[2])
+
+
+async def get_metric_statistics(plane: Plane, given: Fields) -> Fields:
+    plain = {name: statistic(name) for name in given.get("Statistics", [])}
+    extended = {name: statistic(name) for name in given.get("ExtendedStatistics", [])}
+    if not plain and not extended:
+        raise ApiError("InvalidParameterCombination", "name Statistics or ExtendedStatistics")
+    points = []
+    for time_s, values in (await _values(plane, given)).items():
+        point: Fields = {name: float(value_of(values)) for name, value_of in plain.items()}
+        if extended:
+            point["ExtendedStatistics"] = {name: value_of(values) for name, value_of in extended.items()}
+        points.append(point | {"Timestamp": time_s, "Unit": METRICS[given["MetricName"]].unit})
+    return {"Label": given["MetricName"], "Datapoints": points}
+
+
+async def _values(plane: Plane, given: Fields) -> dict[int, list[float]]:
+    """The values of one metric, by period. As in CloudWatch, an unknown instance or another unit has none."""
+    metric, span = METRICS.get(given.get("MetricName", "")), _span(given)
+    if metric is None or given.get("Namespace") != NAMESPACE:
+        raise invalid(f"Sixfold has only the namespace {NAMESPACE}, with the metrics {', '.join(METRICS)}")
+    dimensions = {each["Name"]: each["Value"] for each in given.get("Dimensions", [])}
+    allowed = [[CLUSTER]] if metric.of_cluster else [[CLUSTER], [CLUSTER, ROLE], [INSTANCE]]
+    if sorted(dimensions) not in allowed:
+        choices = ", or ".join(" and ".join(each) for each in allowed)
+        raise invalid(f"the dimensions of {given['MetricName']} are {choices}")
+    if given.get("Unit", metric.unit) != metric.unit:
+        return {}
+    request = GetSeriesRequest(
+        cluster=dimensions.get(CLUSTER, ""), instance=dimensions.get(INSTANCE, ""), since_s=span.start
+    )
+    reply = await plane.ask(request, GetSeriesReply)
+    return await asyncio.to_thread(periods, metric, dimensions, reply.series, span)
+
+
+def _span(given: Fields) -> range:
+    """The start is rounded down to the minute."""
+    start_s, end_s, period_s = given["StartTime"], given["EndTime"], given["Period"]
+    if not 0 <= start_s < end_s < _TIME_S_MAX:
+        raise invalid("StartTime must be before EndTime, and after 1970")
+    if period_s not in _SHORT_PERIODS_S and (period_s <= 0 or period_s % 60):
+        raise invalid("Period must be a multiple of 60")
+    return range(int(start_s // 60 * 60), -int(-end_s // 1), max(60, period_s))
+
+
+_ACTIONS: Final = {
+    "GetMetricData": get_metric_data,
+    "GetMetricStatistics": get_metric_statistics,
+    "ListMetrics": list_metrics,
+}
