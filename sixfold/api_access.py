@@ -9,6 +9,7 @@ from launcher import pids
 from launcher.local_cluster import ClusterFolder, ClusterSpec
 from runtime.addresses import PORT_MAX, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION
+from sixfold.hints import command
 from sixfold.layout import HOST
 
 
@@ -33,6 +34,7 @@ def lines_to_paste(spec: ClusterSpec, folder: ClusterFolder) -> list[str]:
     for api in spec.of_role("api"):
         if pids.find(folder, api.id) is not None:
             lines += [
+                f"To watch it in a browser: {command('console', dir=folder.path)}",
                 "For Terraform, boto3 and aws:",
                 f"  export AWS_SHARED_CREDENTIALS_FILE={shlex.quote(str(folder.data_dir(api.id) / KEY_FILE))}",
                 f"  export AWS_ENDPOINT_URL={shlex.quote(url_of(api.address))} AWS_REGION={REGION} AWS_DEFAULT_REGION={REGION}",

@@ -11,22 +11,20 @@ import subprocess
 import sys
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 
 from launcher.local_cluster import ClusterFolder
-from runtime.addresses import host_and_port
 from runtime.aws_signature import KEY_FILE, REGION, KeyPair, read_key_pair
 from runtime.objects import write_privately
+from sixfold.api_access import url_of
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Dir
 
 ANSWER_S_MAX: Final = 30.0
 """The api process loads its libraries when its first client comes."""
-
-_ANY_ADDRESS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def console(
@@ -41,42 +39,42 @@ def console(
     if not processes:
         raise CommandFailed("this cluster has no console yet: `sixfold down` and `sixfold up` add it")
     own = folder.data_dir(processes[0].id)
-    host, port = host_and_port(processes[0].address)
-    host = _ANY_ADDRESS.get(host, host)
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
-        answer = _ask_for_code(address, read_key_pair(own / KEY_FILE))
+        link, valid_s = _new_link(url_of(processes[0].address), read_key_pair(own / KEY_FILE))
     except (ConnectionError, TimeoutError, HTTPException, FileNotFoundError) as error:
         raise CommandFailed(f"the console does not answer: `{command('up', dir=dir)}` starts it") from error
     except ValueError as error:
         raise CommandFailed(str(error)) from error
-    link = f"http://{address}/#code={answer['code']}"
     if not only_print:
         lead = "If no browser opens, use" if _open_browser(own / "console.html", link) else "Open"
-        typer.echo(f"{lead} this link. It works once, within {answer['valid_s'] // 60} minutes:")
+        typer.echo(f"{lead} this link. It works once, within {valid_s // 60} minutes:")
     typer.echo(link)
 
 
-def _ask_for_code(address: str, keys: KeyPair) -> Any:
+def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
+    """The link, and for how many seconds it works. It has an IP address, since the console refuses host names."""
     # Imported only here, so that `sixfold --help` starts quickly.
     from botocore.auth import SigV4Auth
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
 
-    request = AWSRequest("POST", f"http://{address}/")
+    request = AWSRequest("POST", f"{url}/")
     SigV4Auth(Credentials(keys.id, keys.secret), "console", REGION).add_auth(request)
-    connection = HTTPConnection(address, timeout=ANSWER_S_MAX)
+    connection = HTTPConnection(url.removeprefix("http://"), timeout=ANSWER_S_MAX)
     try:
         connection.request("POST", "/", headers=dict(request.headers))
+        host, port = connection.sock.getpeername()[:2]
         response = connection.getresponse()
         if response.status != 200:
             raise CommandFailed(
-                f"{address} does not take this folder's key pair (HTTP {response.status}):"
+                f"{url} does not take this folder's key pair (HTTP {response.status}):"
                 " another cluster may have the port, or the key file is newer than the api process"
             )
-        return json.load(response)
+        answer = json.load(response)
     finally:
         connection.close()
+    host = f"[{host}]" if ":" in host else host
+    return f"http://{host}:{port}/#code={answer['code']}", answer["valid_s"]
 
 
 def _open_browser(file: Path, link: str) -> bool:

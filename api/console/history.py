@@ -31,7 +31,8 @@ async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
         ),
         "lag_ms": by_instance(lambda it, at: None if it.is_writer[at] else it.lag_ms[at]),
         "connections": by_instance(lambda it, at: it.connections[at]),
-        "bytes": {"used": _line(series, lambda it, at: it.used_bytes[at] if it.is_writer[at] else None)},
+        # A writer that still opens its volume reports no bytes.
+        "bytes": {"used": _line(series, lambda it, at: it.is_writer[at] * it.used_bytes[at] or None)},
     }
     return {"time_s": times} | {
         chart: {name: [line.get(time_s) for time_s in times] for name, line in lines.items()}
