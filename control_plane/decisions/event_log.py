@@ -44,6 +44,8 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
                 told = _of_deletion(kind, before[name], now_s)
             else:
                 told = _of_cluster(before[name], after[name])
+            if new.has_group(name):  # its members come and go without a failover
+                told = (each for each in told if each[0] != "failover")
             yield from (Event(now_s, kind, name, *each) for each in told)
     earlier, later = ({each.id: each for each in state.instances} for state in (old, new))
     for id in earlier | later:
