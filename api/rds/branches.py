@@ -161,7 +161,7 @@ def _branches(estate: Estate) -> list[Fields]:
         own = estate.record("branch", each.name).fields
         if "Root" in own or (each.expires_s and each.source in estate.clusters):
             parent = found.get(each.source)
-            usual = {
+            usual: Fields = {
                 "BranchName": each.name,
                 "Root": parent["Root"] if parent else each.source,
                 "SourceArn": arn("branch" if parent else "cluster", each.source),

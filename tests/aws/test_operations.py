@@ -281,6 +281,32 @@ def test_the_log_has_what_the_engine_wrote(rds, shop, cluster):
         rds.download_db_log_file_portion(**file | {"LogFileName": "no-such.log"})
 
 
+def test_a_call_whose_answer_was_lost_gets_what_it_has_made(aws, rds):
+    def twice(operation, **parameters):
+        def same_call(request, **_):
+            request.headers["amz-sdk-invocation-id"] = f"ops {operation}"
+
+        client = aws("rds")
+        client.meta.events.register("before-send.rds", same_call)
+        first, second = (getattr(client, operation)(**parameters) for _ in range(2))
+        assert first.keys() == second.keys()
+        return second
+
+    empty = {"DBClusterIdentifier": "ops-empty"}
+    rds.create_db_cluster(**empty, Engine=ENGINE, MasterUsername="owner", MasterUserPassword="a long secret")
+    twice("create_db_cluster_snapshot", **empty, DBClusterSnapshotIdentifier="ops-twice")
+    twice("create_db_cluster_endpoint", **empty, DBClusterEndpointIdentifier="ops-twice", EndpointType="ANY")
+    branch = twice("create_branch", SourceDBClusterIdentifier="ops-empty", BranchName="twice")["Branch"]
+    delete(rds, "ops-empty", FinalDBSnapshotIdentifier="ops-nothing")
+    assert not rds.describe_db_cluster_endpoints(DBClusterEndpointIdentifier="ops-twice")[
+        "DBClusterEndpoints"
+    ]
+    wait(rds, "branch_available", BranchName=branch["BranchArn"])
+    rds.delete_branch(**empty, BranchName="twice")
+    for name in ("ops-twice", "ops-nothing"):
+        rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier=name)
+
+
 def test_events_are_chosen_by_time(rds, shop):
     created = events(rds)[0]
     assert created["EventCategories"] == ["creation"] and created["SourceArn"] == shop["DBClusterArn"]
