@@ -43,7 +43,8 @@ async def _until_first_client(listener: socket.socket, stopping: asyncio.Event) 
 
 def _listen(address: str) -> socket.socket:
     host, port = host_and_port(address)
-    return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server((host, port), family=family, backlog=socket.SOMAXCONN)
 
 
 def main() -> int:

@@ -34,7 +34,7 @@ def test_no_bytes_from_the_network_end_a_process_or_disturb_another_client(clust
             for each in [hostile.connect(address) for _ in range(_AT_ONCE)]:
                 each.close()
         answered = 0
-        for process in cluster.spec().processes:
+        for process in cluster.spec().without("api").processes:  # it speaks HTTP, not gRPC
             answered += hostile.call_every_method(process.address, dice, _MESSAGES_A_METHOD)
         assert answered > 500, f"seed {seed}: only {answered} calls were answered"
 
