@@ -50,6 +50,8 @@ class Tuning:
             self._failed.clear()
         if restarts > self._ordered_restarts:
             self._restart.set()
+        if wishes.options.version != self._wishes.options.version:
+            self._report(self.applied._replace(problem=""))  # the new options may solve it
         if wishes != self._wishes:
             self._news.set()
         self._wishes, self._ordered_restarts = wishes, restarts
@@ -77,6 +79,7 @@ class Tuning:
 
     def note_ready(self) -> None:
         self._last_good, self._kills, self.restarts = self._starting, 0, self._starting_restarts
+        self._starting = ()
 
     async def until_restart(self) -> None:
         await self._restart.wait()
@@ -105,7 +108,10 @@ class Tuning:
                 self._report(self.applied._replace(problem=str(error) or "the engine does not answer"))
             return False
         problems = (*refusals, self._failed.get(good, ""), applied.problem)
-        self._report(applied._replace(problem="; ".join(filter(None, problems))))
+        applied = applied._replace(problem="; ".join(filter(None, problems)))
+        if applied != self.applied:
+            events.info("options.applied", **applied._asdict())
+        self._report(applied)
         return True
 
     async def _sort_out(self, settings: Settings) -> tuple[Settings, list[str]]:
@@ -118,8 +124,6 @@ class Tuning:
     def _report(self, applied: Applied) -> None:
         if applied != self.applied:
             self.applied = applied
-            if applied != Applied():
-                events.info("options.applied", **applied._asdict())
             self._on_change()
 
 

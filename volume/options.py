@@ -20,7 +20,7 @@ _RESERVED_USERS: Final = re.compile(rf"{Login().user}(_replica)?|(pg|rds)_.*|rds
 _RESERVED_DATABASES: Final = re.compile(r"template[01]|mysql|sys|(information|performance)_schema")
 _OWN_SETTINGS: Final = re.compile(
     r"include(_dir|_if_exists)?|sixfold\..*|rds\.extensions|ssl|primary_slot_name|unix_socket_\w+|archive_\w+"
-    r"|recovery_(end_command|min_apply_delay)|synchronous_standby_names|synchronized_standby_slots"
+    r"|recovery_(end_command|min_apply_delay)|synchronous_standby_names|synchronized_standby_slots|dynamic_library_path"
 )
 
 

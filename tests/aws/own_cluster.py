@@ -1,12 +1,12 @@
 """A cluster with a writer and a reader, made through the API, for tests of what its engine does."""
 
+import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
 import psycopg
 
-from tests.aws.aws_tools import wait
 from tests.cluster.real_cluster import Cluster
 
 ADMIN: Final = "boss"
@@ -30,12 +30,18 @@ class OwnCluster:
         return next((each["DBInstanceIdentifier"] for each in members if each["IsClusterWriter"]), "")
 
     def reports(self) -> list[dict[str, Any]]:
-        return [each for each in self.cluster.status()["instances"] if each["id"] in self.instances]
+        return json.loads(self.cluster.must("status", "--json", "--cluster", self.name))["instances"]
 
     def until_available(self) -> None:
         for each in self.instances:
-            wait(self.rds, "db_instance_available", DBInstanceIdentifier=each)
-        wait(self.rds, "db_cluster_available", DBClusterIdentifier=self.name)
+            self.cluster.until(
+                lambda name=each: self.state_of(name) in ("available", "incompatible-parameters")
+            )
+
+    def state_of(self, instance: str) -> str:
+        return self.rds.describe_db_instances(DBInstanceIdentifier=instance)["DBInstances"][0][
+            "DBInstanceStatus"
+        ]
 
     def modify(self, **changes: Any) -> None:
         self.rds.modify_db_cluster(DBClusterIdentifier=self.name, ApplyImmediately=True, **changes)

@@ -1,7 +1,12 @@
 """Parameters, the master user and reboots reach MySQL on every instance."""
 
+from functools import partial
+
+import mysql.connector
 import pymysql
 import pytest
+from aws_advanced_python_wrapper import AwsWrapperConnection, release_resources
+from aws_advanced_python_wrapper.errors import AwsWrapperError, FailoverSuccessError
 
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
 
@@ -53,3 +58,27 @@ def test_a_setting_that_stops_the_start_is_left_out(own):
     own.fail_over()
     assert all("earlier settings" in each["options_problem"] for each in own.reports())
     _sql(own, "CREATE TABLE t (a int PRIMARY KEY)")
+
+
+def test_awss_wrapper_sees_a_plain_mysql(own):
+    found = own.described()
+    place = {"host": found["Endpoint"], "port": found["Port"], "user": ADMIN, "password": PASSWORD}
+    connect = partial(
+        AwsWrapperConnection.connect, mysql.connector.Connect, use_pure=True, autocommit=True, **place
+    )
+    with connect() as usual, connect(plugins="failover") as reconnecting:
+        assert _read_only(usual) == _read_only(reconnecting) == 0
+        own.choose()
+        own.fail_over()
+        with pytest.raises(AwsWrapperError, match="ConnectionStringHostListProvider"):
+            _read_only(usual)
+        with pytest.raises(FailoverSuccessError):
+            _read_only(reconnecting)
+        assert _read_only(reconnecting) == 0
+    release_resources()
+
+
+def _read_only(session):
+    cursor = session.cursor()
+    cursor.execute("SELECT @@read_only")
+    return cursor.fetchall()[0][0]

@@ -54,10 +54,8 @@ class MysqlOptions:
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:
         if value == self.in_effect.get(name):
             return
-        variable, text = (
-            "time_zone" if name == "default_time_zone" else name,
-            default if value is None else value,
-        )
+        variable, default = ("time_zone", "SYSTEM") if name == "default_time_zone" else (name, default)
+        text = default if value is None else value
         if text is None:
             await session.ask(f"SET GLOBAL `{variable}` = DEFAULT")
         else:

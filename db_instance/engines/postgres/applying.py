@@ -113,6 +113,8 @@ class PostgresOptions:
             self._access = self._access._replace(
                 superusers=tuple(row.superusers), admin_uses_tokens=row.admin_uses_tokens
             )
+        else:
+            self._monitor.close()
 
     async def _take(self, wishes: Wishes) -> None:
         options = wishes.options

@@ -1,0 +1,100 @@
+"""AWS's driver wrapper, unmodified and with its default plugins."""
+
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+from aws_advanced_python_wrapper import AwsWrapperConnection, release_resources
+from aws_advanced_python_wrapper.errors import FailoverSuccessError, TransactionResolutionUnknownError
+
+from db_instance.engines.postgres.binaries import find_binaries
+from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
+
+_IS_AURORA = """SELECT setting LIKE '%aurora_stat_utils%' AND to_regproc('aurora_replica_status') IS NOT NULL
+  FROM pg_settings WHERE name = 'rds.extensions' UNION ALL SELECT false"""
+_SUPERUSER = {"user": "sixfold"}
+
+
+@pytest.fixture(scope="module")
+def own(cluster, rds):
+    with own_cluster(cluster, rds, "drivers", "aurora-postgresql", "aurora-postgresql17") as made:
+        yield made
+        release_resources()
+
+
+def _write_until_new_writer(session, numbers, acknowledged):
+    """Returns the new writer, after some rows that it has taken."""
+    moved_at = 0
+    for number in numbers:
+        try:
+            session.cursor().execute("INSERT INTO ledger VALUES (%s)", [number])
+            acknowledged.add(number)
+        except (FailoverSuccessError, TransactionResolutionUnknownError):
+            moved_at = number
+        if moved_at and number > moved_at + 20:
+            return session.cursor().execute("SELECT aurora_db_instance_identifier()").fetchone()[0]
+
+
+@pytest.mark.parametrize("how", ["planned", "killed"])
+def test_the_wrapper_follows_a_failover(own, cluster, how):
+    found, old, acknowledged = own.described(), own.writer(), set()
+    own.sql("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int PRIMARY KEY)")
+    place = {"host": found["Endpoint"], "port": found["Port"], "dbname": "shop", "autocommit": True}
+    with (
+        ThreadPoolExecutor(1) as pool,
+        AwsWrapperConnection.connect(
+            psycopg.Connection.connect, user=ADMIN, password=PASSWORD, **place
+        ) as session,
+    ):
+        writing = pool.submit(_write_until_new_writer, session, range(1, 100_000), acknowledged)
+        cluster.until(lambda: len(acknowledged) > 50 or writing.done())
+        if how == "planned":
+            own.rds.failover_db_cluster(DBClusterIdentifier=own.name)
+        else:
+            cluster.kill(old)
+        host = writing.result(timeout=90)
+    cluster.start(old)
+    own.until_available()
+    assert own.writer() != old and host == own.hosts()[own.instances.index(own.writer())]
+    stored = set(own.sql("SELECT array_agg(number) FROM ledger"))
+    print(f"{how}: {len(acknowledged)} rows acknowledged, {len(stored)} stored")
+    assert acknowledged <= stored and len(stored - acknowledged) <= 1
+
+
+def test_every_instance_tells_the_same_topology(own):
+    hosts = dict(zip(own.instances, own.hosts(), strict=True))
+    asked = "SELECT json_object_agg(server_id, session_id = 'MASTER_SESSION_ID') FROM aurora_replica_status()"
+    for host in hosts.values():
+        assert own.sql(asked, host) == {each: name == own.writer() for name, each in hosts.items()}
+        assert own.sql("SELECT aurora_db_instance_identifier()", host) == host
+
+
+def test_new_databases_have_the_functions_and_dumps_do_not(own):
+    own.sql("CREATE DATABASE fresh TEMPLATE template0")
+    assert all(own.sql(_IS_AURORA, dbname=each) for each in ("fresh", "shop", "main", "postgres"))
+    own.sql("UPDATE pg_settings SET setting = '5000' WHERE name = 'work_mem'")
+    assert own.sql("SELECT count(current_setting(name)) FROM pg_settings", **_SUPERUSER) > 300
+    assert "aurora_" not in _dump(own) and "pg_settings" not in _dump(own, "--binary-upgrade")
+
+
+def test_a_database_of_an_older_release_gets_them(own):
+    for statement in (
+        "ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC",
+        "DROP FUNCTION aurora_replica_status, aurora_db_instance_identifier",
+        "COPY (SELECT) TO PROGRAM 'cat >/dev/null; rm aurora-functions'",
+    ):
+        own.sql(statement, **_SUPERUSER)
+    assert not own.sql(_IS_AURORA)
+    own.reboot()
+    own.cluster.until(lambda: own.sql(_IS_AURORA))
+    assert own.sql("SELECT count(*) FROM aurora_replica_status()") == 2
+    assert not own.sql("SELECT datallowconn FROM pg_database WHERE datname = 'template0'")
+    assert "aurora_" not in _dump(own)
+
+
+def _dump(own, *options):
+    found = own.described()
+    place = ["--host", found["Endpoint"], "--port", str(found["Port"]), "--username", "sixfold"]
+    command = [find_binaries(None).program("pg_dumpall"), "--schema-only", *place, *options]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
