@@ -129,9 +129,15 @@ class Reader(Life):
             self.start_pages.remember(view.pages_in_memory())
             events.info("reader.ready", lsn=view.at.lsn, sql=config.sql)
             self.phase = "ok"
+            stack.push_async_callback(self._announce_promotion, engine)
             large = start(stack, self._until_its_turn())
             tuned = start(stack, self.stay_tuned(engine))
             await self.watch(engine, (view.ended, served.flushing, renewing, following, large, tuned))
+
+    async def _announce_promotion(self, engine: Engine) -> None:
+        wishes = self.around.tuning.wishes
+        if wishes.writer == self.around.config.id and not engine.ended.done():
+            await engine.announce(wishes)
 
     async def _renew(self, view: View) -> None:
         """Renew the lease while the writer or storage answers."""

@@ -33,7 +33,7 @@ class Tuning:
         self._check = check
         self._clock = clock
         self._on_change = on_change
-        self._wishes = Wishes()
+        self.wishes = Wishes()
         self._ordered_restarts = self._starting_restarts = 0
         self._news = asyncio.Event()
         self._restart = asyncio.Event()
@@ -46,20 +46,20 @@ class Tuning:
         self._kills = 0
 
     def take(self, wishes: Wishes, restarts: int) -> None:
-        if wishes.options.settings != self._wishes.options.settings or restarts > self._ordered_restarts:
+        if wishes.options.settings != self.wishes.options.settings or restarts > self._ordered_restarts:
             self._failed.clear()
         if restarts > self._ordered_restarts:
             self._restart.set()
-        if wishes.options.version != self._wishes.options.version:
+        if wishes.options.version != self.wishes.options.version:
             self._report(self.applied._replace(problem=""))  # the new options may solve it
-        if wishes != self._wishes:
+        if wishes != self.wishes:
             self._news.set()
-        self._wishes, self._ordered_restarts = wishes, restarts
+        self.wishes, self._ordered_restarts = wishes, restarts
 
     async def prepare(self, engine: Engine) -> None:
         """Before each start."""
         self._restart.clear()
-        self._starting_restarts, wishes = self._ordered_restarts, self._wishes
+        self._starting_restarts, wishes = self._ordered_restarts, self.wishes
         good, _ = await self._sort_out(wishes.options.settings)
         self._starting = next((each for each in (good, self._last_good) if each not in self._failed), ())
         self._report(Applied())
@@ -89,7 +89,7 @@ class Tuning:
         delay_s = _RETRY_S[0]
         while True:
             self._news.clear()
-            if await self._apply(engine, self._wishes):
+            if await self._apply(engine, self.wishes):
                 delay_s = _RETRY_S[0]
                 await self._news.wait()
             else:

@@ -95,52 +95,52 @@ services:
 
   db1:
     <<: *instance
-    volumes: ["db1:/data"]
+    volumes: ["db1:/data", "api:/keys:ro"]
     networks: {region: {ipv4_address: 172.28.1.11}}
     command: >-
       db_instance --id db1 --az az1 --dir /data --control control:5450 --listen 0.0.0.0:5460
-      --metrics 0.0.0.0:5470 --sql 172.28.1.11:5440 --password-file /run/secrets/password
+      --metrics 0.0.0.0:5470 --sql 172.28.1.11:5440 --password-file /run/secrets/password --key-file /keys/credentials
 
   db2:
     <<: *instance
-    volumes: ["db2:/data"]
+    volumes: ["db2:/data", "api:/keys:ro"]
     networks: {region: {ipv4_address: 172.28.2.12}}
     command: >-
       db_instance --id db2 --az az2 --dir /data --control control:5450 --listen 0.0.0.0:5460
-      --metrics 0.0.0.0:5470 --sql 172.28.2.12:5440 --password-file /run/secrets/password
+      --metrics 0.0.0.0:5470 --sql 172.28.2.12:5440 --password-file /run/secrets/password --key-file /keys/credentials
 
   db3:
     <<: *instance
-    volumes: ["db3:/data"]
+    volumes: ["db3:/data", "api:/keys:ro"]
     networks: {region: {ipv4_address: 172.28.3.13}}
     command: >-
       db_instance --id db3 --az az3 --dir /data --control control:5450 --listen 0.0.0.0:5460
-      --metrics 0.0.0.0:5470 --sql 172.28.3.13:5440 --password-file /run/secrets/password
+      --metrics 0.0.0.0:5470 --sql 172.28.3.13:5440 --password-file /run/secrets/password --key-file /keys/credentials
 
   # The control plane starts further readers, and the instances of clones, on these.
   machine1:
     <<: *instance
-    volumes: ["machine1:/data"]
+    volumes: ["machine1:/data", "api:/keys:ro"]
     networks: {region: {ipv4_address: 172.28.1.20}}
     command: >-
       launcher --id machine1 --az az1 --host 172.28.1.20 --dir /data --control control:5450
-      -- --password-file /run/secrets/password
+      -- --password-file /run/secrets/password --key-file /keys/credentials
 
   machine2:
     <<: *instance
-    volumes: ["machine2:/data"]
+    volumes: ["machine2:/data", "api:/keys:ro"]
     networks: {region: {ipv4_address: 172.28.2.20}}
     command: >-
       launcher --id machine2 --az az2 --host 172.28.2.20 --dir /data --control control:5450
-      -- --password-file /run/secrets/password
+      -- --password-file /run/secrets/password --key-file /keys/credentials
 
   machine3:
     <<: *instance
-    volumes: ["machine3:/data"]
+    volumes: ["machine3:/data", "api:/keys:ro"]
     networks: {region: {ipv4_address: 172.28.3.20}}
     command: >-
       launcher --id machine3 --az az3 --host 172.28.3.20 --dir /data --control control:5450
-      -- --password-file /run/secrets/password
+      -- --password-file /run/secrets/password --key-file /keys/credentials
 
 networks:
   region:

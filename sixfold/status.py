@@ -196,6 +196,10 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
     for each in found.instances:
         if each.report.fell_behind:
             texts.append(Text(f"{each.id} had to begin again: {each.report.fell_behind}", style="dim"))
+        if waiting := ", ".join(each.report.needs_restart):
+            texts.append(Text(f"{each.id} applies {waiting} at its next start.", style="dim"))
+        if each.report.options_problem:
+            texts.append(Text(f"{each.id}: {each.report.options_problem}", style="yellow"))
         if stale := each.report.stale_indexes:
             names = ", ".join(
                 f"{index.database}.{index.schema}.{index.name}" for index in stale[:INDEXES_SHOWN_MAX]

@@ -153,8 +153,13 @@ def as_configured(state: State, configured: Instance) -> Instance:
 def setup_of(state: State, name: str) -> Setup:
     instances = state.instances_of(name)
     endpoints = (each.address for each in state.endpoints if each.cluster == name)
+    # The DNS names of endpoints/names.py.
+    hosts = [
+        (host, each) for each in instances if name == MAIN_VOLUME for host in ("cluster", "reader", each.id)
+    ]
+    named = sorted({f"{host}.sixfold:{each.sql.rpartition(':')[2]}" for host, each in hosts})
     return Setup(
         state.profile(name).options,
         tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
-        (*endpoints, *(each.sql for each in instances)),
+        (*endpoints, *(each.sql for each in instances), *named),
     )

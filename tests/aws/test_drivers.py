@@ -41,6 +41,7 @@ def test_the_wrapper_follows_a_failover(own, cluster, how):
     found, old, acknowledged = own.described(), own.writer(), set()
     own.sql("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int PRIMARY KEY)")
     place = {"host": found["Endpoint"], "port": found["Port"], "dbname": "shop", "autocommit": True}
+    place["failover_timeout_sec"] = 60
     with (
         ThreadPoolExecutor(1) as pool,
         AwsWrapperConnection.connect(

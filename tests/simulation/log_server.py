@@ -110,6 +110,8 @@ class LogServer:
 
     async def prepare(self, wishes: Wishes) -> None: ...
 
+    async def announce(self, wishes: Wishes) -> None: ...
+
     async def apply(self, wishes: Wishes) -> Applied:
         return Applied(wishes.options.version)
 

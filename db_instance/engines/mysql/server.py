@@ -152,6 +152,9 @@ class Mysql:
         with suppress(SqlError):  # the writer's next news come within a second
             await self._replication.follow(writer.address)
 
+    async def announce(self, wishes: Wishes) -> None:
+        """No driver asks MySQL for the writer."""
+
     async def ready(self) -> None:
         await self._server.until_answers()
         while self._is_reader and self._replication is not None:

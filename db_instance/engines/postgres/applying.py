@@ -99,6 +99,11 @@ class PostgresOptions:
         except psycopg.Error as error:
             raise EngineError(error.diag.message_primary or str(error)) from error
 
+    def name_writer(self, writer: str) -> None:
+        """The server reads it at its next SIGHUP."""
+        self._wishes = self._wishes._replace(writer=writer)
+        self._write()
+
     async def follow_roles(self) -> None:
         """The rules for logins name some roles, and SQL can change those at any time."""
         if self._access.tightens and not self._turn.locked():

@@ -7,7 +7,7 @@ import asyncio
 import shlex
 import signal
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -50,7 +50,7 @@ from db_instance.engines.postgres.start import (
     sizes_of_writer,
     was_standby,
 )
-from db_instance.engines.postgres.topology import INSTALLED, install_everywhere
+from db_instance.engines.postgres.topology import INSTALLED, SEARCH_S, SEARCHERS, install_everywhere
 from db_instance.engines.postgres.trial import START_FILES
 from db_instance.engines.process import EngineProcess
 from runtime.addresses import host_and_port
@@ -208,6 +208,17 @@ class Postgres:
         if (writer.address, writer.login.user) != (before.address, before.login.user):
             await self._data.follow(_connection(writer, name, password=self._place.password or None))
             self._process.signal(signal.SIGHUP)
+
+    async def announce(self, wishes: Wishes) -> None:
+        assert self._process is not None
+        with suppress(psycopg.Error, TimeoutError):
+            async with asyncio.timeout(SEARCH_S):
+                searchers = await self._monitor.ask(SEARCHERS)
+            if searchers.found:
+                self._options.name_writer(wishes.writer)
+                self._process.signal(signal.SIGHUP)
+                self._process.signal(signal.SIGTERM)  # sessions go on, and new ones are refused
+                await asyncio.wait([self.ended], timeout=SEARCH_S)
 
     async def _has_new_icu(self) -> bool:
         return await self._data.note(_ICU) not in ("", self._binaries.icu)

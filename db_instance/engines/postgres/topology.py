@@ -10,7 +10,8 @@ from typing import Final
 from psycopg.sql import SQL, Identifier
 
 from db_instance.engines.engine import Wishes
-from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
+from db_instance.engines.postgres.monitor import MUST_LEAVE
+from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, Sessions
 
 INSTALLED: Final = "aurora-functions"
 """A file in the data directory: all databases have the objects."""
@@ -46,6 +47,18 @@ privileges of users: pg_dump would write them."""
 
 INSTALL: Final = " ".join(_OBJECTS.split())
 """One line, for single-user mode."""
+
+SEARCHERS: Final = f"""
+SELECT EXISTS (SELECT FROM pg_stat_activity
+                WHERE backend_type = 'client backend' AND application_name <> '{APPLICATION}'
+                  AND coalesce(state_change, backend_start) > now() - interval '1 s'
+                  AND query ~ '^$|aurora_replica_status|inet_server_addr') AS found, {MUST_LEAVE}
+"""
+"""Is a driver looking for the new writer here? AWS's Python wrapper asks one reader ten times a second. If that session
+ends before it has named the new writer, the wrapper never opens another one."""
+
+SEARCH_S: Final = 0.5
+"""In this time each of them asks again."""
 
 _UNDISTURBING: Final = "SET lock_timeout = '200ms'; SET session_replication_role = replica"
 """Clients do not queue behind this session, and users' event triggers do not fire."""
