@@ -135,9 +135,8 @@ class Reader(Life):
             await self.watch(engine, (view.ended, served.flushing, renewing, following, large, tuned))
 
     async def _announce_promotion(self, engine: Engine) -> None:
-        wishes = self.around.tuning.wishes
-        if wishes.writer == self.around.config.id and not engine.ended.done():
-            await engine.announce(wishes)
+        if self.around.tuning.wishes.writer == self.around.config.id and not engine.ended.done():
+            await engine.announce()
 
     async def _renew(self, view: View) -> None:
         """Renew the lease while the writer or storage answers."""

@@ -214,7 +214,7 @@ class Engine(Protocol):
     async def follow(self, writer: Upstream, name: str) -> None:
         """Take note of the writer's news. If the writer is another one, repeat its log from now on."""
 
-    async def announce(self, wishes: Wishes) -> None:
+    async def announce(self) -> None:
         """This reader is about to be killed, to start again as the writer. Tell that to drivers which look for the writer."""
 
     async def ready(self) -> None:

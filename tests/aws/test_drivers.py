@@ -36,12 +36,12 @@ def _write_until_new_writer(session, numbers, acknowledged):
             return session.cursor().execute("SELECT aurora_db_instance_identifier()").fetchone()[0]
 
 
-@pytest.mark.parametrize("how", ["planned", "killed"])
+@pytest.mark.parametrize("how", ["planned", "killed", "planned again"])
 def test_the_wrapper_follows_a_failover(own, cluster, how):
     found, old, acknowledged = own.described(), own.writer(), set()
     own.sql("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int PRIMARY KEY)")
     place = {"host": found["Endpoint"], "port": found["Port"], "dbname": "shop", "autocommit": True}
-    place["failover_timeout_sec"] = 60
+    place["failover_timeout_sec"] = 45
     with (
         ThreadPoolExecutor(1) as pool,
         AwsWrapperConnection.connect(
@@ -50,7 +50,7 @@ def test_the_wrapper_follows_a_failover(own, cluster, how):
     ):
         writing = pool.submit(_write_until_new_writer, session, range(1, 100_000), acknowledged)
         cluster.until(lambda: len(acknowledged) > 50 or writing.done())
-        if how == "planned":
+        if how != "killed":
             own.rds.failover_db_cluster(DBClusterIdentifier=own.name)
         else:
             cluster.kill(old)

@@ -152,7 +152,7 @@ class Mysql:
         with suppress(SqlError):  # the writer's next news come within a second
             await self._replication.follow(writer.address)
 
-    async def announce(self, wishes: Wishes) -> None:
+    async def announce(self) -> None:
         """No driver asks MySQL for the writer."""
 
     async def ready(self) -> None:

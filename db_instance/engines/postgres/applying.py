@@ -17,7 +17,7 @@ from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions
 from db_instance.engines.postgres.settings import configuration, is_on, of_options
 from db_instance.engines.postgres.tokens import TokenServer
-from db_instance.engines.postgres.topology import topology_settings
+from db_instance.engines.postgres.topology import as_next_writer, topology_settings
 from runtime.clock import Clock
 
 _POLL_S: Final = 0.02
@@ -99,9 +99,9 @@ class PostgresOptions:
         except psycopg.Error as error:
             raise EngineError(error.diag.message_primary or str(error)) from error
 
-    def name_writer(self, writer: str) -> None:
+    def name_as_writer(self) -> None:
         """The server reads it at its next SIGHUP."""
-        self._wishes = self._wishes._replace(writer=writer)
+        self._wishes = as_next_writer(self._wishes)
         self._write()
 
     async def follow_roles(self) -> None:

@@ -209,13 +209,13 @@ class Postgres:
             await self._data.follow(_connection(writer, name, password=self._place.password or None))
             self._process.signal(signal.SIGHUP)
 
-    async def announce(self, wishes: Wishes) -> None:
+    async def announce(self) -> None:
         assert self._process is not None
         with suppress(psycopg.Error, TimeoutError):
             async with asyncio.timeout(SEARCH_S):
                 searchers = await self._monitor.ask(SEARCHERS)
             if searchers.found:
-                self._options.name_writer(wishes.writer)
+                self._options.name_as_writer()
                 self._process.signal(signal.SIGHUP)
                 self._process.signal(signal.SIGTERM)  # sessions go on, and new ones are refused
                 await asyncio.wait([self.ended], timeout=SEARCH_S)

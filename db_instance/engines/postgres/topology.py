@@ -5,6 +5,8 @@ The functions read settings that each instance writes for its own server.
 """
 
 import json
+from contextlib import suppress
+from ipaddress import IPv4Address
 from typing import Final
 
 from psycopg.sql import SQL, Identifier
@@ -12,6 +14,7 @@ from psycopg.sql import SQL, Identifier
 from db_instance.engines.engine import Wishes
 from db_instance.engines.postgres.monitor import MUST_LEAVE
 from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, Sessions
+from volume.options import Sibling
 
 INSTALLED: Final = "aurora-functions"
 """A file in the data directory: all databases have the objects."""
@@ -54,8 +57,8 @@ SELECT EXISTS (SELECT FROM pg_stat_activity
                   AND coalesce(state_change, backend_start) > now() - interval '1 s'
                   AND query ~ '^$|aurora_replica_status|inet_server_addr') AS found, {MUST_LEAVE}
 """
-"""Is a driver looking for the new writer here? AWS's Python wrapper asks one reader ten times a second. If that session
-ends before it has named the new writer, the wrapper never opens another one."""
+"""Is a driver looking for the new writer here? AWS's Python wrapper asks each instance ten times a second. If such a
+session ends, the wrapper never opens another one to the same host."""
 
 SEARCH_S: Final = 0.5
 """In this time each of them asks again."""
@@ -72,6 +75,17 @@ def topology_settings(wishes: Wishes) -> dict[str, str]:
         "sixfold.writer": wishes.writer,
         "sixfold.instances": json.dumps(hosts),
     }
+
+
+def as_next_writer(wishes: Wishes) -> Wishes:
+    """What a reader tells SEARCHERS before it restarts as the writer.
+
+    It also lists its address as one number. The wrapper takes that for a new host, and so opens a new session.
+    """
+    siblings = wishes.siblings
+    with suppress(ValueError, KeyError):
+        siblings += (Sibling(f"{wishes.own} again", str(int(IPv4Address(dict(siblings)[wishes.own])))),)
+    return wishes._replace(writer=wishes.own, siblings=siblings)
 
 
 async def install_everywhere(sessions: Sessions) -> None:
