@@ -41,8 +41,7 @@ def test_the_wrapper_follows_a_failover(own, cluster, how):
     found, old, acknowledged = own.described(), own.writer(), set()
     own.sql("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int PRIMARY KEY)")
     place = {"host": found["Endpoint"], "port": found["Port"], "dbname": "shop", "autocommit": True}
-    # Soon after a failover, the wrapper notices the next one only with its regular look, every 30 s by default.
-    place |= {"failover_timeout_sec": 45, "topology_refresh_ms": 2000}
+    place["failover_timeout_sec"] = 45
     with (
         ThreadPoolExecutor(1) as pool,
         AwsWrapperConnection.connect(
