@@ -1,0 +1,180 @@
+"""Several hosts on one machine: network namespaces on a bridge, each with a host name and a folder. Needs root.
+
+    with hosts(3) as (a, b, c):
+        a.must("up", "--detach", "--listen", a.address, "--az", "az1")
+        b.must("join", a.address, "--az", "az2", env={"SIXFOLD_TOKEN": token})
+        ledger = Ledger(partial(connect, [a, b, c], password))
+
+The test itself stands outside, and reaches every host that is not cut off. All hosts use the usual ports.
+"""
+
+import json
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import psycopg
+import pytest
+
+from tests.chaos.network import FROM_HOST, TO_HOST, Network, Undo
+
+T = TypeVar("T")
+
+SQL_PORT: Final = 5440
+DEADLINE_S: Final = 200.0
+"""Longer than `sixfold up` waits, which then tells what is missing."""
+
+_ROOT: Final = Path(__file__).parents[2]
+_AGAIN_S: Final = 0.3
+_NAMED: Final = ("unshare", "--uts", "sh", "-c", 'echo "$0" >/proc/sys/kernel/hostname; exec "$@"')
+
+needs_root: Final = pytest.mark.skipif(
+    os.geteuid() != 0 or not all(map(shutil.which, ("ip", "tc"))),
+    reason="needs root and iproute2, for network namespaces",
+)
+
+
+class Host:
+    def __init__(self, name: str, network: Network, home: Path) -> None:
+        self.name = name
+        self.address = str(network.address(name))
+        self.home = home
+        """Commands run here."""
+        self.folder = home / ".sixfold"
+        self._network = network
+        self._namespace = network.namespace(name)
+        home.mkdir()
+
+    def inside(self, *words: str) -> list[str]:
+        """The command line that runs a program on this host."""
+        return ["ip", "netns", "exec", self._namespace, *_NAMED, self.name, *words]
+
+    def run(
+        self, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        """Run `sixfold` with these arguments."""
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("SIXFOLD_")}
+        return subprocess.run(
+            self.inside(sys.executable, "-m", "sixfold", *arguments),
+            cwd=self.home,
+            env={**inherited, "PYTHONPATH": str(_ROOT), **(env or {})},
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+        )
+
+    def must(self, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None) -> str:
+        """Run a command that has to succeed. Returns what it prints."""
+        done = self.run(*arguments, stdin=stdin, env=env)
+        assert done.returncode == 0, f"{self.name}: sixfold {' '.join(arguments)}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def status(self) -> dict[str, Any]:
+        """Empty if the command prints none."""
+        found: dict[str, Any] = json.loads(self.run("status", "--json").stdout or "{}")
+        return found
+
+    def pids(self) -> list[int]:
+        """All processes on this host."""
+        namespace, found = Path("/run/netns", self._namespace).stat(), []
+        for link in Path("/proc").glob("[0-9]*/ns/net"):
+            with suppress(OSError):  # it has ended
+                if os.path.samestat(link.stat(), namespace):
+                    found.append(int(link.parts[2]))
+        return found
+
+    # Faults
+
+    def kill(self) -> None:
+        """kill -9 of all processes at once. The host's kernel closes their connections. `sixfold up` starts them again."""
+        self._send(signal.SIGSTOP)
+        until(lambda: not self._send(signal.SIGKILL), f"the end of {self.name}'s processes", again_s=0.02)
+
+    def pause(self) -> None:
+        self._send(signal.SIGSTOP)
+        self._send(signal.SIGSTOP)  # for those that were forked meanwhile
+
+    def resume(self) -> None:
+        self._send(signal.SIGCONT)
+
+    def cut(self) -> Undo:
+        """No frame reaches or leaves the host. With `kill` afterwards, it is a loss of power. Returns what mends it."""
+        undoing = ExitStack()
+        for direction in (TO_HOST, FROM_HOST):
+            undoing.callback(self._network.lose(self.name, direction))
+        return undoing.close
+
+    def cut_from(self, others: Sequence["Host"]) -> Undo:
+        """These hosts and this one do not hear each other; clients reach all. Returns what mends it."""
+        undoing = ExitStack()
+        undoing.callback(self._network.cut([each.name for each in others], self.name))
+        for each in others:
+            undoing.callback(self._network.cut([self.name], each.name))
+        return undoing.close
+
+    def _send(self, number: signal.Signals) -> int:
+        pids = self.pids()
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+        return len(pids)
+
+
+@contextmanager
+def hosts(count: int, logs: Path | None = None) -> Iterator[list[Host]]:
+    """Hosts called h1, h2 and so on. At the end their processes and folders go; their logs are copied to `logs`."""
+    prefix, names = f"hs{secrets.token_hex(2)}", [f"h{number + 1}" for number in range(count)]
+    with ExitStack() as undoing:
+        path = Path(tempfile.mkdtemp(prefix=f"{prefix}-"))
+        undoing.callback(shutil.rmtree, path, ignore_errors=True)
+        if logs is not None:
+            undoing.callback(keep_logs, path, logs)
+        network = Network(prefix, names, undoing)
+        made = [Host(name, network, path / name) for name in names]
+        for host in made:
+            undoing.callback(host.kill)
+        yield made
+
+
+def keep_logs(path: Path, logs: Path) -> None:
+    for file in (*path.glob("**/log/*"), *path.glob("**/*stderr*")):
+        if file.is_file():
+            copy = logs / str(file.relative_to(path)).replace(".sixfold/", "")
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file, copy)
+
+
+def connect(among: Sequence[Host], password: str, port: int = SQL_PORT) -> psycopg.Connection[Any]:
+    """Connect to the writer from outside, whichever host has it."""
+    return psycopg.connect(
+        host=",".join(host.address for host in among),
+        port=port,
+        user="sixfold",
+        dbname="main",
+        password=password,
+        target_session_attrs="read-write",
+        connect_timeout=2,
+        tcp_user_timeout=2000,
+        keepalives_idle=1,
+        keepalives_interval=1,
+        autocommit=True,
+    )
+
+
+def until(condition: Callable[[], T], what: str, seconds: float = DEADLINE_S, again_s: float = _AGAIN_S) -> T:
+    """Return the first answer that is true."""
+    deadline_s = time.monotonic() + seconds
+    while not (found := condition()):
+        assert time.monotonic() < deadline_s, f"waited {seconds:.0f} s in vain for {what}"
+        time.sleep(again_s)
+    return found
