@@ -24,6 +24,7 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
         and each.id not in endpoint.besides
         and (not endpoint.only or each.id in endpoint.only)
         and not (each.writes and endpoint.spread is Spread.READERS)
+        and (each.writes or endpoint.spread is not Spread.WRITER)
     ]
     spares_writer = endpoint.spread is not Spread.ALL
     return sorted(

@@ -45,6 +45,7 @@ class ClusterStatus(_message.Message):
     CONTROL_PLANE_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    MACHINES_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     engine: _builtins.str
     """"postgres" or "mysql" """
@@ -90,6 +91,10 @@ class ClusterStatus(_message.Message):
     def backup(self) -> _archive_pb2.BackupStatus:
         """not set without a backup"""
 
+    @_builtins.property
+    def machines(self) -> _containers.RepeatedCompositeFieldContainer[Global___Machine]:
+        """only of a cluster that listens beyond loopback. Each has the endpoints' ports"""
+
     def __init__(
         self,
         *,
@@ -113,10 +118,11 @@ class ClusterStatus(_message.Message):
         control_plane: _builtins.str = ...,
         endpoint: _builtins.str = ...,
         backup: _archive_pb2.BackupStatus | None = ...,
+        machines: _abc.Iterable[Global___Machine] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "idle", b"idle", "instances", b"instances", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "idle", b"idle", "instances", b"instances", "machines", b"machines", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
@@ -132,6 +138,65 @@ class ClusterStatus(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__writer) -> _WhichOneofReturnType__writer | None: ...
 
 Global___ClusterStatus: _TypeAlias = ClusterStatus  # noqa: Y015
+
+@_typing.final
+class Machine(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    AZ_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    RUNS_CONTROL_FIELD_NUMBER: _builtins.int
+    STANDS_IN_FOR_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    SEGMENTS_TO_MOVE_FIELD_NUMBER: _builtins.int
+    INSTANCES_TO_MOVE_FIELD_NUMBER: _builtins.int
+    COPIES_WITHOUT_FIELD_NUMBER: _builtins.int
+    LOSS_COSTS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    az: _builtins.str
+    host: _builtins.str
+    state: _builtins.str
+    """joining, running, silent, leaving; lost: removed, but its copies are not replaced yet"""
+    runs_control: _builtins.bool
+    segments: _builtins.int
+    """of all volumes"""
+    segments_to_move: _builtins.int
+    """of those: how many must go to other machines"""
+    instances_to_move: _builtins.int
+    copies_without: _builtins.int
+    """if it were lost now: the fewest good copies that a group would have"""
+    loss_costs: _builtins.str
+    """What its loss would cost now, the worst of: "nothing"; "control": no failover and no change until it is back;
+    "commits": fewer than four copies; "data": fewer than three, so the volume cannot be opened without it.
+    """
+    @_builtins.property
+    def stands_in_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """other zones whose storage nodes run here"""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        az: _builtins.str = ...,
+        host: _builtins.str = ...,
+        state: _builtins.str = ...,
+        runs_control: _builtins.bool = ...,
+        stands_in_for: _abc.Iterable[_builtins.str] | None = ...,
+        segments: _builtins.int = ...,
+        segments_to_move: _builtins.int = ...,
+        instances_to_move: _builtins.int = ...,
+        copies_without: _builtins.int = ...,
+        loss_costs: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "copies_without", b"copies_without", "host", b"host", "instances_to_move", b"instances_to_move", "loss_costs", b"loss_costs", "name", b"name", "runs_control", b"runs_control", "segments", b"segments", "segments_to_move", b"segments_to_move", "stands_in_for", b"stands_in_for", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Machine: _TypeAlias = Machine  # noqa: Y015
 
 @_typing.final
 class WriterGroupStatus(_message.Message):
@@ -276,6 +341,7 @@ class Process(_message.Message):
     CRASHES_FIELD_NUMBER: _builtins.int
     LAST_EXIT_FIELD_NUMBER: _builtins.int
     DETAIL_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     role: _builtins.str
     az: _builtins.str
@@ -287,6 +353,8 @@ class Process(_message.Message):
     """in a row"""
     last_exit: _builtins.str
     detail: _builtins.str
+    machine: _builtins.str
+    """only on several machines. There `control`, `endpoints` and `api` are called as in api@m2"""
     def __init__(
         self,
         *,
@@ -300,13 +368,19 @@ class Process(_message.Message):
         crashes: _builtins.int = ...,
         last_exit: _builtins.str = ...,
         detail: _builtins.str = ...,
+        machine: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_pid", b"_pid", "pid", b"pid"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_machine", b"_machine", "_pid", b"_pid", "machine", b"machine", "pid", b"pid"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pid", b"_pid", "address", b"address", "az", b"az", "crashes", b"crashes", "detail", b"detail", "id", b"id", "last_exit", b"last_exit", "pid", b"pid", "role", b"role", "state", b"state", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_machine", b"_machine", "_pid", b"_pid", "address", b"address", "az", b"az", "crashes", b"crashes", "detail", b"detail", "id", b"id", "last_exit", b"last_exit", "machine", b"machine", "pid", b"pid", "role", b"role", "state", b"state", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__machine: _TypeAlias = _typing.Literal["machine"]  # noqa: Y015
+    _WhichOneofArgType__machine: _TypeAlias = _typing.Literal["_machine", b"_machine"]  # noqa: Y015
     _WhichOneofReturnType__pid: _TypeAlias = _typing.Literal["pid"]  # noqa: Y015
     _WhichOneofArgType__pid: _TypeAlias = _typing.Literal["_pid", b"_pid"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__machine) -> _WhichOneofReturnType__machine | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__pid) -> _WhichOneofReturnType__pid | None: ...
 
 Global___Process: _TypeAlias = Process  # noqa: Y015

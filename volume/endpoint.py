@@ -27,6 +27,8 @@ class Spread(StrEnum):
     READERS_FIRST = ""
     READERS = "readers"
     ALL = "all"
+    WRITER = "writer"
+    """The cluster endpoint on several machines."""
 
 
 def spread_called(name: str) -> Spread:

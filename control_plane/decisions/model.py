@@ -42,6 +42,8 @@ class Node:
     address: str
     draining: bool = False
     """Its segments are to be moved elsewhere, and none are placed on it."""
+    machine: str = ""
+    """The machine on which the control plane has placed it; empty on loopback, and if it was configured."""
 
 
 @dataclass(frozen=True, slots=True)

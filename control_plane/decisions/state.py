@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from control_plane.decisions.kept_history import Moment
+from control_plane.decisions.machine_model import CONTROL_PORT, Hold, JoinToken, Machine, SharedSettings
 from control_plane.decisions.model import (
     NO_PROFILE,
     Appointment,
@@ -77,6 +78,23 @@ class State:
     memos: Mapping[str, Memo] = field(default_factory=dict)
     events: Mapping[int, Event] = field(default_factory=dict)
     """By a number that grows."""
+    machines: tuple[Machine, ...] = ()
+    """In the order in which they joined, with the removed ones. Empty on loopback."""
+    join_tokens: tuple[JoinToken, ...] = ()
+    holds: tuple[Hold, ...] = ()
+    shared: SharedSettings = field(default_factory=SharedSettings)
+
+    def machine(self, name: str) -> Machine:
+        for each in self.machines:
+            if each.name == name:
+                return each
+        raise InvalidRequest(f"no machine is called {name[:80]!r}; `sixfold status` lists them")
+
+    def present_machines(self) -> list[Machine]:
+        return [each for each in self.machines if not each.removed]
+
+    def control_planes(self) -> list[str]:
+        return [each.at(CONTROL_PORT) for each in self.present_machines() if each.runs_control]
 
     def record(self, name: str) -> VolumeRecord:
         for each in self.records.values():
