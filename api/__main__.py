@@ -14,10 +14,16 @@ from runtime.addresses import address_argument, host_and_port
 from runtime.aws_signature import KEY_FILE, KeyPair, ensure_key_pair, read_key_pair
 from runtime.lifecycle import run
 from runtime.socket_transport import SocketTransport
+from runtime.tls import Tls, add_tls_option
 
 
 async def serve(
-    listener: socket.socket, control: str, folder: Path, keys: KeyPair, stopping: asyncio.Event
+    listener: socket.socket,
+    control: str,
+    folder: Path,
+    keys: KeyPair,
+    stopping: asyncio.Event,
+    tls: Tls | None = None,
 ) -> int:
     await _until_first_client(listener, stopping)
     if stopping.is_set():
@@ -25,7 +31,7 @@ async def serve(
     from api.plane import Plane
     from api.web_server import serve_until
 
-    transport = SocketTransport()
+    transport = SocketTransport(tls)
     await serve_until(stopping, listener, Plane(transport, control, folder), keys)
     await transport.close()
     return 0
@@ -55,6 +61,7 @@ def main() -> int:
     parser.add_argument(
         "--control", required=True, type=address_argument, metavar="HOST:PORT", help="the control plane"
     )
+    add_tls_option(parser)
     found = parser.parse_args()
     events.configure(found.dir / "log" / f"{found.id}.log")
     try:
@@ -63,7 +70,7 @@ def main() -> int:
     except (OSError, ValueError) as error:
         print(f"sixfold: {error}", file=sys.stderr)
         return 1
-    return run(lambda stopping: serve(listener, found.control, found.dir, keys, stopping))
+    return run(lambda stopping: serve(listener, found.control, found.dir, keys, stopping, found.tls))
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from control_plane.decisions.membership import Patience
 from control_plane.decisions.model import Instance, Node, NodeId
 from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
+from runtime.tls import Tls, add_tls_option
 from volume.database import EngineName
 from volume.limits import SEGMENT_SIZE_BYTES
 
@@ -30,6 +31,7 @@ class Config:
     awaits_restore: bool = False
     engine: EngineName = EngineName.POSTGRES
     """Of the first cluster. A local cluster has it in cluster.json."""
+    tls: Tls | None = None
 
 
 def parse(words: Sequence[str] | None = None) -> Config:
@@ -79,6 +81,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
     parser.add_argument(
         AWAITS_RESTORE, action="store_true", help="make no empty first cluster: a restore makes it"
     )
+    add_tls_option(parser)
     return Config(**vars(parser.parse_args(words)))
 
 

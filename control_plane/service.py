@@ -42,6 +42,7 @@ from control_plane.restore_edge import RestoreEdge
 from control_plane.restores import Restores
 from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import Supervisor
+from control_plane.trust import adopt_authority
 from control_plane.upkeep import Upkeep, start_known
 from control_plane.volumes import Volumes
 from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError
@@ -72,7 +73,8 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         start_known(state, machines, name)
     cluster, segment_size, engine = await _record_processes(config, folder, metadata)
 
-    transport = SocketTransport()
+    await adopt_authority(metadata, config.tls)
+    transport = SocketTransport(config.tls)
     agents = Agents(transport)
     observer = Observer(agents, metadata, clock, config.replace_after_s)
     volumes = Volumes(metadata, agents, observer, clock, engine)

@@ -27,7 +27,7 @@ _LOOK_S: Final = 0.01
 
 async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
     log = events.get_logger("db_instance")
-    transport = SocketTransport()
+    transport = SocketTransport(config.tls)
     status = 0
     try:
         if engine_lock.is_held(config.dir):

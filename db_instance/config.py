@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from runtime.addresses import address_argument
+from runtime.tls import Tls, add_tls_option
 from volume.database import EngineName
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
 
@@ -34,6 +35,7 @@ class InstanceConfig:
     engine: EngineName = EngineName.POSTGRES
     mysql: Path | None = None
     key_file: Path | None = None
+    tls: Tls | None = None
 
 
 def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
@@ -121,6 +123,7 @@ def _parser() -> argparse.ArgumentParser:
         help="file with the first password of the user `sixfold`; clients and instances on other machines need it",
     )
     parser.add_argument("--key-file", type=Path, metavar="FILE", help="the key pair that signs IAM tokens")
+    add_tls_option(parser)
     return parser
 
 

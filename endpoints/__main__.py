@@ -18,6 +18,7 @@ from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.lifecycle import run
 from runtime.socket_transport import SocketTransport
+from runtime.tls import Tls, add_tls_option
 from runtime.transport import Transport
 from volume.endpoint import PRIMARY_REGION, Endpoint, Target
 from volume.errors import VolumeError
@@ -89,9 +90,9 @@ async def _start_when_free(relay: Relay) -> None:
     await relay.start()
 
 
-async def serve(control: str, names: str, stopping: asyncio.Event) -> int:
+async def serve(control: str, names: str, stopping: asyncio.Event, tls: Tls | None = None) -> int:
     """`names`: the address where DNS requests are answered; empty if there is none."""
-    transport = SocketTransport()
+    transport = SocketTransport(tls)
     endpoints = Endpoints(transport, control)
     if names:
         from endpoints.names import NameServer  # large, and only needed in containers
@@ -117,9 +118,10 @@ def main() -> int:
     parser.add_argument(
         "--names", type=address_argument, metavar="HOST:PORT", help="answer DNS there, for *.sixfold"
     )
+    add_tls_option(parser)
     found = parser.parse_args()
     events.configure(found.dir / "log" / f"{found.id}.log")
-    return run(lambda stopping: serve(found.control, found.names or "", stopping))
+    return run(lambda stopping: serve(found.control, found.names or "", stopping, found.tls))
 
 
 if __name__ == "__main__":

@@ -8,17 +8,22 @@ caller raises the same class. Any other exception becomes Internal, and the serv
 
 import asyncio
 import os
+import socket
+import uuid
 from collections.abc import Mapping
 from contextlib import ExitStack
+from dataclasses import replace
 from importlib import import_module
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
+from runtime.callers import Caller, set_caller
 from runtime.calls import error_to_tell
+from runtime.door import Door, caller_at
 from runtime.events import get_logger
 from runtime.pipe import PipeEnd
 from runtime.transport import Unary
-from volume.errors import PeerUnavailable, UnknownFormat, error_by_name
+from volume.errors import NotTrusted, PeerUnavailable, UnknownFormat, error_by_name
 from volume.limits import CONNECT_TIMEOUT_S, MESSAGE_BYTES_MAX
 
 events = get_logger("runtime.grpc")
@@ -58,38 +63,66 @@ async def call_once(address: str, method: str, request: bytes, protocol: int) ->
 class GrpcBridge:
     """Passes connections on to a gRPC server at a private UNIX socket. The first connection starts that server."""
 
-    def __init__(self, handlers: Mapping[str, Unary], protocol: int) -> None:
+    def __init__(self, handlers: Mapping[str, Unary], protocol: int, door: Door) -> None:
         self._handlers = handlers
+        self._door = door
         self._protocol = str(protocol)
         self._starting = asyncio.Lock()
         self._server: Any = None
         self._socket_path = ""
         self._open_files = ExitStack()
         self._clients: dict[PipeEnd, asyncio.Task[None]] = {}
+        self._callers: dict[str, Caller | NotTrusted] = {}
+        """By the name of our end of the client's UNIX connection, which gRPC tells the handler."""
 
     def take(self, connection: asyncio.Transport, received: bytes) -> None:
         """Serve a client. `received`: what was read from its connection so far."""
-        if len(self._clients) >= _CLIENTS_MAX:
+        who = caller_at(connection)
+        admitted: Caller | NotTrusted = who
+        try:
+            self._door.admit(connection, who)
+        except NotTrusted as error:
+            admitted = error  # a removed machine is told so; a plain client does not get as far as gRPC
+        if len(self._clients) >= _CLIENTS_MAX or (admitted is not who and not who.is_encrypted):
             connection.abort()
             return
         client = PipeEnd(received)
         connection.pause_reading()
         connection.set_protocol(client)
         client.connection_made(connection)
-        self._clients[client] = asyncio.create_task(self._serve(client))
+        self._clients[client] = asyncio.create_task(self._serve(client, admitted))
 
-    async def _serve(self, client: PipeEnd) -> None:
+    async def _serve(self, client: PipeEnd, who: Caller | NotTrusted) -> None:
+        name = f"sixfold-{uuid.uuid4().hex}"
+        self._callers[name] = who
         try:
             async with self._starting:
                 self._server = self._server or await self._start()
-            _, server = await asyncio.get_running_loop().create_unix_connection(PipeEnd, self._socket_path)
-            client.join(server)
+            client.join(await self._connect_as(name))
             await client.closed.wait()
         except (OSError, RuntimeError) as error:
             events.warning("grpc.not_served", reason=str(error))
         finally:
             client.transport.abort()
-            del self._clients[client]
+            del self._clients[client], self._callers[name]
+
+    async def _connect_as(self, name: str) -> PipeEnd:
+        loop, end = asyncio.get_running_loop(), socket.socket(socket.AF_UNIX)
+        try:
+            end.setblocking(False)
+            end.bind(f"\0{name}")
+            await loop.sock_connect(end, self._socket_path)
+        except BaseException:
+            end.close()
+            raise
+        return (await loop.create_unix_connection(PipeEnd, sock=end))[1]
+
+    def _caller_of(self, peer: str, authorization: str) -> Caller:
+        who = self._callers.get(peer.rpartition(":")[2], NotTrusted("the connection has ended"))
+        if isinstance(who, NotTrusted):
+            raise type(who)(str(who))
+        scheme, _, token = authorization.partition(" ")
+        return replace(who, token=token.strip()) if scheme.lower() == "bearer" else who
 
     async def _start(self) -> Any:
         grpc = await _library()
@@ -115,7 +148,9 @@ class GrpcBridge:
     def _unary(self, grpc: Any, method: str) -> Any:
         async def answer(request: bytes, context: Any) -> bytes:
             try:
-                spoken = dict(context.invocation_metadata()).get(_PROTOCOL_KEY, self._protocol)
+                metadata = dict(context.invocation_metadata())
+                set_caller(self._caller_of(context.peer(), metadata.get("authorization", "")))
+                spoken = metadata.get(_PROTOCOL_KEY, self._protocol)
                 if spoken != self._protocol:
                     raise UnknownFormat(
                         f"{method}: the caller speaks protocol {spoken}, this release {self._protocol}"

@@ -1,8 +1,8 @@
-"""Long-lived streams over plain sockets. A message costs much less than over gRPC.
+"""Long-lived streams over sockets, plain or with TLS. A message costs much less than over gRPC.
 
     hello, client to server   8 bytes "SXSTREAM", u16 STREAM_FORMAT, u16 size of the name, the name: "METHOD", or
-                              "PROCESS@METHOD" if the client knows which process it expects
-    welcome, server to client a ping. Release 0.1.0 sends none
+                              "PROCESS@METHOD" if the client knows which process it expects; then " TOKEN" if it has one
+    welcome, server to client a ping, or an error if the client is refused. Release 0.1.0 sends none
     then, both ways           u32 size of the payload, u8 kind, payload
 
     kind      payload
@@ -18,6 +18,7 @@ processes.
 
 import asyncio
 import socket
+import ssl
 import struct
 import uuid
 from collections import deque
@@ -27,11 +28,16 @@ from typing import Final, cast
 from google.protobuf.message import DecodeError
 
 from runtime.addresses import host_and_port
+from runtime.callers import Caller, set_caller
 from runtime.clock import until_tick
+from runtime.door import Door, caller_at
 from runtime.events import get_logger
+from runtime.tls import ClientTls
+from runtime.tls_layer import FIRST_BYTE, TlsLayer, explained
 from runtime.transport import StreamHandler, Taker
 from volume.errors import (
     InvalidRequest,
+    NotTrusted,
     PeerUnavailable,
     UnknownFormat,
     VolumeError,
@@ -49,7 +55,8 @@ _HEAD: Final = struct.Struct("<IB")
 assert _HEAD.size == 5
 
 _MESSAGE, _END, _ERROR, _PING = range(4)
-_METHOD_BYTES_MAX: Final = 200
+_METHOD_BYTES_MAX: Final = 400
+_REFUSAL_BYTES_MAX: Final = 1000
 _WELCOME: Final = _HEAD.pack(0, _PING)
 
 _GRPC_CLIENT: Final = b"PRI * HT"
@@ -338,6 +345,8 @@ class _Accepted(SocketStream):
         super().__init__("stream from a client")
         self._server = server
         self._greeted = False
+        self._before_tls: Caller | None = None
+        """Who has begun TLS on this connection."""
 
     def _take(self, end: int, at: int = 0) -> int:
         if not self._greeted:
@@ -349,6 +358,12 @@ class _Accepted(SocketStream):
     def _take_hello(self, end: int) -> int:
         """Begin to serve once the client has named a method. Raises InvalidRequest, UnknownFormat."""
         data = bytes(self._buffer[:end])
+        assert self._socket is not None
+        if data[0] == FIRST_BYTE and self._server.door.tls is not None and self._before_tls is None:
+            self._before_tls = caller_at(self._socket)
+            self._socket = layer = self._server.door.begin_tls(self._socket, self)
+            layer.feed(data)
+            return end
         if data.startswith(_GRPC_CLIENT):
             self._hand_over(data)
             return 0
@@ -364,8 +379,15 @@ class _Accepted(SocketStream):
         if end < _HELLO.size + size:
             return 0
         self._greeted = True
+        name, _, token = data[_HELLO.size : _HELLO.size + size].decode("ascii", "replace").partition(" ")
+        who = caller_at(self._socket, token)
+        try:
+            self._server.door.admit(self._socket, who)
+        except NotTrusted as error:
+            self.finish(error)
+            return end
         self._write(_PING, b"")
-        self._server.begin(self, data[_HELLO.size : _HELLO.size + size].decode("ascii", "replace"))
+        self._server.begin(self, name, who)
         return _HELLO.size + int(size)
 
     def _hand_over(self, received: bytes) -> None:
@@ -386,6 +408,8 @@ class _Accepted(SocketStream):
             self.fail(PeerUnavailable("open a stream: no hello in time"))
 
     def connection_lost(self, error: Exception | None) -> None:
+        if isinstance(error, ssl.SSLError) and self._before_tls is not None and not self._greeted:
+            self._server.door.refused(self._before_tls, explained(error))
         super().connection_lost(error)
         self._server.streams.pop(self, None)
 
@@ -397,7 +421,9 @@ class StreamServer:
         self,
         handlers: Mapping[str, StreamHandler],
         on_grpc_client: Callable[[asyncio.Transport, bytes], None] = lambda connection, _: connection.abort(),
+        door: Door | None = None,
     ) -> None:
+        self.door = door or Door()
         self.on_grpc_client = on_grpc_client
         self._handlers = handlers
         self._listener: asyncio.Server | None = None
@@ -419,11 +445,12 @@ class StreamServer:
             asyncio.get_running_loop().call_later(CONNECT_TIMEOUT_S, stream.check_hello)
         return stream
 
-    def begin(self, stream: _Accepted, name: str) -> None:
+    def begin(self, stream: _Accepted, name: str, who: Caller) -> None:
         """Serve the method that the client has named."""
-        self.streams[stream] = asyncio.create_task(self._run(stream, name))
+        self.streams[stream] = asyncio.create_task(self._run(stream, name, who))
 
-    async def _run(self, stream: _Accepted, name: str) -> None:
+    async def _run(self, stream: _Accepted, name: str, who: Caller) -> None:
+        set_caller(who)
         process, _, method = name.rpartition("@")
         try:
             if process not in ("", self.process):
@@ -455,19 +482,32 @@ class StreamServer:
 class _Opening(asyncio.BufferedProtocol):
     """Sends a hello, and reads the server's first bytes. After a welcome, the stream takes the connection over."""
 
-    def __init__(self, stream: SocketStream, hello: bytes) -> None:
+    def __init__(self, stream: SocketStream, hello: bytes, tls: ClientTls | None = None) -> None:
         self.answer = b""
         self.done = asyncio.Event()
+        self.refusal: VolumeError | None = None
+        """Why one end does not trust the other."""
+        self.has_shaken_hands = False
         self._stream = stream
         self._hello = hello
-        self._buffer = memoryview(bytearray(len(_WELCOME)))
+        self._tls = tls
+        self._expected = len(_WELCOME)
+        self._buffer = memoryview(bytearray(_REFUSAL_BYTES_MAX))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)
+        self.has_shaken_hands = isinstance(transport, TlsLayer)
+        if self._tls is not None:
+            name = transport.peer_name if isinstance(transport, TlsLayer) else None
+            if refusal := self._tls.policy.refusal(name):
+                self.refusal = NotTrusted(refusal)
+                self._socket.abort()
+                return
+            self._tls.watch(self._socket, name)
         self._socket.write(self._hello)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._buffer[: len(_WELCOME) - len(self.answer)]
+        return self._buffer[: self._expected - len(self.answer)]
 
     def buffer_updated(self, size: int) -> None:
         self.answer += self._buffer[:size]
@@ -475,20 +515,33 @@ class _Opening(asyncio.BufferedProtocol):
             self._socket.set_protocol(self._stream)
             self._stream.connection_made(self._socket)
             self.done.set()
-        elif len(self.answer) == len(_WELCOME):
+        elif len(self.answer) == self._expected:
+            length, kind = _HEAD.unpack_from(self.answer)
+            if kind == _ERROR and len(self.answer) == _HEAD.size and 0 < length <= _REFUSAL_BYTES_MAX:
+                self._expected += length
+                return
+            if len(self.answer) > _HEAD.size:
+                self.refusal = error_from_text(self.answer[_HEAD.size :].decode("utf-8", "replace"))
             self._socket.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
+        if (
+            isinstance(error, ssl.SSLError) and error.reason != "WRONG_VERSION_NUMBER"
+        ):  # that is no TLS at all
+            self.refusal = NotTrusted(explained(error))
         self.done.set()
 
-    async def ask(self, host: str, port: int) -> bytes:
-        """The server's first bytes; fewer or none if it closes the connection."""
-        await asyncio.get_running_loop().create_connection(lambda: self, host, port)
+    async def ask(self, host: str, port: int, context: ssl.SSLContext | None = None) -> bytes:
+        """The server's first bytes; fewer or none if it closes the connection. Raises NotTrusted."""
+        protocol = self if context is None else TlsLayer(context, self, self.connection_made)
+        connection, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, host, port)
         try:
             await self.done.wait()
         except asyncio.CancelledError:
-            self._socket.abort()
+            connection.abort()
             raise
+        if self.refusal:
+            raise type(self.refusal)(f"connect to {host}:{port}: {self.refusal}")
         return self.answer
 
 
@@ -497,7 +550,11 @@ def _hello(name: str) -> bytes:
 
 
 def connect(
-    address: str, method: str, locate: Callable[[], Awaitable[tuple[int, str]]] | None = None
+    address: str,
+    method: str,
+    locate: Callable[[], Awaitable[tuple[int, str]]] | None = None,
+    tls: ClientTls | None = None,
+    token: str = "",
 ) -> SocketStream:
     """Open a stream. It can be used at once: `send` and `receive` wait for the connection.
 
@@ -505,10 +562,22 @@ def connect(
     """
     doing = f"{method} at {address}"
     stream = SocketStream(doing)
+    hello = _hello(f"{method} {token}" if token else method)
+
+    async def reach_with_tls(tls: ClientTls, host: str, port: int) -> bool:
+        """False if the peer has no TLS, and the cluster still accepts that."""
+        opening = _Opening(stream, hello, tls)
+        if await opening.ask(host, port, await tls.client_context(address)) == _WELCOME:
+            return True
+        if opening.has_shaken_hands or not tls.policy.accepts_plain:
+            raise PeerUnavailable(f"{doing}: the peer has hung up: it is stopping, or does not speak TLS")
+        return False
 
     async def reach(host: str, port: int) -> None:
+        if tls is not None and await reach_with_tls(tls, host, port):
+            return
         # A gRPC server may hang up on our hello without a word. To a silent client it speaks first.
-        answer = await _Opening(stream, _hello(method)).ask(host, port) or await _Opening(stream, b"").ask(
+        answer = await _Opening(stream, hello, tls).ask(host, port) or await _Opening(stream, b"").ask(
             host, port
         )
         if answer == _WELCOME:

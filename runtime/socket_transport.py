@@ -12,8 +12,11 @@ from typing import Final
 from proto import runtime_pb2
 from runtime.addresses import host_and_port
 from runtime.calls import Calls, answering
+from runtime.door import Door, OnRefusal
 from runtime.grpc_bridge import GrpcBridge, call_once
 from runtime.socket_stream import StreamServer, connect
+from runtime.tls import ClientTls, Tls
+from runtime.tls_by_token import AUTHORITY_METHOD, TlsByToken, check_token
 from runtime.transport import Handlers, Stream
 
 _LOCATE: Final = "/sixfold.runtime.Streams/Locate"
@@ -24,12 +27,11 @@ PROTOCOL: Final = 3
 
 
 class GrpcServer:
-    def __init__(self, handlers: Handlers) -> None:
+    def __init__(self, handlers: Handlers, door: Door) -> None:
         self.address = ""
-        self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL)
-        self._streams = StreamServer(
-            {**handlers.stream, _CALLS: answering(handlers.unary)}, self._bridge.take
-        )
+        self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, door)
+        own = {_CALLS: answering(handlers.unary), AUTHORITY_METHOD: self._tell_authority}
+        self._streams = StreamServer({**handlers.stream, **own}, self._bridge.take, door)
 
     async def start(self, address: str) -> None:
         try:
@@ -43,6 +45,10 @@ class GrpcServer:
             port=self._streams.port, process=self._streams.process
         ).SerializeToString()
 
+    async def _tell_authority(self, stream: Stream) -> None:
+        if tls := self._streams.door.tls:
+            await stream.send(tls.authority.encode())
+
     async def stop(self) -> None:
         await self._streams.stop()
         await self._bridge.stop()
@@ -54,7 +60,15 @@ async def _locate(address: str) -> tuple[int, str]:
 
 
 class SocketTransport:
-    def __init__(self) -> None:
+    def __init__(self, tls: Tls | None = None, token: str = "") -> None:
+        """Without `tls`, a token that ends in an authority's hash is enough for TLS. Raises InvalidRequest."""
+        self.tls: Final = tls
+        self._token = token.strip()
+        self._client_tls: ClientTls | None = tls
+        if self._token:
+            check_token(self._token)
+            if tls is None and self._token.partition(".")[2]:
+                self._client_tls = TlsByToken(self._token)
         self._calls: dict[str, Calls] = {}
 
     async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
@@ -64,11 +78,18 @@ class SocketTransport:
         return await calls.call(method, request, timeout_s)
 
     def open_stream(self, address: str, method: str) -> Stream:
-        return connect(address, method, partial(_locate, address))
+        return connect(address, method, partial(_locate, address), self._client_tls, self._token)
 
-    async def serve(self, address: str, handlers: Handlers) -> GrpcServer:
-        """Raises OSError if the address is in use."""
-        server = GrpcServer(handlers)
+    async def serve(
+        self,
+        address: str,
+        handlers: Handlers,
+        *,
+        admits_strangers: bool = False,
+        on_refusal: OnRefusal | None = None,
+    ) -> GrpcServer:
+        """Raises OSError if the address is in use. Door explains the options."""
+        server = GrpcServer(handlers, Door(self.tls, admits_strangers, on_refusal))
         await server.start(address)
         return server
 

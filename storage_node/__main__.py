@@ -16,6 +16,7 @@ from runtime.keyring import Keyring
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
+from runtime.tls import add_tls_option
 from storage_node.metrics import registry_of
 from storage_node.node import StorageNode
 from storage_node.server import StorageService
@@ -34,11 +35,12 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--metrics", required=True, type=address_argument, metavar="HOST:PORT", help="HTTP /metrics"
     )
+    add_tls_option(parser)
     return parser.parse_args()
 
 
 async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
-    log, transport = events.get_logger("storage_node"), SocketTransport()
+    log, transport = events.get_logger("storage_node"), SocketTransport(arguments.tls)
     with ExitStack() as until_stopped:
         try:
             # Lock first: opening removes unfinished files, and a node that still runs may be writing them.

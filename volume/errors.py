@@ -54,6 +54,14 @@ class PeerUnavailable(VolumeError):
     """The other process cannot be reached, or its connection broke during the request."""
 
 
+class NotTrusted(PeerUnavailable):
+    """One end refuses the other one's certificate, or its lack of one. Trying again does not help."""
+
+
+class MachineRemoved(NotTrusted):
+    """The caller's own machine was removed from the cluster."""
+
+
 class DeadlineExceeded(VolumeError):
     """The answer did not come in time. The other process may have carried out the request."""
 

@@ -21,6 +21,7 @@ from control_plane.decisions.model import (
     Profile,
     WriterGroup,
 )
+from control_plane.decisions.trust import Trust
 from control_plane.decisions.usage import MeterState
 from volume.database import Database, EngineName
 from volume.endpoint import Endpoint
@@ -78,6 +79,8 @@ class State:
     memos: Mapping[str, Memo] = field(default_factory=dict)
     events: Mapping[int, Event] = field(default_factory=dict)
     """By a number that grows."""
+    trust: Trust | None = None
+    """None as long as no process has a certificate."""
     machines: tuple[Machine, ...] = ()
     """In the order in which they joined, with the removed ones. Empty on loopback."""
     join_tokens: tuple[JoinToken, ...] = ()

@@ -1,0 +1,12 @@
+"""The cluster's own certificate authority, as the metadata keeps it. So any leading control plane can sign."""
+
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class Trust:
+    authority: str
+    """Its certificate, as PEM."""
+    key: str = field(repr=False)
+    accepts_plain: bool = False
+    """True until `sixfold secure`, in a cluster that began without certificates."""

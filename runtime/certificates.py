@@ -1,0 +1,137 @@
+"""Makes authorities, keys and certificates, all as PEM text. Its library is large: import this file only where it is needed.
+
+Keys are ECDSA P-256, because gRPC refuses Ed25519. A certificate's common name is the name of its machine.
+"""
+
+import ipaddress
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from runtime.tls import AUTHORITY_KEY_FILE, SHARED_NAME, Policy, write_identity, write_policy, write_whole
+from volume.errors import InvalidRequest
+
+_DAY_S: Final = 86_400
+LIFE_S: Final = 365 * _DAY_S
+_AUTHORITY_LIFE_S: Final = 30 * LIFE_S
+_EARLY_S: Final = _DAY_S
+"""A certificate is valid this long before it was made, since clocks differ."""
+
+
+@dataclass(frozen=True, slots=True)
+class Authority:
+    certificate: str
+    key: str = field(repr=False)
+
+
+def make_key() -> str:
+    key = ec.generate_private_key(ec.SECP256R1())
+    encoding, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    return key.private_bytes(encoding, form, serialization.NoEncryption()).decode()
+
+
+def make_request(key: str) -> str:
+    """A request for a certificate. It proves that its sender has the key; the signer chooses the names."""
+    request = x509.CertificateSigningRequestBuilder().subject_name(_named(SHARED_NAME))
+    return request.sign(_key(key), hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+
+
+def make_authority(name: str, now: float) -> Authority:
+    """No two authorities have the same subject. So TLS calls a foreign certificate foreign, and not damaged."""
+    key = make_key()
+    subject = _named(f"Sixfold {name[:32]} {x509.random_serial_number() % 16**12:012x}")
+    usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)  # it only signs
+    draft = (
+        _draft(subject, subject, _key(key).public_key(), now, _AUTHORITY_LIFE_S)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(usage, critical=True)
+    )
+    return Authority(_signed(draft, key), key)
+
+
+def sign(
+    authority: Authority,
+    request: str,
+    name: str,
+    hosts: Iterable[str],
+    now: float,
+    *,
+    life_s: float = LIFE_S,
+    is_engine: bool = False,
+) -> str:
+    """A certificate for the request's key. `hosts`: IP addresses and DNS names. Raises InvalidRequest.
+
+    An engine's certificate is good for nothing between our processes, since the engine's users may get at its key.
+    """
+    issuer = x509.load_pem_x509_certificate(authority.certificate.encode())
+    names = [each for each in dict.fromkeys(hosts) if each and each.lower().rstrip(".") != SHARED_NAME]
+    purposes = [ExtendedKeyUsageOID.SERVER_AUTH]
+    if not is_engine:
+        names.append(SHARED_NAME)
+        purposes.append(ExtendedKeyUsageOID.CLIENT_AUTH)
+    try:
+        asked = x509.load_pem_x509_csr(request.encode())
+        public = asked.public_key()
+        if not asked.is_signature_valid or not isinstance(public, ec.EllipticCurvePublicKey):
+            raise ValueError("it needs an ECDSA key, and that key's signature")
+        draft = (
+            _draft(_named(name), issuer.subject, public, now, life_s)
+            .add_extension(x509.SubjectAlternativeName([_host(each) for each in names]), critical=False)
+            .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(_key(authority.key).public_key()),
+                critical=False,
+            )
+        )
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise InvalidRequest(f"sign a certificate for {name!r}: the request is not valid: {error}") from None
+    return _signed(draft, authority.key)
+
+
+def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plain: bool = False) -> None:
+    """Fill the first machine's TLS folder. The control plane moves the authority's key from there into the metadata."""
+    now, key = time.time(), make_key()
+    authority = make_authority("cluster", now)
+    write_whole(folder / AUTHORITY_KEY_FILE, authority.key)
+    write_policy(folder, Policy(accepts_plain))
+    write_identity(folder, authority.certificate, sign(authority, make_request(key), name, hosts, now), key)
+
+
+def _draft(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now: float, life_s: float
+) -> x509.CertificateBuilder:
+    begin, end = (datetime.fromtimestamp(each, UTC) for each in (now - _EARLY_S, now + life_s))
+    draft = x509.CertificateBuilder(issuer, subject, key, x509.random_serial_number())
+    draft = draft.not_valid_before(begin).not_valid_after(end)
+    return draft.add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+
+
+def _signed(draft: x509.CertificateBuilder, key: str) -> str:
+    return draft.sign(_key(key), hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+
+
+def _key(text: str) -> ec.EllipticCurvePrivateKey:
+    key = serialization.load_pem_private_key(text.encode(), None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return key
+
+
+def _named(name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+
+
+def _host(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
+    except ValueError:
+        return x509.DNSName(host)

@@ -1,0 +1,191 @@
+"""Who gets through a port with TLS, what the others are told, and what a handler learns of its caller."""
+
+import asyncio
+import os
+import time
+from contextlib import AsyncExitStack
+
+import grpc
+import pytest
+
+from runtime import tls as tls_module
+from runtime.callers import caller
+from runtime.certificates import LIFE_S, make_authority, make_key, make_request, sign
+from runtime.socket_transport import SocketTransport
+from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy
+from runtime.transport import Handlers
+from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable
+
+OURS, THEIRS = make_authority("ours", time.time()), make_authority("theirs", time.time())
+TOKEN = f"secret.{authority_hash(OURS.certificate)}"
+WHO = "/test.Test/Who"
+
+
+async def _who(_request):
+    who = caller()
+    return f"{who.name}|{who.token}|{who.is_encrypted}|{who.user_id}".encode()
+
+
+async def _echo(stream):
+    while (message := await stream.receive()) is not None:
+        await stream.send(message)
+
+
+class World:
+    def __init__(self, folder, stack):
+        self.folder, self.stack, self.refusals = folder, stack, []
+
+    def machine(self, name, signer=OURS, age_s=0, policy=None, **more):
+        key = make_key()
+        certificate = sign(signer, make_request(key), name, ["localhost"], time.time() - age_s, **more)
+        write_identity(self.folder / name, OURS.certificate, certificate, key)
+        write_policy(self.folder / name, policy or Policy())
+        return Tls.load(self.folder / name)
+
+    def client(self, tls=None, token=""):
+        transport = SocketTransport(tls, token)
+        self.stack.push_async_callback(transport.close)
+        return transport
+
+    async def serve(self, tls, **options):
+        server = await SocketTransport(tls).serve(
+            "127.0.0.1:0",
+            Handlers({WHO: _who}, {"echo": _echo}),
+            on_refusal=lambda who, reason: self.refusals.append((who.host, reason)),
+            **options,
+        )
+        self.stack.push_async_callback(server.stop)
+        return server.address
+
+    async def ask(self, address, tls=None, token=""):
+        return (await self.client(tls, token).call(address, WHO, b"", timeout_s=20)).decode()
+
+
+@pytest.fixture
+async def world(tmp_path):
+    async with AsyncExitStack() as stack:
+        yield World(tmp_path, stack)
+
+
+async def test_a_handler_learns_its_caller(world):
+    address, me = await world.serve(world.machine("m1"), admits_strangers=True), os.getuid()
+    assert await world.ask(address, world.machine("m2")) == f"m2||True|{me}"
+    assert await world.ask(address, token=f" {TOKEN}\n") == f"|{TOKEN}|True|{me}"
+    assert await world.ask(await world.serve(None), token="secret.") == f"|secret.|False|{me}"
+
+
+async def test_messages_of_every_size_arrive(world):
+    stream = world.client(world.machine("m2")).open_stream(await world.serve(world.machine("m1")), "echo")
+    messages = [os.urandom(size) for size in (0, 1, 16_379, 16_384, 65_531, 65_532, 3_000_000, 7)]
+    for message in messages:
+        await stream.send(message)
+    assert [await stream.receive() for _ in messages] == messages
+    stream.cancel()
+
+
+@pytest.mark.parametrize(
+    ("options", "told", "noted"),
+    [
+        ({"signer": THEIRS}, "our certificate is not of its cluster", "not of this cluster"),
+        ({"age_s": LIFE_S + 60}, "our certificate has expired", "has expired"),
+        ({"is_engine": True}, "unsupported certificate", "not that of a machine"),
+        ({"name": "gone"}, "gone was removed", "gone was removed"),
+        (None, "accepts only TLS", "accepts only TLS"),
+    ],
+)
+@pytest.mark.parametrize("admits_strangers", [False, True])
+async def test_a_refused_client_is_told_why(world, options, told, noted, admits_strangers):
+    server = world.machine("m1", policy=Policy(removed=("gone",)))
+    address = await world.serve(server, admits_strangers=admits_strangers)
+    with pytest.raises(NotTrusted, match=told):
+        await world.ask(address, options and world.machine(**{"name": "m2", **options}))
+    while not world.refusals:
+        await asyncio.sleep(0)
+    ((host, reason),) = world.refusals
+    assert host == "127.0.0.1" and noted in reason
+
+
+@pytest.mark.parametrize(
+    ("options", "told"),
+    [
+        ({"name": "m1", "signer": THEIRS}, "not of this cluster"),
+        ({"name": "m1", "age_s": LIFE_S + 60}, "has expired"),
+        ({"name": "sixfold", "is_engine": True}, "not that of a machine"),
+        ({"name": "gone"}, "gone was removed"),
+    ],
+)
+async def test_a_client_checks_the_server(world, options, told):
+    address = await world.serve(world.machine(**options))
+    with pytest.raises(NotTrusted, match=told):
+        await world.ask(address, world.machine("m2", policy=Policy(removed=("gone",))))
+
+
+async def test_a_token_opens_only_the_control_port_of_its_own_cluster(world):
+    with pytest.raises(NotTrusted, match="demands a certificate"):
+        await world.ask(await world.serve(world.machine("m1")), token=TOKEN)
+    address = await world.serve(world.machine("m1"), admits_strangers=True)
+    with pytest.raises(NotTrusted, match="another cluster than the token"):
+        await world.ask(address, token=f"secret.{authority_hash(THEIRS.certificate)}")
+    with pytest.raises(NotTrusted, match="not of this cluster"):  # it only names our authority
+        await world.ask(await world.serve(world.machine("m3", THEIRS), admits_strangers=True), token=TOKEN)
+    with pytest.raises(InvalidRequest, match="one word"):
+        SocketTransport(token="two words")
+
+
+async def test_a_mixed_cluster_speaks_tls_where_it_can(world):
+    mixed = Policy(accepts_plain=True)
+    new, old = await world.serve(world.machine("m1", policy=mixed)), await world.serve(None)
+    assert "|True|" in await world.ask(new, world.machine("m2", policy=mixed))
+    assert "|False|" in await world.ask(new)
+    assert "|False|" in await world.ask(old, world.machine("m2", policy=mixed))
+    with pytest.raises(PeerUnavailable, match="does not speak TLS"):
+        await world.ask(old, world.machine("m3"))
+
+
+@pytest.mark.parametrize("name", ["m2", None])
+async def test_open_streams_end_when_the_policy_refuses_them(world, monkeypatch, name):
+    monkeypatch.setattr(tls_module, "LOOK_S", 0.02)
+    server = world.machine("m1", policy=Policy(accepts_plain=True))
+    address = await world.serve(server)
+    ends, stays = (world.client(it and world.machine(it)).open_stream(address, "echo") for it in (name, "m3"))
+    await ends.send(b"a")
+    assert await ends.receive() == b"a"
+    write_policy(server.folder, Policy(removed=("m2",)))
+    with pytest.raises(PeerUnavailable):
+        await ends.receive()
+    await stays.send(b"b")
+    assert await stays.receive() == b"b"
+    stays.cancel()
+
+
+async def test_new_files_count_without_a_restart_and_damaged_ones_do_not(world):
+    address, client = await world.serve(world.machine("m1", age_s=LIFE_S + 60)), world.machine("m2")
+    world.machine("m1")
+    assert await world.ask(address, client)
+    (world.folder / "m1/machine.crt").write_text("damaged")
+    assert await world.ask(address, client)
+    with pytest.raises(InvalidRequest, match="read the certificates in"):
+        Tls.load(world.folder / "m1")
+
+
+async def test_grpc_clients_show_a_certificate_or_a_token(world):
+    server = world.machine("m1", policy=Policy(removed=("gone",)))
+    address = await world.serve(server, admits_strangers=True)
+
+    async def ask(name, metadata=()):
+        files = []
+        if name:
+            folder = world.machine(name).folder
+            files = [(folder / each).read_bytes() for each in ("machine.key", "machine.crt")]
+        credentials = grpc.ssl_channel_credentials(OURS.certificate.encode(), *files)
+        options = [("grpc.ssl_target_name_override", "sixfold"), ("grpc.enable_http_proxy", 0)]
+        async with grpc.aio.secure_channel(address, credentials, options) as channel:
+            return (await channel.unary_unary(WHO)(b"", timeout=20, metadata=metadata)).decode()
+
+    assert await ask("m2") == f"m2||True|{os.getuid()}"
+    assert await ask(None, [("authorization", "Bearer abc")]) == f"|abc|True|{os.getuid()}"
+    with pytest.raises(grpc.aio.AioRpcError, match="gone was removed"):
+        await ask("gone")
+    async with grpc.aio.insecure_channel(address, [("grpc.enable_http_proxy", 0)]) as channel:
+        with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
+            await channel.unary_unary(WHO)(b"", timeout=20)
