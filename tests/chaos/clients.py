@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from tests.chaos.cluster import INSTANCES, STATEMENT_S_MAX, Cluster
+from tests.chaos.any_cluster import STATEMENT_S_MAX, AnyCluster
 from tests.chaos.history import History, Sample, Span, outcome_of
 from tests.checkers.history import Outcome
 from tests.cluster.dialects import ERRORS, Connection
@@ -119,7 +119,7 @@ class Client(threading.Thread):
     workload = ""
 
     def __init__(
-        self, cluster: Cluster, history: History, gate: Gate, guard: Guard, dice: random.Random
+        self, cluster: AnyCluster, history: History, gate: Gate, guard: Guard, dice: random.Random
     ) -> None:
         super().__init__(daemon=True)
         self.cluster = cluster
@@ -166,7 +166,7 @@ class Client(threading.Thread):
     def connect(self) -> Connection:
         """Mostly to whichever instance writes; now and then to a certain one, which may still believe to."""
         certain = self.dice.random() < _CERTAIN_ONE
-        return self.cluster.connect(self.dice.choice(list(INSTANCES)) if certain else "")
+        return self.cluster.connect(self.dice.choice(self.cluster.instances) if certain else "")
 
     def _try(self, connection: Connection) -> bool:
         attempt, told = Attempt(), ""

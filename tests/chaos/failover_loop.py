@@ -161,8 +161,9 @@ def main() -> int:
                 break
         return 0
 
+    make = partial(Cluster, replace_after_s=Patience().unreachable_s, engine=found.engine)
     status = (
-        on_stage(perform, found.results.parent / "logs", Patience().unreachable_s, found.engine)
+        on_stage(make, perform, found.results.parent / "logs", found.engine)
         if len(rounds) < found.rounds
         else 0
     )

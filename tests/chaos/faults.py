@@ -10,7 +10,8 @@ import threading
 import time
 from typing import Final
 
-from tests.chaos.cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S, ZONES, Cluster, ailments
+from tests.chaos.any_cluster import AnyCluster, ailments
+from tests.chaos.cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S, ZONES
 from tests.chaos.mischief import Fault, Mischief
 from tests.chaos.network import FROM_HOST, TO_HOST
 from tests.cluster.dialects import ERRORS
@@ -334,7 +335,7 @@ def _see_to_damage(m: Mischief, name: str, after_s: float) -> None:
             return
 
 
-def scrub(cluster: Cluster, name: str) -> list[str] | None:
+def scrub(cluster: AnyCluster, name: str) -> list[str] | None:
     """What it found; None if it did not come to its end."""
     number = cluster.scrub(name, start=True).get("number", 0)
     deadline = time.monotonic() + _SCRUB_S_MAX

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from tests.chaos.any_cluster import AnyCluster, ailments
 from tests.chaos.clients import Client
-from tests.chaos.cluster import INSTANCES, ZONES, Cluster, ailments
 from tests.chaos.faults import scrub
 from tests.chaos.history import History
 from tests.chaos.workloads import BALLAST_ROWS, SchemaClient, ballast, counts, look_at_all
@@ -29,7 +29,7 @@ class Finding:
     note: str = ""
 
 
-def wait_until_served(cluster: Cluster) -> Finding:
+def wait_until_served(cluster: AnyCluster) -> Finding:
     """A new connection commits a write."""
     begin, told = time.monotonic(), ""
     while time.monotonic() < begin + SERVES_S_MAX:
@@ -44,7 +44,7 @@ def wait_until_served(cluster: Cluster) -> Finding:
     return Finding("serves again", [f"not within {SERVES_S_MAX:.0f} s: {told}"])
 
 
-def wait_until_whole(cluster: Cluster) -> Finding:
+def wait_until_whole(cluster: AnyCluster) -> Finding:
     """Six copies of each group, all alike, and nothing is being replaced."""
     begin = time.monotonic()
     if cluster.until(cluster.is_whole, WHOLE_S_MAX):
@@ -58,37 +58,39 @@ def wait_until_whole(cluster: Cluster) -> Finding:
     return Finding("six copies", [f"not within {WHOLE_S_MAX:.0f} s", *ailments(status), *scls])
 
 
-def scrub_all(cluster: Cluster) -> Finding:
+def scrub_all(cluster: AnyCluster) -> Finding:
     """Whatever a first scrub finds, the second one finds mended."""
-    first = {name: scrub(cluster, name) for name in ZONES}
+    first = {name: scrub(cluster, name) for name in cluster.nodes}
     whole = cluster.until(cluster.is_whole, WHOLE_S_MAX)
-    second = {name: scrub(cluster, name) for name in ZONES}
+    second = {name: scrub(cluster, name) for name in cluster.nodes}
     problems = [f"{name}: {', '.join(found)}" for name, found in second.items() if found]
     problems += [f"{name} does not come to an end of it" for name, found in second.items() if found is None]
     problems += [] if whole else ["afterwards the copies are not whole"]
     return Finding("scrub", problems, f"{sum(len(found or ()) for found in first.values())} found and mended")
 
 
-def judge(cluster: Cluster, ledger: Ledger, history: History, clients: Sequence[Client]) -> list[Finding]:
+def judge(cluster: AnyCluster, ledger: Ledger, history: History, clients: Sequence[Client]) -> list[Finding]:
     findings = judge_answers(cluster, ledger, history, clients)
     with cluster.connect() as connection:
         findings += [_counts_finding(connection, len(ledger.acknowledged)), _ballast_finding(connection)]
     return [*findings, judge_files(cluster), judge_readers(cluster)]
 
 
-def judge_files(cluster: Cluster) -> Finding:
+def judge_files(cluster: AnyCluster) -> Finding:
     return Finding(cluster.dialect.CHECKER, damage(cluster.connect)[:_SHOWN_MAX])
 
 
-def judge_readers(cluster: Cluster) -> Finding:
+def judge_readers(cluster: AnyCluster) -> Finding:
     """Both readers get the writer's rows and GTIDs. No client may run any more."""
     writer = cluster.writer()
-    readers = {name: partial(cluster.connect, name, reads=True) for name in INSTANCES if name != writer}
+    readers = {
+        name: partial(cluster.connect, name, reads=True) for name in cluster.instances if name != writer
+    }
     return Finding("readers equal", unequal_readers(cluster.connect, readers, SERVES_S_MAX)[:_SHOWN_MAX])
 
 
 def judge_answers(
-    cluster: Cluster, ledger: Ledger, history: History, clients: Sequence[Client]
+    cluster: AnyCluster, ledger: Ledger, history: History, clients: Sequence[Client]
 ) -> list[Finding]:
     """What the clients were told. None of them may run any more."""
     findings = [_clients_finding(clients)]

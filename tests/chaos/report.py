@@ -30,6 +30,10 @@ class Run:
     rests: Sequence[Span] = ()
     """When the clients were kept from beginning anything."""
     engine: EngineName = EngineName.POSTGRES
+    setting: str = ""
+    """What the cluster consists of."""
+    target: str = "chaos"
+    """Of the Makefile."""
 
     @property
     def silence_s(self) -> float:
@@ -45,9 +49,8 @@ def markdown(run: Run, plot: str | None) -> str:
     seconds = run.faults_end - run.begin
     parts = [
         "# Chaos",
-        f"Seven storage nodes in three zones, a control plane and three db instances, each in a network namespace of its own,"
-        f" with {len(_happened(run.stories))} faults in {seconds:.0f} s. Seed {run.seed}:"
-        f' `make chaos ARGS="--engine {run.engine} --minutes {seconds / 60:.2g} --seed {run.seed}"`.',
+        f"{run.setting}, with {len(_happened(run.stories))} faults in {seconds:.0f} s. Seed {run.seed}:"
+        f' `make {run.target} ARGS="--engine {run.engine} --minutes {seconds / 60:.2g} --seed {run.seed}"`.',
         f"Verdict: **{'passed' if run.passed else 'VIOLATED'}**."
         f" Longest time without a commit: {run.silence_s:.1f} s.",
         *([f"![throughput and latency over time]({plot})"] if plot else []),

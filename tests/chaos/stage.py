@@ -11,11 +11,11 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TypeVar
 
 from db_instance.engines import programs
+from tests.chaos.any_cluster import AnyCluster
 from tests.chaos.clients import Gate, Guard
-from tests.chaos.cluster import ZONES, Cluster
 from tests.chaos.history import History
 from tests.chaos.network import CommandFailed
 from tests.chaos.workloads import (
@@ -32,17 +32,19 @@ from tests.chaos.workloads import (
 from tests.cluster.ledger import Ledger
 from volume.database import EngineName
 
+C = TypeVar("C", bound=AnyCluster)
+
 _UP_S_MAX: Final = 180.0
 _CLIENT_END_S_MAX: Final = 30.0
 _TOOLS: Final = ("ip", "tc", "mount", "umount")
 
 
 def on_stage(
-    perform: Callable[[Cluster], int], logs: Path | None, replace_after_s: float, engine: EngineName
+    make: Callable[[str, ExitStack], C], perform: Callable[[C], int], logs: Path | None, engine: EngineName
 ) -> int:
     """Give a cluster to `perform`, and take it down afterwards. Returns the exit status of the program.
 
-    `logs`: where the processes' logs are to stay.
+    `make` gets a prefix for names, and the stack that undoes its work. `logs`: where the processes' logs are to stay.
     """
     if missing := _missing():
         print(f"chaos: {missing}", file=sys.stderr)
@@ -55,9 +57,9 @@ def on_stage(
     try:
         with ExitStack() as undoing:
             try:
-                cluster = Cluster(f"chs{secrets.token_hex(2)}", undoing, replace_after_s, engine)
+                cluster = make(f"chs{secrets.token_hex(2)}", undoing)
                 if logs is not None:
-                    undoing.callback(keep_logs, cluster, logs)
+                    undoing.callback(cluster.keep_logs, logs)
                 return perform(cluster)
             finally:
                 _ignore_signals()
@@ -87,15 +89,7 @@ def _ignore_signals() -> None:
         signal.signal(number, signal.SIG_IGN)
 
 
-def keep_logs(cluster: Cluster, logs: Path) -> None:
-    for name, machine in cluster.machines.items():
-        (logs / name).mkdir(parents=True, exist_ok=True)
-        for file in (machine.stderr, *(machine.folder / "log").glob("*")):
-            if file.exists():
-                shutil.copy(file, logs / name / file.name)
-
-
-def start(cluster: Cluster) -> Ledger:
+def start(cluster: AnyCluster) -> Ledger:
     """Return when everything is well and the tables are there."""
     cluster.start()
     served = cluster.until(lambda: _answers(cluster), _UP_S_MAX)
@@ -108,7 +102,7 @@ def start(cluster: Cluster) -> Ledger:
     return ledger
 
 
-def _answers(cluster: Cluster) -> bool:
+def _answers(cluster: AnyCluster) -> bool:
     try:
         cluster.connect().close()
     except Exception:
@@ -116,14 +110,14 @@ def _answers(cluster: Cluster) -> bool:
     return True
 
 
-def is_complete(cluster: Cluster) -> bool:
+def is_complete(cluster: AnyCluster) -> bool:
     """Every storage node is well, every group has its six copies, one instance writes and the others read.
 
     A new group gets its last copies late if nodes were away when it was made. Until then a lost zone may be one too many."""
     if (status := cluster.status()) is None:
         return False
     nodes, instances = status["nodes"], status["instances"]
-    return sum(each["health"] == "ok" for each in nodes) == len(ZONES) and all(
+    return sum(each["health"] == "ok" for each in nodes) == len(cluster.nodes) and all(
         each["state"] == "ok" for each in (*instances, *status["segments"])
     )
 
@@ -132,7 +126,7 @@ class Load:
     """Clients of all kinds, until `end`."""
 
     def __init__(
-        self, cluster: Cluster, history: History, gate: Gate, ledger: Ledger, dice: random.Random
+        self, cluster: AnyCluster, history: History, gate: Gate, ledger: Ledger, dice: random.Random
     ) -> None:
         BankClient.ledger = ledger
         self._guard = Guard()

@@ -18,7 +18,6 @@ from itertools import count
 from typing import Any, Final
 
 from tests.chaos.clients import Attempt, Client, Declined
-from tests.chaos.cluster import INSTANCES
 from tests.chaos.history import History
 from tests.checkers.history import Outcome
 from tests.checkers.list_append import Append, Read, Transaction
@@ -111,7 +110,7 @@ class LedgerReader(Client):
     workload = "readers"
 
     def connect(self) -> Connection:
-        return self.cluster.connect(self.dice.choice(list(INSTANCES)), reads=True)
+        return self.cluster.connect(self.dice.choice(self.cluster.instances), reads=True)
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         time.sleep(_LOOK_S)

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.chaos.cluster import ailments, copies_are_alike
+from tests.chaos.any_cluster import ailments, copies_are_alike
 from tests.chaos.faults import FAULTS
 from tests.chaos.history import Sample
 from tests.chaos.judgement import Finding

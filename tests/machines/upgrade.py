@@ -1,0 +1,207 @@
+"""`python -m tests.machines.upgrade`: a cluster of release 0.1.0 is upgraded process by process, under load.
+
+The old code comes from git, and runs as its Compose file says, each process in a network namespace.
+The steps are those of docs/upgrade.md. Needs root, `ip` and `tc`.
+"""
+
+import argparse
+import json
+import random
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, Final
+
+from proto.control_pb2 import StatusReply, StatusRequest
+from tests.chaos.clients import Gate
+from tests.chaos.cluster import INSTANCES
+from tests.chaos.history import History
+from tests.chaos.judgement import Finding, judge, scrub_all, wait_until_whole
+from tests.chaos.machine import ROOT
+from tests.chaos.network import FROM_HOST, TO_HOST, command
+from tests.chaos.play import print_finding
+from tests.chaos.processes import (
+    CONTROL,
+    CONTROL_PORT,
+    INSTANCE_PORT,
+    METRICS_PORT,
+    NODE_PORT,
+    SQL_PORT,
+    Processes,
+)
+from tests.chaos.stage import Load, is_complete, on_stage, start
+from tests.cluster.dialects import ERRORS
+from tests.machines.hosts import until
+from tests.machines.pulse import Pulse
+from volume.database import EngineName
+
+RELEASE: Final = "018d316"
+_NODES: Final = {f"s{number}": f"az{(number + 1) // 2}" for number in range(1, 7)}
+_ENDPOINTS: Final = "relay"
+"""The endpoints process. An interface is named after it, and has room for few letters."""
+_READER_PORT: Final = 5441
+_LOGS: Final = ROOT / "build" / "upgrade-logs"
+
+
+class OldCluster(Processes):
+    def __init__(self, prefix: str, undoing: ExitStack) -> None:
+        super().__init__(prefix, undoing, EngineName.POSTGRES, _NODES, INSTANCES, _ENDPOINTS)
+        code, packed = self.path / "release", str(self.path / "release.tar")
+        code.mkdir()
+        command("git", "-C", str(ROOT), "archive", "--output", packed, RELEASE)
+        command("tar", "-xf", packed, "-C", str(code))
+        for machine in self.machines.values():
+            machine.code = code
+
+    def command(self, name: str, zone: str) -> list[str]:
+        control, metrics = (
+            ("--control", self.at(CONTROL, CONTROL_PORT)),
+            ("--metrics", f"0.0.0.0:{METRICS_PORT}"),
+        )
+        if name in _NODES:
+            return ["storage_node", "--az", zone, "--listen", f"0.0.0.0:{NODE_PORT}", *metrics]
+        if name in INSTANCES:
+            words = ["db_instance", "--az", zone, *control, "--listen", f"0.0.0.0:{INSTANCE_PORT}", *metrics]
+            return [*words, "--sql", self.at(name, SQL_PORT), "--password-file", str(self.password_file)]
+        if name == _ENDPOINTS:
+            return ["endpoints", *control, "--names", "0.0.0.0:53"]
+        words = [
+            "control_plane",
+            "--listen",
+            f"0.0.0.0:{CONTROL_PORT}",
+            *metrics,
+            *self.members(_NODES, INSTANCES),
+        ]
+        return [*words, "--reader-endpoint", self.at(_ENDPOINTS, _READER_PORT)]
+
+    def status(self) -> dict[str, Any] | None:
+        """From the field that both releases fill."""
+        reply = self._ask(lambda client: client._call(StatusRequest(), StatusReply))
+        return None if reply is None else json.loads(reply.json)
+
+    def sixfold(self, *words: str) -> str:
+        """A command of this release that has to succeed."""
+        line = [sys.executable, "-m", "sixfold", *words, "--control", self.at(CONTROL, CONTROL_PORT)]
+        done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=120)
+        assert done.returncode == 0, f"sixfold {' '.join(words)}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    def reader_endpoint_answers(self) -> bool:
+        try:
+            self.dialect.connect(
+                str(self.network.address(_ENDPOINTS)), _READER_PORT, 3, self.password
+            ).close()
+        except ERRORS:
+            return False
+        return True
+
+
+class Upgrade:
+    def __init__(self, cluster: OldCluster, pulse: Pulse) -> None:
+        self._cluster = cluster
+        self._pulse = pulse
+        self.gaps: dict[str, float] = {}
+        """By step: the longest time without a commit."""
+        self.surprises: list[str] = []
+
+    def roll(self, title: str, order: list[str], options: Callable[[str], list[str]]) -> None:
+        """Replace each process. The writer first hands over, to an instance that is replaced already if there is one."""
+        cluster, done = self._cluster, []
+        for name in order:
+            if name == cluster.writer():
+                to = next(each for each in (*done, *INSTANCES) if each in INSTANCES and each != name)
+                self.step(f"{title}: failover to {to}", partial(self._fail_over, to), new_writers=1)
+            self.step(f"{title}: {name}", partial(self._replace, name, options(name)))
+            done.append(name)
+
+    def step(self, title: str, action: Callable[[], object], new_writers: int = 0) -> float:
+        def act() -> None:
+            action()
+            until(lambda: is_complete(self._cluster), f"a complete cluster after `{title}`", 90)
+            until(self._cluster.reader_endpoint_answers, f"the reader endpoint after `{title}`", 90)
+
+        epoch = self._cluster.epoch()
+        gap_s = self.gaps[title] = self._pulse.gap_during(act)
+        print(f"{title:40}{gap_s:5.1f} s without a commit", flush=True)
+        if (began := self._cluster.epoch() - epoch) != new_writers:
+            self.surprises.append(f"{title}: {began} writers began, and not {new_writers}")
+        return gap_s
+
+    def _replace(self, name: str, options: list[str]) -> None:
+        cluster = self._cluster
+        cluster.machines[name].replace(ROOT, *options)
+        listening = ("ip", "netns", "exec", cluster.network.namespace(name), "ss", "-Hltn")
+        until(lambda: command(*listening), f"a port of {name}", 90)
+        if name in INSTANCES:
+            until(lambda: _reads(cluster, name), f"{name} as a reader", 90)
+
+    def _fail_over(self, to: str) -> None:
+        self._cluster._ask(lambda client: client.fail_over(to))
+        until(lambda: self._cluster.writer() == to, f"{to} as the writer", 90)
+
+
+def _reads(cluster: OldCluster, name: str) -> bool:
+    try:
+        cluster.connect(name, reads=True).close()
+    except ERRORS:
+        return False
+    return True
+
+
+def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
+    history, dice, ledger = History(), random.Random(seed), start(cluster)
+    load, pulse = Load(cluster, history, Gate(), ledger, dice), Pulse(cluster.connect)
+    upgrade = Upgrade(cluster, pulse)
+
+    def order() -> list[str]:
+        names = [CONTROL, *_NODES, _ENDPOINTS, *sorted(INSTANCES, key=cluster.writer().__eq__)]
+        return names if seed is None else dice.sample(names, len(names))
+
+    upgrade.roll("this release", order(), lambda _: [])
+    longest = max(upgrade.gaps, key=upgrade.gaps.__getitem__)
+    failover_s = pulse.gap_during(partial(_lose_writer, cluster))
+    note = (
+        f"{upgrade.gaps[longest]:.1f} s at `{longest}`; the failover of a lost writer took {failover_s:.1f} s"
+    )
+    load.end()
+    pulse.stop()
+    return [
+        Finding("writers", upgrade.surprises),
+        Finding(
+            "longest gap", ["longer than a failover"] if upgrade.gaps[longest] > failover_s else [], note
+        ),
+        Finding("processes", [f"{each.name} ended: {each.last_words}" for each in cluster.exits()]),
+        Finding("pulse", [f"lost: {lost[:5]}"] if (lost := pulse.lost()) else [], f"{pulse.rows} rows"),
+        wait_until_whole(cluster),
+        scrub_all(cluster),
+        *judge(cluster, ledger, history, load.clients),
+    ]
+
+
+def _lose_writer(cluster: OldCluster) -> None:
+    """For comparison: the writer is cut off until another one writes."""
+    writer, epoch = cluster.writer(), cluster.epoch()
+    with ExitStack() as mending:
+        for direction in (TO_HOST, FROM_HOST):
+            mending.callback(cluster.network.lose(writer, direction))
+        until(lambda: cluster.epoch() > epoch, "another writer", 90)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.machines.upgrade", description=__doc__)
+    parser.add_argument("--seed", type=int, help="replace the processes in a random order")
+    seed = parser.parse_args().seed
+
+    def perform(cluster: OldCluster) -> int:
+        findings = _perform(cluster, seed)
+        for finding in findings:
+            print_finding(finding)
+        return int(any(finding.violations for finding in findings))
+
+    return on_stage(OldCluster, perform, _LOGS, EngineName.POSTGRES)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
