@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -129,6 +129,9 @@ region-loop: $(VENV)/dev-ready ## switchover and promotion at 150 ms, twenty tim
 
 chaos: $(VENV)/plot-ready ## faults of all kinds in network namespaces, as root: make chaos ARGS="--minutes 2 --seed 7"
 	@$(BIN)/python -m tests.chaos $(ARGS)
+
+rolling-upgrade: $(VENV)/dev-ready ## upgrade a cluster of 0.1.0 process by process under load, as root: make rolling-upgrade ARGS="--seed 7"
+	@$(BIN)/python -m tests.machines.upgrade $(ARGS)
 
 failovers: $(VENV)/dev-ready ## lose the writer 200 times under load, as root; repeat it to continue: make failovers ARGS="--rounds 12"
 	@$(BIN)/python -m tests.chaos.failover_loop $(ARGS)
