@@ -3,9 +3,13 @@
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 
+from control_plane.decisions.machine_places import endpoint_at, port_of
+from control_plane.decisions.rules import put_endpoints
+from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
-from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, Endpoint, Target
+from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, Endpoint, Spread, Target
 from volume.ids import MAIN_VOLUME
 from volume.regions import Charter
 
@@ -50,6 +54,8 @@ class AddressBook:
                 found.append(each)
             elif each.cluster == MAIN_VOLUME and self._primary:
                 found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
+            elif state.machines:
+                found.append(replace(each, spread=Spread.WRITER))
         return found
 
     async def writer_address(self, cluster: str) -> str:
@@ -60,7 +66,13 @@ class AddressBook:
         return next((each.sql for each in self._targets.get(cluster, ()) if each.writes), "")
 
     async def put(self, endpoint: Endpoint) -> None:
-        await self._metadata.put_endpoint(endpoint)
+        """On several machines, only the port of its address counts."""
+
+        def rule(state: State) -> State:
+            row = endpoint_at(state, endpoint, port_of(endpoint.address)) if state.machines else endpoint
+            return put_endpoints(state, [row])
+
+        await self._metadata.change(rule)
         self.note_change()
 
     async def remove(self, name: str) -> None:

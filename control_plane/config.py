@@ -32,6 +32,10 @@ class Config:
     engine: EngineName = EngineName.POSTGRES
     """Of the first cluster. A local cluster has it in cluster.json."""
     tls: Tls | None = None
+    machine: Path | None = None
+    """The folder of the machine that runs this control plane, in a cluster that listens beyond loopback."""
+    first_machine: Sequence[str] = ()
+    """That machine's name and zone, if the cluster has begun there."""
 
 
 def parse(words: Sequence[str] | None = None) -> Config:
@@ -81,8 +85,19 @@ def parse(words: Sequence[str] | None = None) -> Config:
     parser.add_argument(
         AWAITS_RESTORE, action="store_true", help="make no empty first cluster: a restore makes it"
     )
+    parser.add_argument("--machine", type=Path, metavar="DIR", help="the folder of the machine that runs it")
+    parser.add_argument(
+        "--first-machine",
+        type=lambda text: _parts(text, "NAME,AZ"),
+        default=(),
+        metavar="NAME,AZ",
+        help="while the cluster has no machines: take over the processes of that folder's cluster.json",
+    )
     add_tls_option(parser)
-    return Config(**vars(parser.parse_args(words)))
+    config = Config(**vars(parser.parse_args(words)))
+    if config.machine and (config.local_cluster or not config.tls):
+        parser.error("--machine needs --tls, and excludes --local-cluster")
+    return config
 
 
 def instance_of(process: ProcessSpec) -> Instance:

@@ -151,7 +151,7 @@ class Failover:
         events.info("writer.appointed", writer=decision.writer, term=term, reason=decision.reason)
         return appointment
 
-    async def hand_over(self, to: str) -> Appointment:
+    async def hand_over(self, to: str, reason: str = "an operator asked for it") -> Appointment:
         """Make another instance the writer, as an operator wants. Raises InvalidRequest, VolumeBusy, StaleEpoch."""
         history = await self._metadata.appointments(self._cluster)
         writer = history[0].writer if history else ""
@@ -171,7 +171,7 @@ class Failover:
             await self._ask(
                 writer, self._agents.step_down(addresses[writer], writer, history[0].term, _STEP_S)
             )
-        appointment = await self.appoint(Appoint(successor.id, "an operator asked for it"), history)
+        appointment = await self.appoint(Appoint(successor.id, reason), history)
         self._news.set()
         return appointment
 

@@ -117,6 +117,12 @@ class JoinedMachines:
     def engine_lives(self, id: str) -> bool:
         return True  # a report may be out of date, so a new writer waits for the old one's answer or lease
 
+    def is_gone(self, id: str) -> bool:
+        return False
+
+    def heard(self) -> set[str]:
+        return set()
+
     def has(self, role: str, id: str) -> bool:
         return role == "instance" and id in self._wanted
 

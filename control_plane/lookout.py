@@ -106,7 +106,9 @@ class Lookout:
             report.cpus if report is not None else 1,
             report.lag_bytes if report is not None else 0,
             why,
-            returns=facts is None or facts.wanted in (Wanted.RUNNING, Wanted.STOPPED),
+            returns=facts.wanted in (Wanted.RUNNING, Wanted.STOPPED)
+            if facts
+            else not self._machines.is_gone(instance.id),
             lost_s=silent_s if sight in (Sight.LOST, Sight.SILENT) else 0.0,
         )
 

@@ -1,4 +1,4 @@
-"""What the control plane asks of the machines that run processes: own_machine.py, or joined_machines.py."""
+"""What the control plane asks of the machines that run processes: own_machine.py, fleet.py or joined_machines.py."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -6,7 +6,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
-from control_plane.decisions.model import NO_PROFILE, Instance, Profile
+from control_plane.decisions.machine_places import next_node
+from control_plane.decisions.model import NO_PROFILE, Instance, Node, Profile
 from control_plane.decisions.profiles import check_instance_name, check_runs, check_tier
 from control_plane.decisions.rules import begin_cluster, put_nodes
 from control_plane.decisions.state import Rule, State, unchanged
@@ -48,6 +49,12 @@ class Machines(Protocol):
 
     def engine_lives(self, id: str) -> bool:
         """True unless every process of the instance's engine has certainly ended."""
+
+    def is_gone(self, id: str) -> bool:
+        """Has the instance's machine been silent for so long that nobody should wait for it?"""
+
+    def heard(self) -> set[str]:
+        """Those of the metadata's machines that answer."""
 
     def has(self, role: str, id: str) -> bool: ...
     def crashes(self) -> dict[str, int]: ...
@@ -119,6 +126,14 @@ async def start_cluster(
             return ""
         machines.start(placed, state.profile(name))
         return placed.id
+
+
+async def start_node(metadata: Metadata, machines: Machines, az: str) -> Node:
+    """Record one more storage node on one of the metadata's machines. That machine starts it."""
+    async with machines.placing:
+        added = next_node(await metadata.state(), az)
+        await metadata.put_nodes([added], [])
+        return added
 
 
 @contextmanager

@@ -73,6 +73,12 @@ class OwnMachine(LocalProcesses):
         if _with_instance(self.spec(), instance, profile) != self.spec():
             self._change(lambda spec: _with_instance(spec, instance, profile))
 
+    def is_gone(self, id: str) -> bool:
+        return False
+
+    def heard(self) -> set[str]:
+        return set()
+
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
         raise InvalidRequest("this cluster listens on loopback, so no other machine can join it")
 

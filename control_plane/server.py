@@ -16,10 +16,11 @@ from control_plane.agents import Agents, member_messages
 from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
 from control_plane.decisions import group_rules
+from control_plane.decisions.machine_status import add_machines
 from control_plane.decisions.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.decisions.profiles import refuse_idle, why_idle
 from control_plane.decisions.status import StatusSources, describe
-from control_plane.machines import Machines, start_instance
+from control_plane.machines import Machines, start_instance, start_node
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from control_plane.region_edge import RegionEdge
@@ -106,7 +107,15 @@ class ControlServer:
             ],
         )
 
-    async def add_node(self, request: pb.AddNodeRequest) -> None:
+    async def add_node(self, request: pb.AddNodeRequest) -> pb.AddNodeReply:
+        if (await self._metadata.state()).machines and not (request.node or request.address):
+            added = await start_node(self._metadata, self._machines, request.az)
+        else:
+            added = await self._add_running_node(request)
+        self._machines.wake()  # on loopback, the command line has added the process to cluster.json
+        return pb.AddNodeReply(node=added.id, az=added.az, address=added.address)
+
+    async def _add_running_node(self, request: pb.AddNodeRequest) -> Node:
         if not (request.node and request.az and request.address):
             raise InvalidRequest("add a storage node: it needs a name, a zone and an address")
         added = Node(NodeId(request.node), request.az, request.address)
@@ -115,10 +124,12 @@ class ControlServer:
                 raise InvalidRequest(f"add {added.id}: it is there already, in {node.az} at {node.address}")
             if node.id != added.id and node.address == added.address:
                 raise InvalidRequest(f"add {added.id}: {node.address} is the address of {node.id}")
+            if node.id == added.id and node.machine:
+                return node
         if not self._machines.has("storage", added.id):
             await self._check_identity(added)
         await self._metadata.put_nodes([added], [])
-        self._machines.wake()  # the command line has added the process to cluster.json
+        return added
 
     async def _check_identity(self, added: Node) -> None:
         id, az = await self._agents.who_is(added.address)
@@ -275,6 +286,8 @@ class ControlServer:
         if restore := restore_status(state, cluster, reports):
             status.restore.CopyFrom(restore)
         status.endpoint = await self._clusters.directory.writer_address(cluster)
+        if state.machines:
+            add_machines(status, state, self._machines.heard(), view.node_reports)
         if self._backup and (backup := await self._backup.status_of(cluster)):
             status.backup.CopyFrom(backup)
         if self._regions and cluster == MAIN_VOLUME and (regions := await self._regions.status()):

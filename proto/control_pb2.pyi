@@ -602,7 +602,9 @@ Global___BacktrackReply: _TypeAlias = BacktrackReply  # noqa: Y015
 
 @_typing.final
 class AddNodeRequest(_message.Message):
-    """A storage node joins: from now on segments are placed on it."""
+    """A storage node joins: from now on segments are placed on it.
+    On machines that have joined, without a name and an address: the control plane starts one, in the zone `az` if that is given.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -631,12 +633,22 @@ Global___AddNodeRequest: _TypeAlias = AddNodeRequest  # noqa: Y015
 class AddNodeReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    NODE_FIELD_NUMBER: _builtins.int
+    AZ_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    az: _builtins.str
+    address: _builtins.str
     def __init__(
         self,
+        *,
+        node: _builtins.str = ...,
+        az: _builtins.str = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "az", b"az", "node", b"node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -297,11 +297,14 @@ class ReportReply(_message.Message):
     CONTROL_PLANES_FIELD_NUMBER: _builtins.int
     END_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
+    REMOVED_MACHINES_FIELD_NUMBER: _builtins.int
+    ACCEPTS_PLAIN_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     end: _builtins.bool
     """the cluster is being stopped: end all processes, then the machine's own"""
     removed: _builtins.bool
     """the machine has left the cluster: the same, for good"""
+    accepts_plain: _builtins.bool
     @_builtins.property
     def process(self) -> _containers.RepeatedCompositeFieldContainer[Global___Process]:
         """a process that is missing here is ended, and its folder is deleted"""
@@ -310,6 +313,10 @@ class ReportReply(_message.Message):
     def settings(self) -> Global___Settings: ...
     @_builtins.property
     def control_planes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def removed_machines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """this and the next one: for the policy of runtime/tls.py"""
+
     def __init__(
         self,
         *,
@@ -319,10 +326,12 @@ class ReportReply(_message.Message):
         control_planes: _abc.Iterable[_builtins.str] | None = ...,
         end: _builtins.bool = ...,
         removed: _builtins.bool = ...,
+        removed_machines: _abc.Iterable[_builtins.str] | None = ...,
+        accepts_plain: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["control_planes", b"control_planes", "end", b"end", "process", b"process", "removed", b"removed", "settings", b"settings", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_plain", b"accepts_plain", "control_planes", b"control_planes", "end", b"end", "process", b"process", "removed", b"removed", "removed_machines", b"removed_machines", "settings", b"settings", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,13 +1,16 @@
 """Endpoints that users add. Each gets a host of its own and the cluster's port, as Aurora's clients expect. Pure."""
 
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from control_plane.decisions.machine_places import free_ports, front_of
 from control_plane.decisions.rules import check_name, put_endpoints
 from control_plane.decisions.state import State
 from volume.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest
 
+_TOO_MANY: Final = f"a cluster can have up to {CUSTOM_ENDPOINTS_MAX} more endpoints"
 _FIRST_HOST: Final = 200
 """The last number of the first custom endpoint's host: 127.0.n.200."""
 
@@ -30,7 +33,16 @@ def put_custom(state: State, wish: Endpoint) -> State:
         raise InvalidRequest(
             f"endpoint {wish.name}: {wish.cluster} has no instance {', '.join(sorted(unknown))}"
         )
-    return put_endpoints(state, [replace(wish, address=addresses.get(wish.name) or _free_address(addresses))])
+    if not (address := addresses.get(wish.name)):
+        address = _free_port(state, addresses) if state.machines else _free_address(addresses)
+    return put_endpoints(state, [replace(wish, address=address)])
+
+
+def _free_port(state: State, names: Collection[str]) -> str:
+    """On several machines an endpoint gets a port of its own. `names`: those of the cluster's endpoints."""
+    if len(set(names) - set(BUILT_IN_ENDPOINTS)) >= CUSTOM_ENDPOINTS_MAX:
+        raise InvalidRequest(_TOO_MANY)
+    return front_of(state).at_port(free_ports(state, 1))
 
 
 def _free_address(addresses: dict[str, str]) -> str:
@@ -41,4 +53,4 @@ def _free_address(addresses: dict[str, str]) -> str:
     for number in range(_FIRST_HOST, _FIRST_HOST + CUSTOM_ENDPOINTS_MAX):
         if (address := f"{host.rpartition('.')[0]}.{number}:{port}") not in addresses.values():
             return address
-    raise InvalidRequest(f"a cluster can have up to {CUSTOM_ENDPOINTS_MAX} more endpoints")
+    raise InvalidRequest(_TOO_MANY)

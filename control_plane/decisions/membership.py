@@ -356,7 +356,11 @@ class _Planner:
         to = self._nodes[target].az
         if zones.count(node.az) > 2 > zones.count(to):
             return f"{zones.count(node.az)} of the group are in {node.az}", target
-        if to == node.az and self._load[member.node] - self._load[target] >= 2:
+        machines = [self._nodes[other.node].machine or None for other in group.voters if other != member]
+        relief = machines.count(node.machine) - machines.count(self._nodes[target].machine)
+        if to == node.az and relief > 0:
+            return f"{node.machine} has another copy of the group", target
+        if to == node.az and not relief and self._load[member.node] - self._load[target] >= 2:
             return f"{target} has room", target
         return "", None
 

@@ -1,11 +1,11 @@
 """Where the six segments of a new group go: two in each of three AZs, each on another node.
 
 Slots 0 and 1 lie in the first AZ, 2 and 3 in the second, 4 and 5 in the third. Nodes that answer and have a healthy disk
-are preferred, then nodes with fewer segments, then lower names. So a control plane that restarts half way places a group
+are preferred, then a zone's second machine, then nodes with fewer segments, then lower names. So a control plane that restarts half way places a group
 in the same way again.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from control_plane.decisions.model import Group, Node, NodeId, SlotHolder
@@ -28,7 +28,7 @@ def place(
     by_az: dict[str, list[Node]] = {}
     for node in sorted((node for node in nodes if not node.draining), key=cost):
         by_az.setdefault(node.az, []).append(node)
-    chosen = {az: found[:COPIES_PER_ZONE] for az, found in by_az.items() if len(found) >= COPIES_PER_ZONE}
+    chosen = {az: _pair(found, fit) for az, found in by_az.items() if len(found) >= COPIES_PER_ZONE}
     if len(chosen) < ZONES:
         raise QuorumLost(
             f"place a group: {len(chosen)} AZs have {COPIES_PER_ZONE} storage nodes, {ZONES} are needed"
@@ -43,6 +43,12 @@ def place(
     six = [node for az in cheapest for node in chosen[az]]
     assert len({node.id for node in six}) == COPIES
     return tuple(SlotHolder(slot, node.id) for slot, node in enumerate(six))
+
+
+def _pair(nodes: Sequence[Node], fit: Collection[NodeId]) -> list[Node]:
+    """The best of a zone's nodes, and the best one on another machine."""
+    first, *others = nodes
+    return [first, min(others, key=lambda node: (node.id not in fit, node.machine == first.machine != ""))]
 
 
 def replacement_for(
@@ -68,11 +74,14 @@ def replacement_for(
         with_room = free
     own = next((az_of.get(member.node) for member in group.members if member.slot == slot), None)
 
-    def cost(node: Node) -> tuple[int, bool, int, str]:
+    machine_of = {node.id: node.machine for node in nodes}
+    machines = [machine_of.get(member.node) or None for member in others.values()]
+
+    def cost(node: Node) -> tuple[int, bool, int, int, str]:
         # Among zones without room, prefer the one with the fewest members: a group split three and three survives the loss
         # of a zone, one split two and four does not.
         crowd = max(held.count(node.az), COPIES_PER_ZONE - 1)
-        return crowd, node.az != own, load.get(node.id, 0), node.id
+        return crowd, node.az != own, machines.count(node.machine), load.get(node.id, 0), node.id
 
     best = min(with_room, key=cost, default=None)
     return best.id if best is not None else None

@@ -7,7 +7,7 @@ from typing import Any, Final
 from control_plane.decisions.model import Instance, Setup
 from control_plane.decisions.rules import change_profile, put_endpoints, put_nodes
 from control_plane.decisions.state import State
-from volume.endpoint import READER_ENDPOINT
+from volume.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_LAST
@@ -17,8 +17,10 @@ TTL_S_MAX: Final = 10 * 365 * 24 * 3600
 PORTS: Final = range(1024, 65535)
 """The reader endpoint also takes the port after the cluster's."""
 
-_KEPT_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
+KEPT_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
 """Of processes, zones and folders, including those that may come later."""
+
+_KEPT_ON_MACHINES: Final = ("machine", "etcd", "tls", "password", "control-planes")
 
 
 def check_cluster(state: State, name: str) -> None:
@@ -99,7 +101,7 @@ def set_port(state: State, name: str, port: int, first_port: int) -> State:
 
 
 def move_to_port(state: State, name: str, port: int) -> State:
-    """The endpoints and instances of a clone keep their hosts."""
+    """The endpoints and instances of a clone keep their hosts. On several machines, only its two endpoints move."""
 
     def at(address: str, port: int) -> str:
         return f"{address.rpartition(':')[0]}:{port}"
@@ -107,9 +109,11 @@ def move_to_port(state: State, name: str, port: int) -> State:
     endpoints = [
         replace(each, address=at(each.address, port + (each.name == READER_ENDPOINT)))
         for each in state.endpoints
-        if each.cluster == name
+        if each.cluster == name and (each.name in BUILT_IN_ENDPOINTS or not state.machines)
     ]
-    instances = [replace(each, sql=at(each.sql, port)) for each in state.instances_of(name)]
+    instances = [
+        replace(each, sql=at(each.sql, port)) for each in state.instances_of(name) if not state.machines
+    ]
     return put_nodes(put_endpoints(state, endpoints), (), instances)
 
 
@@ -123,7 +127,8 @@ def check_instance_name(state: State, id: str) -> None:
         )
     if any(each.id == id for each in state.instances):
         raise InvalidRequest(f"{id!r} is already the name of an instance")
-    if _KEPT_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
+    of_machines = any(id in (each.name, *_KEPT_ON_MACHINES) for each in state.machines)
+    if of_machines or KEPT_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
         raise InvalidRequest(f"the name {id!r} is kept for Sixfold's processes and zones; choose another one")
 
 
@@ -152,7 +157,11 @@ def as_configured(state: State, configured: Instance) -> Instance:
 
 def setup_of(state: State, name: str) -> Setup:
     instances = state.instances_of(name)
-    endpoints = (each.address for each in state.endpoints if each.cluster == name)
+    endpoints = [each.address for each in state.endpoints if each.cluster == name]
+    if state.machines:  # every machine listens at their ports, also on loopback
+        ports = sorted(int(each.rpartition(":")[2]) for each in endpoints)
+        endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]
+        endpoints += [f"127.0.0.1:{port}" for port in ports]
     # The DNS names of endpoints/names.py.
     hosts = [
         (host, each) for each in instances if name == MAIN_VOLUME for host in ("cluster", "reader", each.id)

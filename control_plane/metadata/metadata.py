@@ -50,6 +50,8 @@ class Metadata:
         self._annotate = annotate
         self._store = store
         self._state: State | None = None
+        self.known = State()
+        """The last state that was read or stored, for code that cannot wait."""
         self._revision = 0
         self._turn = asyncio.Lock()
 
@@ -70,7 +72,7 @@ class Metadata:
                 if isinstance(error, Conflict):
                     raise VolumeBusy("write the metadata: it has changed meanwhile; try again") from error
                 raise
-            self._state = state
+            self._state = self.known = state
             return state
 
     async def close(self) -> None:

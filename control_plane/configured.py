@@ -1,0 +1,92 @@
+"""Records in the metadata what the control plane finds at its start: on its command line, and in cluster.json."""
+
+from dataclasses import replace
+
+from control_plane.config import Config, instance_of
+from control_plane.decisions.group_rules import put_members
+from control_plane.decisions.joining import found
+from control_plane.decisions.machine_model import Machine, SharedSettings
+from control_plane.decisions.model import Node, NodeId
+from control_plane.decisions.profiles import as_configured, move_to_port
+from control_plane.decisions.rules import put_endpoints
+from control_plane.decisions.state import State
+from control_plane.metadata.metadata import Metadata
+from control_plane.own_machine import endpoints_at
+from launcher.local_cluster import ClusterFolder, ClusterSpec
+from runtime.addresses import host_and_port
+from runtime.clock import RealClock
+from volume.database import EngineName
+from volume.endpoint import READER_ENDPOINT, Endpoint
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+
+
+async def record_processes(config: Config, metadata: Metadata) -> tuple[str, int, EngineName]:
+    """Returns the first cluster's name, segment size and engine."""
+    if config.machine is None:
+        folder = ClusterFolder(config.local_cluster) if config.local_cluster else None
+        return await _record_processes(config, folder, metadata)
+    if not (await metadata.state()).machines:
+        await _record_first_machine(config, ClusterFolder(config.machine), metadata)
+    shared = (await metadata.state()).shared
+    return shared.name, shared.segment_size, shared.engine
+
+
+async def _record_first_machine(config: Config, folder: ClusterFolder, metadata: Metadata) -> None:
+    """cluster.json still has the processes as on loopback. From now on it only repeats the metadata."""
+    if not config.first_machine:
+        raise InvalidRequest("the metadata names no machine, and this is not the cluster's first one")
+    (name, az), spec = config.first_machine, folder.load()
+    await _record_processes(config, folder, metadata)
+    machine = Machine(name, az, host_and_port(config.listen)[0], spec.base_port, runs_control=True)
+    shared = SharedSettings(
+        *(spec.name, spec.segment_size, spec.base_port, spec.engine),
+        *(spec.settings, spec.locale, spec.local_cache_mib),
+    )
+    await metadata.change(lambda state: found(state, machine, shared))
+
+
+async def _record_processes(
+    config: Config, folder: ClusterFolder | None, metadata: Metadata
+) -> tuple[str, int, EngineName]:
+    """Record the nodes and instances that were configured."""
+    state = await metadata.state()
+    engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
+    nodes, instances = list(config.nodes), [replace(each, engine=engine) for each in config.instances]
+    name, segment_size = config.id, config.segment_size
+    if folder is not None:
+        spec = folder.load()
+        name, segment_size, engine = spec.name, spec.segment_size, spec.engine
+        for each in spec.processes:
+            if each.role == "storage":
+                nodes.append(Node(NodeId(each.id), each.az, each.address))
+            if each.role == "instance":
+                instances.append(instance_of(each))
+        await metadata.change(lambda state: _with_endpoints(state, spec))
+        if spec.is_group:
+            await _record_group(folder, metadata)
+    if config.reader_endpoint:
+        await metadata.put_endpoint(Endpoint(READER_ENDPOINT, config.reader_endpoint))
+    await metadata.put_nodes(nodes, [as_configured(state, each) for each in instances])
+    return name, segment_size, engine
+
+
+def _with_endpoints(state: State, spec: ClusterSpec) -> State:
+    """The base port may have changed, also for clusters without instances, which cluster.json does not know."""
+    clusters = sorted({MAIN_VOLUME, *(each.cluster for each in spec.instances)})
+    state = put_endpoints(state, [each for it in clusters for each in endpoints_at(spec.endpoint_of(it), it)])
+    for name in sorted({each.cluster for each in state.endpoints} - {MAIN_VOLUME}):
+        state = move_to_port(state, name, state.profile(name).port or spec.base_port)
+    return state
+
+
+async def _record_group(folder: ClusterFolder, metadata: Metadata) -> None:
+    try:
+        await metadata.change(
+            lambda state: put_members(state, folder.load().group_addresses, RealClock().now())
+        )
+    except InvalidRequest:
+        folder.change(
+            lambda spec: replace(spec, is_group=False)
+        )  # so the next start succeeds, with one writer
+        raise

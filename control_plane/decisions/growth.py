@@ -1,0 +1,81 @@
+"""What follows when machines have joined or are leaving. Pure.
+
+A zone without a machine has *stand-ins*: storage nodes on the machines of other zones. They are drained when the zone
+gets a machine. membership.py moves their segments, and control_plane/mover.py moves instances.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+
+from control_plane.decisions import machine_places as places
+from control_plane.decisions.machine_model import ZONE_NAMES
+from control_plane.decisions.model import Instance, segments_by_node
+from control_plane.decisions.profiles import change_instance
+from control_plane.decisions.rules import put_endpoints
+from control_plane.decisions.state import State
+from launcher.plan import Wanted
+from volume.quorum import COPIES_PER_ZONE
+
+
+def tidy(state: State, gone: Collection[str] = ()) -> State:
+    """Take every step that needs only the metadata. `gone`: machines that have been silent for a while."""
+    for az in ZONE_NAMES:
+        while sum(it.az == az and not places.is_misplaced(state, it) for it in state.nodes) < COPIES_PER_ZONE:
+            state = places.with_node(state, az)
+    return _with_front(_without_idle_holds(_without_empty_machines(_drain_misplaced(state))), gone)
+
+
+def _drain_misplaced(state: State) -> State:
+    """A misplaced node is drained, and removed once it is empty."""
+    if not (misplaced := {each.id for each in state.nodes if places.is_misplaced(state, each)}):
+        return state
+    held = segments_by_node(state.volumes())
+    nodes = (replace(each, draining=True) if each.id in misplaced else each for each in state.nodes)
+    return replace(state, nodes=tuple(each for each in nodes if held[each.id] or each.id not in misplaced))
+
+
+def _without_empty_machines(state: State) -> State:
+    used = {each.machine for each in state.nodes} | {each.machine for each in state.instances}
+    machines = (
+        replace(each, removed=True)
+        if each.leaving and each.name not in used and not each.runs_control
+        else each
+        for each in state.machines
+    )
+    return replace(state, machines=tuple(machines))
+
+
+def _without_idle_holds(state: State) -> State:
+    """A hold ends with its process, and with a stop of its cluster. That of a move ends when the move is off."""
+    machines = {each.name for each in state.present_machines()}
+    running = {each.id for each in state.instances if state.profile(each.cluster).runs}
+    known = running | {each.id for each in state.nodes}
+    moving = {each.id for each in instances_to_move(state)}
+    holds = (
+        each
+        for each in state.holds
+        if each.process in (moving if each.wanted is Wanted.STOPPED else known)
+        or each.process.partition("@")[2] in machines
+    )
+    return replace(state, holds=tuple(holds))
+
+
+def _with_front(state: State, gone: Collection[str]) -> State:
+    front = places.front_of(state, gone)
+    rows = [replace(each, address=front.at_port(places.port_of(each.address))) for each in state.endpoints]
+    return put_endpoints(state, rows)
+
+
+def instances_to_move(state: State) -> list[Instance]:
+    return [each for each in state.instances if places.is_misplaced(state, each) and not each.leaving]
+
+
+def move_instance(state: State, id: str, heard: Collection[str]) -> State:
+    """Give an instance that has ended another machine. It keeps its name; it keeps its zone if that has a machine."""
+    instance = state.instance(id)
+    machine = places.machine_for(state, instance, heard)
+    moved = places.instance_on(state, instance, machine)
+    state = replace(state, holds=tuple(each for each in state.holds if each.process != id))
+    return change_instance(
+        state, id, az=machine.az, address=moved.address, sql=moved.sql, machine=machine.name
+    )

@@ -1,0 +1,193 @@
+"""How machines enter and leave a cluster. Each rule returns the next state, or raises InvalidRequest. Pure."""
+
+import hashlib
+import re
+from dataclasses import replace
+from ipaddress import ip_address
+from itertools import count
+from typing import Any, Final
+
+from control_plane.decisions import machine_places as places
+from control_plane.decisions.growth import tidy
+from control_plane.decisions.machine_model import ZONE_NAMES, JoinToken, Machine, SharedSettings
+from control_plane.decisions.model import Instance
+from control_plane.decisions.profiles import KEPT_NAMES
+from control_plane.decisions.rules import put_endpoints, put_nodes
+from control_plane.decisions.state import State
+from launcher.local_instances import INSTANCES_MAX, next_name
+from volume.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+from volume.quorum import COPIES_PER_ZONE
+
+TOKEN_S: Final = 3600
+TOKENS_MAX: Final = 100
+
+_NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
+
+
+def found(state: State, machine: Machine, shared: SharedSettings) -> State:
+    """Make a cluster on loopback one of this machine: every process and endpoint gets a new address."""
+    if state.writer_group:
+        raise InvalidRequest(
+            "a cluster with several writers runs only on loopback: start it without --listen"
+        )
+    _check_zone(machine.az)
+    before = state
+    state = replace(state, machines=(machine,), shared=shared, instances=(), endpoints=())
+    for node in before.nodes:
+        state = put_nodes(state, [places.node_on(state, node, machine)], ())
+    state = _with_ports_for_endpoints(state, before)
+    for instance in before.instances:
+        # A cluster's only instance must not have to move when its zone gets a machine: clients would wait.
+        az = machine.az if len(before.instances_of(instance.cluster)) == 1 else instance.az
+        state = put_nodes(state, (), [places.instance_on(state, replace(instance, az=az), machine)])
+    return state
+
+
+def _with_ports_for_endpoints(state: State, before: State) -> State:
+    """Endpoints that users have added keep their ports if they can."""
+    base_port = state.shared.base_port
+    state = put_endpoints(state, places.endpoints_for(state, MAIN_VOLUME, base_port))
+    for each in before.endpoints:
+        if each.name == WRITER_ENDPOINT and each.cluster != MAIN_VOLUME:
+            try:
+                rows = places.endpoints_for(state, each.cluster, before.profile(each.cluster).port)
+            except InvalidRequest:
+                rows = places.endpoints_for(state, each.cluster, 0)
+            state = put_endpoints(state, rows)
+    for each in before.endpoints:
+        if each.name not in BUILT_IN_ENDPOINTS:
+            try:
+                row = places.endpoint_at(state, each, places.port_of(each.address))
+            except InvalidRequest:
+                row = places.endpoint_at(state, each, places.free_ports(state, 1))
+            state = put_endpoints(state, [row])
+    return state
+
+
+def _digest(secret: str) -> str:
+    return hashlib.sha256(secret.encode()).hexdigest()
+
+
+def add_token(state: State, secret: str, now_s: float) -> State:
+    valid = [each for each in state.join_tokens if each.expires_s > now_s]
+    token = JoinToken(_digest(secret), now_s + TOKEN_S)
+    return replace(state, join_tokens=(*valid, token)[-TOKENS_MAX:])
+
+
+def token_of(state: State, secret: str, now_s: float) -> JoinToken | None:
+    digest = _digest(secret)
+    return next((it for it in state.join_tokens if it.digest == digest and it.expires_s > now_s), None)
+
+
+def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State:
+    """Record a machine, as the last one. It replaces one at the same host whose join broke off."""
+    _check_zone(az)
+    host = _checked_host(host)
+    if token.machine and state.machine(token.machine).host != host:
+        raise InvalidRequest("another machine has used this token; `sixfold invite` makes a new one")
+    earlier = next((each for each in state.present_machines() if each.host == host), None)
+    if earlier and earlier.arrived:
+        raise InvalidRequest(
+            f"{host} is the machine {earlier.name} already. `sixfold up` in its folder starts it;"
+            f" if that folder is gone, `sixfold leave {earlier.name} --lost` first"
+        )
+    if earlier:
+        state = _forget(state, earlier, name or earlier.name)
+        name = name or earlier.name
+    taken = {each.name for each in state.machines} | {each.id for each in state.instances}
+    name = name or next(it for number in count(2) if (it := f"m{number}") not in taken)
+    if not _NAME.fullmatch(name):
+        raise InvalidRequest(f"{name[:80]!r} is no name for a machine; use up to 32 of a-z, 0-9 and `-`")
+    if name in taken or KEPT_NAMES.fullmatch(name):
+        raise InvalidRequest(f"the name {name} is or was in use in this cluster; choose another one")
+    tokens = (each for each in state.join_tokens if each != token)
+    return replace(
+        state,
+        machines=(*state.machines, Machine(name, az, host, state.shared.base_port, arrived=False)),
+        join_tokens=(*tokens, replace(token, machine=name)),
+    )
+
+
+def _forget(state: State, machine: Machine, next_name: str) -> State:
+    """The machine may have got a certificate. So its name stays known as a removed one, unless it joins again by it."""
+    state = _without_tokens(change_machine(state, machine.name, removed=True), machine.name)
+    if machine.name != next_name:
+        return state
+    return replace(state, machines=tuple(each for each in state.machines if each.name != machine.name))
+
+
+def _check_zone(az: str) -> None:
+    if az not in ZONE_NAMES:
+        raise InvalidRequest(f"no zone is called {az[:80]!r}; there are {', '.join(ZONE_NAMES)}")
+
+
+def _checked_host(host: str) -> str:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        raise InvalidRequest(f"{host[:80]!r} is no IP address; --listen takes one such as 10.0.0.2") from None
+    if address.is_unspecified or address.is_multicast:
+        raise InvalidRequest(f"other machines cannot reach {host}; give --listen this machine's own address")
+    return str(address)
+
+
+def arrive(state: State, name: str) -> State:
+    """A machine reports for the first time: its token is spent, and it gets two storage nodes and an instance."""
+    if state.machine(name).arrived or state.machine(name).removed:
+        return state
+    state = _without_tokens(change_machine(state, name, arrived=True), name)
+    machine = state.machine(name)
+    for _ in range(COPIES_PER_ZONE):
+        state = places.with_node(state, machine.az, [machine])
+    instances = state.instances_of(MAIN_VOLUME)
+    one_comes = any(each.az == machine.az and places.is_misplaced(state, each) for each in instances)
+    if 0 < len(instances) < INSTANCES_MAX and not one_comes:
+        id = next_name(MAIN_VOLUME, {each.id for each in state.instances})
+        wish = Instance(id, machine.az, "", engine=state.engine_of(MAIN_VOLUME), is_new=True)
+        state = put_nodes(state, (), [places.instance_on(state, wish, machine)])
+    return tidy(state)
+
+
+def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = False) -> State:
+    """Begin to move everything off a machine. A lost one is removed at once, and its copies are made anew."""
+    machine = state.machine(name)
+    if machine.removed:
+        return state
+    if machine.stays:
+        _check_dispensable(state, machine, stand_ins)
+    state = _without_tokens(change_machine(state, name, leaving=True), name)
+    if lost:
+        state = change_machine(state, name, removed=True, runs_control=False)
+    if machine.stays and not any(each.stays and each.az == machine.az for each in state.machines):
+        # Stand-ins that were still being drained are needed again.
+        nodes = (replace(each, draining=False) if each.az == machine.az else each for each in state.nodes)
+        state = replace(state, nodes=tuple(nodes))
+    return tidy(state)
+
+
+def _check_dispensable(state: State, machine: Machine, stand_ins: bool) -> None:
+    others = [each for each in state.machines if each.stays and each != machine]
+    if not others:
+        raise InvalidRequest(f"{machine.name} is the last machine of the cluster; `sixfold down` stops it")
+    if machine.runs_control and not any(each.runs_control for each in others):
+        raise InvalidRequest(
+            f"{machine.name} runs the only control plane. With three machines, each of them has one:"
+            " let more machines join first"
+        )
+    if not stand_ins and all(each.az != machine.az for each in others):
+        raise InvalidRequest(
+            f"{machine.name} is the last machine of {machine.az}, so two of the six copies would have no place."
+            f" Let another machine join {machine.az} first, or add --stand-ins: then the other machines keep these"
+            " copies, and the loss of one of them costs more"
+        )
+
+
+def change_machine(state: State, name: str, **fields: Any) -> State:
+    changed = (replace(each, **fields) if each.name == name else each for each in state.machines)
+    return replace(state, machines=tuple(changed))
+
+
+def _without_tokens(state: State, name: str) -> State:
+    return replace(state, join_tokens=tuple(each for each in state.join_tokens if each.machine != name))

@@ -1,0 +1,159 @@
+"""Which machine and which ports a process or an endpoint gets. Pure.
+
+Up to 40 above the base port, a machine has the ports of a cluster on loopback (sixfold/layout.py). All others are the lowest
+free ones above. Every machine listens at the ports of all endpoints; the metadata names one machine's host for them.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import Final
+
+from control_plane.decisions.machine_model import Machine
+from control_plane.decisions.model import Instance, Node, NodeId
+from control_plane.decisions.rules import put_nodes
+from control_plane.decisions.state import State
+from volume.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from volume.errors import InvalidRequest, VolumeBusy
+
+_FIRST_NODES: Final = range(11, 17)
+_METRICS_ABOVE: Final = 20
+_KEPT: Final = range(10, 41)
+"""Counted from the base port: for the first storage nodes, and for what each machine runs."""
+
+_PORTS_END: Final = 65536
+
+
+def port_of(address: str) -> int:
+    if not (port := address.rpartition(":")[2]).isdecimal():
+        raise InvalidRequest(f"{address[:80]!r} is not HOST:PORT")
+    return int(port)
+
+
+def metrics_of(machine: Machine, address: str) -> str:
+    """Where the process that listens at this address has its metrics."""
+    port = port_of(address)
+    return machine.at_port(port + (_METRICS_ABOVE if port - machine.base_port in _KEPT else 1))
+
+
+def ports_of_processes(state: State, machine: str = "") -> set[int]:
+    """The ports that processes may use on this machine; without a name, on any machine."""
+    taken = {state.shared.base_port + offset for offset in _KEPT}
+    processes: list[Node | Instance] = [*state.nodes, *state.instances]
+    for each in processes:
+        if each.machine and machine in ("", each.machine):
+            taken |= {port_of(each.address), port_of(each.address) + 1}
+            if isinstance(each, Instance):
+                taken.add(port_of(each.sql))
+    return taken
+
+
+def free_ports(state: State, count: int, machine: str = "") -> int:
+    """The first of `count` free ports in a row."""
+    taken = ports_of_processes(state, machine) | {port_of(each.address) for each in state.endpoints}
+    for port in range(state.shared.base_port + _KEPT.stop, _PORTS_END - count + 1):
+        if taken.isdisjoint(range(port, port + count)):
+            return port
+    raise InvalidRequest(f"no port is left above the base port {state.shared.base_port}")
+
+
+def homes_of(state: State, az: str) -> list[Machine]:
+    """The machines for a zone's processes: its own, or all others while it has none."""
+    staying = [each for each in state.machines if each.stays]
+    return [each for each in staying if each.az == az] or staying
+
+
+def is_misplaced(state: State, process: Node | Instance) -> bool:
+    """Does its machine leave, or does it stand in for a zone that has a machine now?"""
+    return bool(process.machine) and all(each.name != process.machine for each in homes_of(state, process.az))
+
+
+def check_zone(state: State, az: str) -> None:
+    if az not in (zones := sorted({each.az for each in state.nodes})):
+        raise InvalidRequest(f"no zone is called {az[:80]!r}; there are {', '.join(zones)}")
+
+
+# Storage nodes
+
+
+def node_on(state: State, node: Node, machine: Machine) -> Node:
+    taken = {each.address for each in state.nodes}
+    usual = (machine.at(offset) for offset in _FIRST_NODES if machine.at(offset) not in taken)
+    address = next(usual, "") or machine.at_port(free_ports(state, 2, machine.name))
+    return replace(node, address=address, machine=machine.name)
+
+
+def next_node(state: State, az: str = "", among: Sequence[Machine] = ()) -> Node:
+    """One more storage node: by default in the zone with the fewest, and on that zone's machine with the fewest."""
+    in_zone = Counter(each.az for each in state.nodes)
+    az = az or min(in_zone, key=lambda each: (in_zone[each], each))
+    check_zone(state, az)
+    on = Counter(each.machine for each in state.nodes)
+    machine = min(among or homes_of(state, az), key=lambda each: on[each.name])
+    numbers = (int(each.id[1:]) for each in state.nodes if each.id[0] == "s" and each.id[1:].isdecimal())
+    return node_on(state, Node(NodeId(f"s{max(numbers, default=0) + 1}"), az, ""), machine)
+
+
+def with_node(state: State, az: str, among: Sequence[Machine] = ()) -> State:
+    return put_nodes(state, [next_node(state, az, among)], ())
+
+
+# Instances
+
+
+def instance_on(state: State, instance: Instance, machine: Machine) -> Instance:
+    port = free_ports(state, 3, machine.name)
+    sql, address = machine.at_port(port), machine.at_port(port + 1)
+    return replace(instance, az=instance.az or machine.az, address=address, sql=sql, machine=machine.name)
+
+
+def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine:
+    """The machine that answers and has the fewest instances of the cluster: first in its zone, then on itself."""
+    if not (able := [each for each in homes_of(state, wish.az) if each.name in heard]):
+        raise VolumeBusy(f"no machine answers in {wish.az or 'any zone'}; `sixfold status` lists them")
+    held = {each.process for each in state.holds}
+    faulty = {each.machine for each in state.instances if each.id in held}
+    others = [each for each in state.instances if each.id != wish.id]
+    siblings = [each for each in others if each.cluster == wish.cluster]
+    return min(
+        able,
+        key=lambda machine: (
+            machine.name in faulty,
+            sum(each.az == machine.az for each in siblings),
+            sum(each.machine == machine.name for each in siblings),
+            sum(each.machine == machine.name for each in others),
+        ),
+    )
+
+
+# Endpoints
+
+
+def front_of(state: State, gone: Collection[str] = ()) -> Machine:
+    """The machine whose host the endpoints name. It changes only if that machine leaves or is gone."""
+    addresses = {each.address for each in state.endpoints}
+    return min(
+        state.present_machines(),
+        key=lambda each: (not each.stays, each.name in gone, each.at(0) not in addresses),
+    )
+
+
+def endpoints_for(state: State, cluster: str, port: int) -> list[Endpoint]:
+    """A cluster's two endpoints: at this port and the next one, or with 0 at free ones."""
+    port = port or free_ports(state, 2)
+    built_in = {WRITER_ENDPOINT: port, READER_ENDPOINT: port + 1}
+    return [
+        endpoint_at(state, Endpoint(name, "", cluster=cluster), at, built_in) for name, at in built_in.items()
+    ]
+
+
+def endpoint_at(state: State, endpoint: Endpoint, port: int, replaced: Collection[str] = ()) -> Endpoint:
+    """Raises InvalidRequest if the port is taken. `replaced`: the cluster's endpoints that give up their ports."""
+    own = {(endpoint.cluster, name) for name in (endpoint.name, *replaced)}
+    others = {port_of(each.address) for each in state.endpoints if (each.cluster, each.name) not in own}
+    if port in others | ports_of_processes(state):
+        raise InvalidRequest(
+            f"port {port} is taken: on several machines each endpoint needs a port of its own."
+            f" {free_ports(state, 2)} and the next one are free"
+        )
+    return replace(endpoint, address=front_of(state).at_port(port))

@@ -1,0 +1,89 @@
+"""What each machine should run, read off the metadata; and the rules by which operators kill and pause. Pure."""
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from control_plane.decisions.machine_model import CONTROL_PORT, Hold
+from control_plane.decisions.machine_places import metrics_of
+from control_plane.decisions.state import State
+from launcher.local_cluster import ProcessSpec
+from launcher.plan import Wanted
+from volume.errors import InvalidRequest
+
+_READER_PORT: Final = 1
+_API_PORT: Final = 17
+
+_WITH_FAULTS: Final = ("storage", "instance", "endpoints", "api")
+"""The roles that the control plane kills and pauses. It could not undo that for itself."""
+
+
+def processes_of(state: State, name: str) -> list[ProcessSpec]:
+    machine = state.machine(name)
+    if machine.removed:
+        return []
+    found = []
+    if machine.runs_control:
+        address = machine.at(CONTROL_PORT)
+        found.append(ProcessSpec("control", "control", "", address, metrics_of(machine, address)))
+    found += [
+        ProcessSpec(each.id, "storage", each.az, each.address, metrics_of(machine, each.address))
+        for each in state.nodes
+        if each.machine == name
+    ]
+    found.append(ProcessSpec("endpoints", "endpoints", "", machine.at(_READER_PORT), ""))
+    found.append(ProcessSpec("api", "api", "", machine.at(_API_PORT), ""))
+    found += [
+        ProcessSpec(
+            *(each.id, "instance", each.az, each.address, metrics_of(machine, each.address), each.sql),
+            cluster=each.cluster,
+            engine=each.engine,
+            wanted=Wanted.RUNNING
+            if state.profile(each.cluster).runs and not each.leaving
+            else Wanted.STOPPED,
+        )
+        for each in state.instances
+        if each.machine == name
+    ]
+    holds = {each.process: each.wanted for each in state.holds}
+    return [
+        replace(each, wanted=holds.get(full_name(each, name), each.wanted))
+        if each.wanted is Wanted.RUNNING
+        else each
+        for each in found
+    ]
+
+
+def full_name(process: ProcessSpec, machine: str) -> str:
+    """A name that no other process of the cluster has."""
+    return process.id if process.role in ("storage", "instance") else f"{process.id}@{machine}"
+
+
+def targets_of(state: State, target: str) -> dict[str, str]:
+    """The processes that an operator means by the name of a process, a zone or a machine, each with its machine."""
+    found = {}
+    for machine in state.present_machines():
+        for each in processes_of(state, machine.name):
+            id = full_name(each, machine.name)
+            if each.wanted is Wanted.STOPPED:
+                if id == target:
+                    raise InvalidRequest(
+                        f"{id} is stopped: it is moving or being removed, or `sixfold start-cluster {each.cluster}` starts it"
+                    )
+            elif target and target in (id, each.id, each.az, machine.name) and each.role in _WITH_FAULTS:
+                found[id] = machine.name
+    if not found:
+        raise InvalidRequest(f"no process, machine or AZ of this cluster is called {target[:80]!r}")
+    return found
+
+
+def hold(state: State, ids: Collection[str], wanted: Wanted) -> State:
+    kept = [each for each in state.holds if each.process not in ids]
+    added = [Hold(id, wanted) for id in sorted(ids) if wanted is not Wanted.RUNNING]
+    return replace(state, holds=(*kept, *added))
+
+
+def release(state: State, machine: str) -> State:
+    """What operators have killed or paused on this machine runs again."""
+    faulty = (each for each in processes_of(state, machine) if each.wanted in (Wanted.KILLED, Wanted.PAUSED))
+    return hold(state, {full_name(each, machine) for each in faulty}, Wanted.RUNNING)

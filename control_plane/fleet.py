@@ -1,0 +1,206 @@
+"""The `Machines` of a cluster that listens beyond loopback.
+
+What each machine should run follows from the metadata alone. A machine reports every second, and the answer tells it. Only
+the last reports are in memory. Nothing is concluded from a silent machine: its processes may still run.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from control_plane.decisions import machine_places as places
+from control_plane.decisions.machine_processes import full_name, hold, processes_of, targets_of
+from control_plane.decisions.model import NO_PROFILE, Instance, Profile
+from control_plane.decisions.profiles import PORTS
+from control_plane.metadata.metadata import Metadata
+from launcher.local_cluster import ProcessSpec
+from launcher.local_instances import check_room, next_name
+from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
+from launcher.plan import ProcessFacts, Wanted, plan_processes
+from proto import control_pb2
+from proto import machines_pb2 as pb
+from runtime.clock import Clock
+from volume.endpoint import Endpoint
+from volume.errors import InvalidRequest, VolumeBusy
+from volume.ids import MAIN_VOLUME
+
+_SILENT_S: Final = 3.0
+_GONE_S: Final = 10.0
+"""After so long a silence, a cluster without another instance gets a new one, and the endpoints name another host."""
+
+_LOOK_S: Final = 0.02
+
+
+class _Heard(NamedTuple):
+    running: dict[str, pb.Running]
+    at_s: float
+
+
+class Fleet:
+    first_port = 0
+
+    def __init__(self, metadata: Metadata, clock: Clock, own_address: str) -> None:
+        self.ending = False
+        self.placing = asyncio.Lock()
+        self._metadata = metadata
+        self._clock = clock
+        self._own_address = own_address
+        self._started_s = clock.monotonic()
+        self._reports: dict[str, _Heard] = {}
+        self._told_to_end: set[str] | None = None
+        """Set once the instances of a cluster that is being stopped have ended."""
+        self._changed = asyncio.Event()
+
+    # Reports
+
+    def note(self, report: pb.ReportRequest) -> None:
+        self._reports[report.machine] = _Heard({it.id: it for it in report.process}, self._clock.monotonic())
+
+    def heard(self) -> set[str]:
+        now_s = self._clock.monotonic()
+        return {name for name, each in self._reports.items() if now_s - each.at_s < _SILENT_S}
+
+    def gone(self) -> set[str]:
+        since_s = self._clock.monotonic() - _GONE_S
+        never = _Heard({}, self._started_s)
+        names = (each.name for each in self._metadata.known.machines)
+        return {name for name in names if self._reports.get(name, never).at_s < since_s}
+
+    def is_gone(self, id: str) -> bool:
+        return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
+
+    def facts(self) -> list[ProcessFacts]:
+        """Without this control plane itself."""
+        state = self._metadata.known
+        return [
+            self._facts_of(each, name)
+            for name in sorted(self.heard())
+            for each in processes_of(state, name)
+            if each.address != self._own_address
+        ]
+
+    def _facts_of(self, process: ProcessSpec, machine: str) -> ProcessFacts:
+        running, at_s = self._reports[machine]
+        told = running.get(process.id) or pb.Running()
+        age_s = told.age_s + self._clock.monotonic() - at_s if told.pid else 0.0
+        return ProcessFacts(
+            *(full_name(process, machine), process.role, process.az, process.address, process.wanted),
+            *(told.pid or None, told.paused, age_s, told.crashes),
+            last_exit=told.last_exit,
+        )
+
+    def crashes(self) -> dict[str, int]:
+        return {each.id: each.crashes for each in self.facts()}
+
+    def engine_lives(self, id: str) -> bool:
+        return True  # a report may be out of date, so a new writer waits for the old one's answer or lease
+
+    def has(self, role: str, id: str) -> bool:
+        state = self._metadata.known
+        return any(
+            it.id == id and it.machine for it in (state.nodes if role == "storage" else state.instances)
+        )
+
+    async def report_machine(
+        self, request: control_pb2.ReportMachineRequest
+    ) -> control_pb2.ReportMachineReply:
+        raise InvalidRequest("machines enter this cluster with `sixfold join`")
+
+    # Answers
+
+    def wanted_on(self, machine: str) -> list[ProcessSpec]:
+        return [
+            replace(each, wanted=Wanted.STOPPED) if self.ending and each.role == "instance" else each
+            for each in processes_of(self._metadata.known, machine)
+        ]
+
+    def must_end(self, machine: str) -> bool:
+        """Asked for an answer to the machine. Ours is told last: then nobody is left to tell the others."""
+        if self._told_to_end is None:
+            return False
+        is_ours = any(each.address == self._own_address for each in self.wanted_on(machine))
+        if is_ours and self.heard() - self._told_to_end - {machine}:
+            return False
+        if machine not in self._told_to_end:
+            self._told_to_end.add(machine)
+            self.wake()
+        return True
+
+    def wake(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def until_woken(self) -> None:
+        await self._changed.wait()
+
+    async def run(self) -> None:
+        """The machines restart their processes themselves."""
+
+    # Wishes
+
+    def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
+        if cluster == MAIN_VOLUME:
+            raise InvalidRequest("the first cluster keeps the base port")
+        if port and port not in PORTS:
+            raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}")
+        return places.endpoints_for(self._metadata.known, cluster, port)
+
+    def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
+        state = replace(self._metadata.known, endpoints=tuple(endpoints))
+        if wish.az:
+            places.check_zone(state, wish.az)
+        check_room(len(state.instances_of(wish.cluster)))
+        wish = replace(wish, id=wish.id or next_name(wish.cluster, {each.id for each in instances}))
+        # A control plane that has just begun has not heard all machines yet.
+        is_new = self._clock.monotonic() - self._started_s < _SILENT_S
+        able = self.heard() or {each.name for each in state.machines if is_new}
+        return places.instance_on(state, wish, places.machine_for(state, wish, able))
+
+    def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
+        self.wake()
+
+    async def stop(self, ids: Sequence[str]) -> None:
+        """The metadata says so already. A silent machine ends the processes when it is back."""
+        if not await self._until(lambda: not self._running(ids), END_S_MAX + SETTLE_S_MAX):
+            raise VolumeBusy(f"end {', '.join(ids)}: a process has not ended yet; ask again")
+
+    async def remove(self, id: str) -> None:
+        """The machine deletes the folder once the metadata has the process no more."""
+        await self.stop([id])
+
+    async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
+        if self.ending:
+            raise VolumeBusy(f"{target}: the cluster is being stopped")
+        machines = targets_of(await self._metadata.state(), target)
+        if wanted is not Wanted.RUNNING and self.heard().isdisjoint(machines.values()):
+            raise VolumeBusy(f"{target}: the machine {min(machines.values())} does not answer")
+        ids = set(machines)
+        if wanted is Wanted.PAUSED and not (ids := {it.id for it in self.facts() if it.id in ids and it.pid}):
+            raise InvalidRequest(f"pause {target}: it is not running")
+        await self._metadata.change(lambda state: hold(state, ids, wanted))
+        await self._until(lambda: not plan_processes(it for it in self.facts() if it.id in ids), SETTLE_S_MAX)
+        return sorted(ids)
+
+    async def end_all(self) -> None:
+        """Instances end first, because they need the others."""
+        self.ending = True
+        with suppress(VolumeBusy):
+            await self.stop([each.id for each in self._metadata.known.instances])
+        told = self._told_to_end = set()
+        await self._until(lambda: self.heard() <= told, _SILENT_S)
+
+    def _running(self, ids: Collection[str]) -> list[str]:
+        reports = (self._reports[name].running for name in self.heard())
+        return [id for running in reports for id in ids if id in running and running[id].pid]
+
+    async def _until(self, done: Callable[[], bool], deadline_s: float) -> bool:
+        """Let the machines hear what is wanted, and wait until they have done it."""
+        self.wake()
+        give_up_s = self._clock.monotonic() + deadline_s
+        while not done():
+            if self._clock.monotonic() >= give_up_s:
+                return False
+            await self._clock.sleep(_LOOK_S)
+        return True

@@ -1,0 +1,174 @@
+"""The gRPC edge of proto/machines.proto."""
+
+import asyncio
+import secrets
+import zlib
+from contextlib import suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Final
+
+from clients.machines import MACHINES
+from control_plane.decisions import joining
+from control_plane.decisions.machine_model import JoinToken
+from control_plane.decisions.machine_processes import release
+from control_plane.decisions.model import segments_by_node
+from control_plane.decisions.state import State
+from control_plane.fleet import Fleet
+from control_plane.metadata.metadata import Metadata
+from control_plane.trust import certify
+from proto import machines_pb2 as pb
+from runtime.aws_signature import KEY_FILE
+from runtime.callers import caller
+from runtime.clock import Clock, until_tick
+from runtime.tls import authority_hash
+from runtime.transport import Handlers
+from volume.errors import InvalidRequest, NotTrusted, VolumeError
+
+_WAIT_S: Final = 1.0
+_PROCESS_FIELDS: Final = tuple(pb.Process.DESCRIPTOR.fields_by_name)
+_ALONE: Final = (
+    "no machine can join this cluster: `sixfold down`, then `sixfold up --listen ADDRESS` in its folder"
+)
+
+
+class MachineEdge:
+    def __init__(self, metadata: Metadata, fleet: Fleet | None, folder: Path | None, clock: Clock) -> None:
+        """`folder`: that of this control plane's machine. Without it and a fleet, every request is refused."""
+        self._metadata = metadata
+        self._parts = (fleet, folder) if fleet and folder else None
+        self._clock = clock
+
+    def beside(self, others: Handlers) -> Handlers:
+        return Handlers({**others.unary, **MACHINES.answered_by(self).unary}, others.stream)
+
+    def _fleet_and_folder(self) -> tuple[Fleet, Path]:
+        if self._parts is None:
+            raise InvalidRequest(_ALONE)
+        return self._parts
+
+    async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
+        self._fleet_and_folder()
+        secret, now_s = secrets.token_hex(16), self._clock.now()
+        state = await self._metadata.change(lambda state: joining.add_token(state, secret, now_s))
+        token = f"{secret}.{authority_hash(_authority(state))}"
+        return pb.MakeJoinTokenReply(token=token, expires_s=now_s + joining.TOKEN_S)
+
+    async def join(self, request: pb.JoinRequest) -> pb.JoinReply:
+        _, folder = self._fleet_and_folder()
+        reply = pb.JoinReply()
+
+        def admit(state: State) -> State:
+            """Whatever can fail comes before the change is stored."""
+            state = joining.join(state, self._token(state, request), request.name, request.az, request.host)
+            machine, asked = state.machines[-1], request.certificate_request.decode(errors="replace")
+            reply.name = machine.name
+            reply.certificate = certify(
+                state, asked, machine.name, [machine.host], self._clock.now()
+            ).encode()
+            reply.password, reply.api_key_file = _secrets_in(folder)
+            return state
+
+        state = await self._metadata.change(admit)
+        reply.authority = _authority(state).encode()
+        reply.settings.CopyFrom(_settings(state))
+        reply.control_planes.extend(state.control_planes())
+        return reply
+
+    def _token(self, state: State, request: pb.JoinRequest) -> JoinToken:
+        if token := joining.token_of(state, request.secret, self._clock.now()):
+            return token
+        raise NotTrusted("the token is wrong, used, or older than an hour; `sixfold invite` makes a new one")
+
+    async def report(self, request: pb.ReportRequest) -> pb.ReportReply:
+        (fleet, _), name = self._fleet_and_folder(), request.machine
+        if not name or caller().name != name:
+            raise NotTrusted(
+                f"only the machine {name[:80]!r} may report for itself, with its own certificate"
+            )
+        machine = (await self._metadata.state()).machine(name)
+        if not machine.removed:
+            fleet.note(request)
+        if request.fresh or not machine.arrived:
+            async with fleet.placing:
+                await self._metadata.change(lambda state: release(joining.arrive(state, name), name))
+            fleet.wake()
+        reply = _orders(await self._metadata.state(), fleet, name)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(until_tick(_WAIT_S)):
+                while reply.version == request.known_version:
+                    await fleet.until_woken()
+                    reply = _orders(self._metadata.known, fleet, name)
+        return reply
+
+    async def leave(self, request: pb.LeaveRequest) -> pb.LeaveReply:
+        (fleet, _), name = self._fleet_and_folder(), request.machine
+        machine = (await self._metadata.state()).machine(name)
+        lost = request.lost and machine.arrived and not machine.removed
+        if lost and name not in fleet.gone():
+            raise InvalidRequest(
+                f"{name} has answered in the last seconds, so it is not lost. Without --lost it is drained first"
+            )
+        if machine.stays and not lost and name in fleet.gone():
+            raise InvalidRequest(
+                f"{name} does not answer. Start it first; if it is lost for good, add --lost"
+            )
+        async with fleet.placing:
+            state = await self._metadata.change(
+                lambda state: joining.leave(state, name, stand_ins=request.stand_ins, lost=lost)
+            )
+        fleet.wake()
+        held = segments_by_node(state.volumes())
+        return pb.LeaveReply(
+            removed=state.machine(name).removed,
+            segments=sum(held[each.id] for each in state.nodes if each.machine == name),
+            instances=sum(each.machine == name for each in state.instances),
+        )
+
+    async def change_settings(self, request: pb.ChangeSettingsRequest) -> None:
+        (fleet, _), told = self._fleet_and_folder(), request.settings
+        cache_mib = told.local_cache_mib if told.HasField("local_cache_mib") else None
+
+        def rule(state: State) -> State:
+            shared = replace(
+                state.shared, engine_settings=tuple(told.engine_settings), local_cache_mib=cache_mib
+            )
+            return replace(state, shared=shared)
+
+        await self._metadata.change(rule)
+        fleet.wake()
+
+
+def _orders(state: State, fleet: Fleet, name: str) -> pb.ReportReply:
+    """The version is a checksum, so it means the same to every control plane."""
+    reply = pb.ReportReply(
+        settings=_settings(state),
+        control_planes=state.control_planes(),
+        end=fleet.must_end(name),
+        removed=state.machine(name).removed,
+        removed_machines=[each.name for each in state.machines if each.removed],
+        accepts_plain=state.trust is not None and state.trust.accepts_plain,
+    )
+    for each in fleet.wanted_on(name):
+        reply.process.add(**{field: getattr(each, field) for field in _PROCESS_FIELDS})
+    reply.version = 1 + zlib.crc32(reply.SerializeToString(deterministic=True))
+    return reply
+
+
+def _settings(state: State) -> pb.Settings:
+    return pb.Settings(**asdict(state.shared))
+
+
+def _authority(state: State) -> str:
+    assert state.trust is not None  # a machine's control plane does not start without it
+    return state.trust.authority
+
+
+def _secrets_in(folder: Path) -> tuple[str, bytes]:
+    """The engines' password and the API's key pair. Every machine has them."""
+    try:
+        return (folder / "password").read_text().strip(), (folder / "api" / KEY_FILE).read_bytes()
+    except OSError as error:
+        raise VolumeError(
+            f"read {error.filename} on the control plane's machine: {error.strerror}"
+        ) from error

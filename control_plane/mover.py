@@ -1,0 +1,127 @@
+"""Carries out what follows when machines join and leave (decisions/growth.py). The next control plane can go on at any step."""
+
+import asyncio
+from typing import Final
+
+from control_plane.clusters import Clusters
+from control_plane.decisions.growth import instances_to_move, move_instance, tidy
+from control_plane.decisions.machine_places import machine_for
+from control_plane.decisions.machine_processes import hold
+from control_plane.decisions.model import Instance
+from control_plane.decisions.state import State
+from control_plane.fleet import Fleet
+from control_plane.metadata.metadata import Metadata
+from launcher.plan import Wanted
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from volume.errors import VolumeBusy, VolumeError
+
+events = get_logger("control.machines")
+
+_LOOK_S: Final = 1.0
+_START_S: Final = 30.0
+"""How long the next move in a cluster waits for the instance that has moved before."""
+
+
+class Mover:
+    def __init__(self, metadata: Metadata, fleet: Fleet, clusters: Clusters, clock: Clock) -> None:
+        self._metadata = metadata
+        self._fleet = fleet
+        self._clusters = clusters
+        self._clock = clock
+        self._started_s = clock.monotonic()
+        self._last: dict[str, tuple[str, float]] = {}
+        """By cluster: the instance that has moved last, and when."""
+        self._complaints: dict[str, str] = {}
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_tidy())
+            tasks.create_task(self._keep_moving())
+
+    async def _keep_tidy(self) -> None:
+        tidied: tuple[State, set[str]] | None = None
+        while True:
+            try:
+                before, gone = await self._metadata.state(), self._fleet.gone()
+                if tidied is None or tidied[0] is not before or tidied[1] != gone:
+                    tidied = await self._tidy(before, gone), gone
+            except VolumeError as error:
+                self._complain("", error)
+            await self._clock.sleep(until_tick(_LOOK_S))
+
+    async def _tidy(self, before: State, gone: set[str]) -> State:
+        async with self._fleet.placing:
+            after = await self._metadata.change(lambda state: tidy(state, gone))
+        if after.endpoints != before.endpoints:
+            self._clusters.directory.note_change()
+        self._fleet.wake()
+        return after
+
+    async def _keep_moving(self) -> None:
+        while True:
+            for each in instances_to_move(self._metadata.known):
+                try:
+                    async with self._clusters.turn(each.cluster):
+                        await self._step(each)
+                except VolumeError as error:
+                    self._complain(each.id, error)
+            await self._clock.sleep(until_tick(_LOOK_S))
+
+    async def _step(self, instance: Instance) -> None:
+        state = await self._metadata.state()
+        if self._fleet.ending or instance not in instances_to_move(state):
+            return
+        machine_for(state, instance, self._fleet.heard())  # raises if it could start nowhere
+        if not state.machine(instance.machine).removed:
+            if not await self._is_dispensable(state, instance):
+                return
+            await self._end(instance)
+        async with self._fleet.placing:
+            state = await self._metadata.change(
+                lambda now: move_instance(now, instance.id, self._fleet.heard())
+            )
+        self._last[instance.cluster] = instance.id, self._clock.monotonic()
+        self._fleet.wake()
+        self._clusters.wake()
+        events.info("instance.moved", id=instance.id, to=state.instance(instance.id).machine)
+
+    async def _is_dispensable(self, state: State, instance: Instance) -> bool:
+        """May the instance end now? A writer first hands over, if another instance answers clients."""
+        cluster = instance.cluster
+        if not (state.profile(cluster).runs and state.has_volume(cluster) and state.appointments(cluster)):
+            return True
+        appointed = state.appointments(cluster)[0]
+        serving = {it.id for it in self._clusters.directory.targets() if it.cluster == cluster and it.serves}
+        last, moved_s = self._last.get(cluster, ("", self._started_s))
+        is_calm = appointed.writer in serving and appointed.served_at_s is not None
+        if self._clock.monotonic() - moved_s < _START_S and not (is_calm and last in {"", *serving}):
+            return False
+        if appointed.writer != instance.id:
+            return (
+                appointed.served_at_s is not None or not serving
+            )  # else it may be the writer that is ending
+        moving = {each.id for each in instances_to_move(state)}
+        others = [each for each in state.instances_of(cluster) if each.id in serving - {instance.id}]
+        if not (staying := [each for each in others if each.id not in moving]):
+            return not others  # readers move first
+        successor = min(staying, key=lambda each: each.tier)
+        await self._clusters.failover_of(instance.cluster).hand_over(successor.id, "its machine changes")
+        return False
+
+    async def _end(self, instance: Instance) -> None:
+        """Two processes of one name must never run at once."""
+        self._check_heard(instance.machine)
+        await self._metadata.change(lambda state: hold(state, [instance.id], Wanted.STOPPED))
+        await self._fleet.stop([instance.id])
+        self._check_heard(instance.machine)
+
+    def _check_heard(self, machine: str) -> None:
+        if machine not in self._fleet.heard():
+            raise VolumeBusy(f"the machine {machine} does not answer")
+
+    def _complain(self, instance: str, error: VolumeError) -> None:
+        if self._complaints.get(instance) != str(error):
+            self._complaints[instance] = str(error)
+            events.warning("move.put_off", instance=instance, reason=str(error))

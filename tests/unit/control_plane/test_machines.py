@@ -1,0 +1,233 @@
+"""The pure rules by which a cluster on loopback gets machines, grows onto them, and lets them go."""
+
+from dataclasses import replace
+
+import pytest
+
+from control_plane.config import instance_of
+from control_plane.decisions import joining, rules
+from control_plane.decisions.custom_endpoints import put_custom
+from control_plane.decisions.growth import instances_to_move, move_instance, tidy
+from control_plane.decisions.machine_model import Machine, SharedSettings
+from control_plane.decisions.machine_places import endpoints_for, port_of, with_node
+from control_plane.decisions.machine_processes import hold, processes_of, release, targets_of
+from control_plane.decisions.machine_status import add_machines
+from control_plane.decisions.membership import Begin, Patience, RepairFacts, plan_membership
+from control_plane.decisions.model import Node, NodeReport, SegmentReport, segments_by_node
+from control_plane.decisions.placement import place
+from control_plane.decisions.state import State
+from control_plane.decisions.status import Seen
+from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.own_machine import endpoints_at
+from launcher.local_instances import next_instance
+from launcher.plan import Wanted
+from proto.status_pb2 import ClusterStatus
+from sixfold.layout import cluster_spec, with_readers
+from volume.endpoint import Endpoint
+from volume.errors import InvalidRequest
+from volume.ids import SegmentId
+from volume.segment_state import SegmentState
+
+
+def on_loopback(readers):
+    """With a clone and two custom endpoints."""
+    spec = with_readers(cluster_spec(), readers)
+    spec = spec.with_process(next_instance(spec, "az3", cluster="copy"))
+    nodes = [Node(each.id, each.az, each.address) for each in spec.of_role("storage")]
+    state = rules.put_nodes(State(), nodes, [instance_of(each) for each in spec.instances])
+    for name in ("main", "copy"):
+        state = rules.put_endpoints(state, endpoints_at(spec.endpoint_of(name), name))
+        state = put_custom(rules.create_volume(state, name, 1 << 20), Endpoint("own", "", cluster=name))
+    return with_groups(state, 4)
+
+
+def with_groups(state, count):
+    for _ in range(count):
+        members = place(state.nodes, segments_by_node(state.volumes()), {each.id for each in state.nodes})
+        made = [replace(each, created=True) for each in members]
+        state = rules.add_group(state, "main", len(state.volume("main").groups), made)
+    return state
+
+
+def first(readers=0):
+    machine = Machine("m1", "az1", "10.0.0.1", 5440, runs_control=True)
+    return joining.found(on_loopback(readers), machine, SharedSettings(base_port=5440))
+
+
+def ask(state, az, host, name="", secret="secret"):
+    return joining.join(state, joining.token_of(state, secret, 1), name, az, host)
+
+
+def joined(state, *zones):
+    for az in zones:
+        state = ask(joining.add_token(state, "secret", 0), az, f"10.0.0.{len(state.machines) + 1}")
+        state = joining.arrive(state, state.machines[-1].name)
+    return state
+
+
+def reports_of(state):
+    return {
+        (volume.id, group.id, member.node): SegmentReport(
+            *(volume.id, SegmentId(group.id, member.slot), 1, 1, 1, 1, group.membership_epoch),
+            *(SegmentState.OK, 0, 0, 0, 0),
+        )
+        for volume in state.volumes()
+        for group in volume.groups
+        for member in group.members
+    }
+
+
+def settled(state):
+    """Every move that the planner begins succeeds at once."""
+    for _ in range(50):
+        facts = RepairFacts(0, state.nodes, {}, reports_of(state))
+        moves = [it for it in plan_membership(state.volumes(), facts, Patience()) if isinstance(it, Begin)]
+        for it in moves:
+            group, epoch = it.group.id, it.group.membership_epoch
+            state = rules.begin_change(state, "main", group, epoch, it.slot, it.target, it.reason)
+            state = rules.mark_created(state, "main", group, it.slot, it.target)
+            state = rules.end_change(state, "main", group, epoch + 1, it.slot, keep_new=True)
+        for each in instances_to_move(state):
+            state = move_instance(state, each.id, [it.name for it in state.machines])
+        state = tidy(state)
+        if not moves:
+            return state
+    raise AssertionError("the moves never end")
+
+
+def shown(state, silent=()):
+    reports = {
+        node.id: Seen(
+            NodeReport(tuple(it for key, it in reports_of(state).items() if key[2] == node.id), 0), 0
+        )
+        for node in state.nodes
+        if node.machine not in silent
+    }
+    status = ClusterStatus()
+    add_machines(status, state, {each.name for each in state.machines} - set(silent), reports)
+    return {each.name: each for each in status.machines}
+
+
+def assert_no_port_twice(state):
+    for machine in state.present_machines():
+        processes = [each for each in processes_of(state, machine.name) if each.role != "endpoints"]
+        addresses = [it for each in processes for it in (each.address, each.metrics, each.sql) if it]
+        assert all(each.startswith(f"{machine.host}:") for each in addresses)
+        ports = [port_of(each) for each in (*addresses, *(it.address for it in state.endpoints))]
+        assert len(ports) == len(set(ports))
+
+
+def test_the_first_machine_takes_over_everything_of_a_cluster_on_loopback():
+    before, state = on_loopback(15), first(15)
+    assert_no_port_twice(state)
+    assert [each.id for each in state.instances] == [each.id for each in before.instances]
+    at = {(each.cluster, each.name): each.address for each in state.endpoints}
+    assert (at["main", "~writer"], at["main", "reader"], len(at)) == ("10.0.0.1:5440", "10.0.0.1:5441", 6)
+    assert state.volume("main").groups[0].membership_epoch > before.volume("main").groups[0].membership_epoch
+    assert decode(encode_changes(State(), state)) == state
+    assert tidy(state) == state
+
+
+def test_stand_ins_go_when_their_zones_get_machines():
+    state = joined(first(readers=1), "az2", "az3")
+    assert (shown(state)["m1"].segments_to_move, shown(state)["m1"].instances_to_move) == (16, 1)
+    state = settled(state)
+    assert_no_port_twice(state)
+    assert sorted(each.machine for each in state.nodes) == ["m1", "m1", "m2", "m2", "m3", "m3"]
+    where = {each.id: each.machine for each in state.instances}
+    assert where == {"db1": "m1", "db2": "m2", "db3": "m3", "copy-db1": "m1"}
+    assert not any(each.segments_to_move or each.stands_in_for for each in shown(state).values())
+
+
+def test_status_says_what_the_loss_of_a_machine_would_cost():
+    def costs(state, silent=()):
+        return [each.loss_costs for each in shown(state, silent).values()]
+
+    two = settled(joined(first(), "az2"))
+    three = settled(joined(two, "az3"))
+    assert costs(two) == ["data", "nothing"]
+    assert costs(three) == ["control", "nothing", "nothing"]
+    assert costs(three, silent=["m3"]) == ["data", "data", "nothing"]
+
+
+def test_a_zone_with_two_machines_has_a_copy_on_each():
+    state = joined(settled(joined(first(), "az2", "az3")), "az1", "az2", "az3")
+    assert shown(state)["m2"].segments_to_move == 4
+    for each in (settled(state), with_groups(settled(state), 30)):
+        machine_of = {node.id: node.machine for node in each.nodes}
+        for group in each.volume("main").groups:
+            assert len({machine_of[member.node] for member in group.members}) == 6
+
+
+def test_a_token_admits_one_machine_for_an_hour():
+    state = joining.add_token(first(), "secret", 0)
+    assert "secret" not in repr(state.join_tokens)
+    assert not joining.token_of(state, "wrong", 1) and not joining.token_of(state, "secret", 3600)
+    state = ask(state, "az2", "10.0.0.2")
+    assert ask(state, "az2", "10.0.0.2") == state  # a join that broke off
+    with pytest.raises(InvalidRequest, match="another machine has used"):
+        ask(state, "az3", "10.0.0.3")
+    assert len(state.nodes) == 6
+    assert not joining.token_of(joining.arrive(state, "m2"), "secret", 1)
+
+
+@pytest.mark.parametrize(
+    ("az", "host", "name", "why"),
+    [
+        ("az4", "10.0.0.2", "", "no zone"),
+        ("az2", "here", "", "no IP address"),
+        ("az2", "0.0.0.0", "", "cannot reach"),
+        ("az2", "10.0.0.1", "", "is the machine m1 already"),
+        ("az2", "10.0.0.2", "m1", "in use"),
+        ("az2", "10.0.0.2", "db1", "in use"),
+        ("az2", "10.0.0.2", "a@b", "no name"),
+    ],
+)
+def test_a_join_is_refused_with_its_reason(az, host, name, why):
+    with pytest.raises(InvalidRequest, match=why):
+        ask(joining.add_token(first(), "secret", 0), az, host, name)
+
+
+def test_a_machine_leaves_only_if_its_copies_have_a_place():
+    state = settled(joined(first(), "az2", "az3"))
+    for name, why in (("m1", "only control plane"), ("m3", "last machine of az3"), ("m9", "no machine")):
+        with pytest.raises(InvalidRequest, match=why):
+            joining.leave(state, name)
+    for leaving in (joining.leave(state, "m3", stand_ins=True), joining.leave(joined(state, "az3"), "m3")):
+        assert not leaving.machine("m3").removed
+        left = settled(leaving)
+        assert left.machine("m3").removed and not processes_of(left, "m3")
+        assert len(left.nodes) == 6 and "m3" not in shown(left)
+        assert_no_port_twice(left)
+        assert joined(left, "az3").machines[-1].name != "m3"
+
+
+def test_stand_ins_stay_if_the_new_machine_leaves_before_they_are_drained():
+    state = settled(joining.leave(joined(first(), "az2"), "m2", stand_ins=True))
+    assert state.nodes == first().nodes
+
+
+def test_a_lost_machine_is_removed_at_once_and_shown_until_its_copies_are_replaced():
+    state = joining.leave(settled(joined(first(), "az2", "az3")), "m3", stand_ins=True, lost=True)
+    assert state.machine("m3").removed and shown(state)["m3"].state == "lost"
+    assert "m3" not in shown(settled(state))
+
+
+def test_faults_reach_processes_zones_and_machines_but_no_control_plane():
+    state = settled(joined(first(), "az2"))
+    assert targets_of(state, "api") == {"api@m1": "m1", "api@m2": "m2"}
+    assert set(targets_of(state, "az2")) == {"s7", "s8", "db2"}
+    assert "control@m1" not in targets_of(state, "m1")
+    killed = tidy(hold(state, targets_of(state, "m2"), Wanted.KILLED))
+    assert {each.wanted for each in processes_of(killed, "m2")} == {Wanted.KILLED}
+    assert release(killed, "m1") == killed and release(killed, "m2") == state
+
+
+def test_ports_of_endpoints_are_free_on_every_machine():
+    state = joined(first(), "az2")
+    for _ in range(6):
+        state = with_node(state, "az2")
+    state = rules.put_endpoints(state, endpoints_for(state, "new", 0))
+    assert_no_port_twice(state)
+    with pytest.raises(InvalidRequest, match="port 5440 is taken"):
+        endpoints_for(state, "other", 5440)
