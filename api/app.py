@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from functools import partial
+from dataclasses import replace
 from typing import Final
 
 from starlette.applications import Starlette
@@ -13,40 +13,44 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from api import cloudwatch, secrets
-from api.console.routes import BrowserConsole
+from api.console.routes import BrowserConsole, host_of
 from api.data.service import DataApi
 from api.errors import ApiError, from_plane
-from api.plane import Plane
+from api.plane import Plane, Visitor
 from api.query import error_xml
 from api.rds import dispatch
 from runtime import events
 from runtime.aws_signature import BadSignature, KeyPair, Signed, check_request
 from volume.errors import VolumeError
+from volume.rights import KEY_HOLDER, Who, key_id_in
 
 log = events.get_logger("api")
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 BODY_S_MAX: Final = 30.0
 
-SignedService = Callable[[Request, bytes, Signed], Awaitable[Response]]
-"""Gets a request whose signature is valid. It may raise ApiError and VolumeError."""
+SignedService = Callable[[Plane, Request, bytes, Signed], Awaitable[Response]]
+"""Gets a request whose signature is valid, and calls `Plane.admit` for it. It may raise ApiError and VolumeError."""
 
 
 def make_app(plane: Plane, keys: KeyPair) -> Starlette:
     console = BrowserConsole(plane, read_body)
     services: dict[str, SignedService] = {
         "console": console.new_code,
-        "monitoring": partial(cloudwatch.answer, plane),
-        "rds": partial(dispatch.answer, plane),
-        "rds-data": DataApi(plane).answer,
-        "secretsmanager": partial(secrets.answer, plane),
+        "monitoring": cloudwatch.answer,
+        "rds": dispatch.answer,
+        "rds-data": DataApi().answer,
+        "secretsmanager": secrets.answer,
     }
-    return Starlette(routes=console.routes(), middleware=[Middleware(_SignedRequests, keys, services)])
+    return Starlette(routes=console.routes(), middleware=[Middleware(_SignedRequests, plane, keys, services)])
 
 
 class _SignedRequests:
-    def __init__(self, others: ASGIApp, keys: KeyPair, services: dict[str, SignedService]) -> None:
+    def __init__(
+        self, others: ASGIApp, plane: Plane, keys: KeyPair, services: dict[str, SignedService]
+    ) -> None:
         self._others = others
+        self._plane = plane
         self._keys = keys
         self._services = services
 
@@ -59,11 +63,12 @@ class _SignedRequests:
     async def _answer(self, request: Request) -> Response:
         try:
             body = await read_body(request)
-            signed = self._check(request, body)
+            who, signed = await self._check(request, body)
             if signed.service not in self._services:
                 known = ", ".join(self._services)
                 raise ApiError("InvalidAction", f"Sixfold does not offer {signed.service}, only {known}")
-            return await self._services[signed.service](request, body, signed)
+            plane = replace(self._plane, visitor=Visitor(who, host_of(request), "api"))
+            return await self._services[signed.service](plane, request, body, signed)
         except ApiError as error:
             return error_response(request, error)
         except VolumeError as error:
@@ -72,15 +77,21 @@ class _SignedRequests:
             log.exception("request.failed")
             return error_response(request, ApiError("InternalFailure", "a bug: see api/log/api.log", 500))
 
-    def _check(self, request: Request, body: bytes) -> Signed:
-        if "authorization" not in request.headers:
-            raise ApiError("MissingAuthenticationToken", "sign the request with the cluster's key pair", 403)
+    async def _check(self, request: Request, body: bytes) -> tuple[Who, Signed]:
+        key_id = key_id_in(request.headers.get("authorization", ""))
         path, query = (request.scope[name].decode("latin-1") for name in ("raw_path", "query_string"))
         try:
-            return check_request(
-                self._keys, request.method, path, query, request.headers.items(), body, time.time()
-            )
+            if "authorization" not in request.headers:
+                raise BadSignature(
+                    "MissingAuthenticationToken", "sign the request with the cluster's key pair"
+                )
+            who, keys = await self._plane.people.key_of(key_id) if key_id else (KEY_HOLDER, self._keys)
+            headers = request.headers.items()
+            return who, check_request(keys, request.method, path, query, headers, body, time.time())
         except BadSignature as error:
+            await self._plane.people.note(
+                Who("", key_id=key_id), host_of(request), "api", "a request", str(error)
+            )
             raise ApiError(error.code, str(error), 403) from None
 
 

@@ -28,6 +28,7 @@ from api.query import QueryCodec
 from api.records import Fields
 from proto.meter_pb2 import GetSeriesReply, GetSeriesRequest
 from runtime.aws_signature import Signed
+from volume.rights import Act
 
 _CODEC: Final = QueryCodec("cloudwatch")
 _QUERIES_MAX: Final = 500
@@ -46,6 +47,7 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
         )
     if target := request.headers.get("x-amz-target"):
         action = _offered(target.rpartition(".")[2])
+        plane = await plane.admit(Act.LOOK, f"cloudwatch:{action}")
         try:
             given = await asyncio.to_thread(read_json, "cloudwatch", action, body)
         except BadBody as error:
@@ -53,7 +55,8 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
         content = await asyncio.to_thread(json.dumps, await _ACTIONS[action](plane, given))
         return Response(content, media_type="application/x-amz-json-1.0")
     action, given = _CODEC.read(body)
-    result = await _ACTIONS[_offered(action)](plane, given)
+    plane = await plane.admit(Act.LOOK, f"cloudwatch:{_offered(action)}")
+    result = await _ACTIONS[action](plane, given)
     return Response(await asyncio.to_thread(_CODEC.write, action, result), media_type="text/xml")
 
 

@@ -4,6 +4,7 @@ from volume.errors import (
     DeadlineExceeded,
     InvalidRequest,
     LsnCollected,
+    NotAllowed,
     PeerUnavailable,
     QuorumLost,
     VolumeBusy,
@@ -30,6 +31,8 @@ def from_plane(error: VolumeError) -> ApiError:
     match error:
         case InvalidRequest():
             return invalid(str(error))
+        case NotAllowed():
+            return ApiError("AccessDenied", str(error), 403)
         case LsnCollected():
             return ApiError("InvalidRestoreFault", f"that time is before the kept history: {error}")
         case PeerUnavailable() | DeadlineExceeded():

@@ -16,6 +16,7 @@ from api.json_protocol import BadBody, read_json
 from api.plane import Plane
 from api.records import Fields, Kept, get_records, put_records
 from runtime.aws_signature import Signed
+from volume.rights import Act
 
 _PREFIX: Final = arn("secret", "", "secretsmanager")
 """A record's key is this and the name. The secret's ARN has a random suffix besides."""
@@ -158,6 +159,7 @@ async def answer(plane: Plane, request: Request, body: bytes, _: Signed) -> Resp
         raise ApiError(
             "InvalidAction", f"Sixfold's Secrets Manager does not offer {action[:64]}, only {known}."
         )
+    plane = await plane.admit(Act.USE, f"secretsmanager:{action}")
     try:
         given = await asyncio.to_thread(read_json, "secretsmanager", action, body)
     except BadBody as error:

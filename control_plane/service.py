@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 
 from archive.contents import Facts
 from control_plane.agents import Agents
+from control_plane.audit import Audit
 from control_plane.backup.backups import Backups
 from control_plane.backup.edge import BackupEdge
 from control_plane.cluster_edge import ClusterEdge
@@ -24,6 +25,8 @@ from control_plane.endpoint_edge import EndpointEdge
 from control_plane.fleet import Fleet
 from control_plane.forks import Forks
 from control_plane.gauges import Gauges
+from control_plane.guard import Guard
+from control_plane.guard_callers import local_owners
 from control_plane.joined_machines import JoinedMachines
 from control_plane.machine_edge import MachineEdge
 from control_plane.machines import Machines
@@ -120,13 +123,14 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     # Keys that may only read must not replace those of a backup to the same place.
     restore_keys = Keyring(config.dir / "restore")
     restores = Restores(metadata, agents, observer, restore_keys, clock, dice, clusters.adopt_restored)
+    handlers = RestoreEdge(restores).beside(
+        meter_edge.beside(cluster_edge.beside(machine_edge.beside(control.handlers()), EndpointEdge(upkeep)))
+    )
+    audit = Audit(metadata, clock, registry)
+    owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
+    guard = Guard(metadata, audit, owners, clock)
     server = await transport.serve(
-        config.listen,
-        RestoreEdge(restores).beside(
-            meter_edge.beside(
-                cluster_edge.beside(machine_edge.beside(control.handlers()), EndpointEdge(upkeep))
-            )
-        ),
+        config.listen, guard.before(handlers), admits_strangers=True, on_refusal=guard.turn_away
     )
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
@@ -140,6 +144,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         backups.run(),
         meter.run(),
         *([Mover(metadata, fleet, clusters, clock).run()] if fleet else []),
+        audit.run(),
     )
     try:
         return await _until_stopped(supervising, stop)
@@ -150,6 +155,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         await volumes.close()
         await observer.close()
         await server.stop()
+        await audit.store()
         metrics.close()
         await transport.close()
         await metadata.close()

@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, Final
 
+from clients.rights import People
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import Activity, Engine, EngineError, Kind, Place
 from db_instance.engines.lease_file import LeaseFile
@@ -118,6 +119,7 @@ class Life(ABC):
             device=served.mount.device,
             abort_mount=served.mount.abort,
             key_file=config.key_file,
+            people=People(around.transport, config.control),
         )
 
     async def until_engine_ended(self) -> None:

@@ -43,6 +43,7 @@ COMMANDS: Final = {
         "scrub": ["scrub"],
         "loss": ["accept-loss"],
     },
+    "Rights": {"tokens": ["token"], "audit": ["audit"]},
     "Faults on purpose": {"faults": ["kill", "pause", "resume", "start"]},
 }
 """The commands, by heading of `sixfold --help` and by file in this package. A command's function has its name."""

@@ -9,6 +9,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Annotated, Final
@@ -16,12 +17,15 @@ from typing import Annotated, Final
 import typer
 
 from launcher.local_cluster import ClusterFolder
+from runtime.addresses import host_and_port
 from runtime.aws_signature import KEY_FILE, REGION, KeyPair, read_key_pair
 from runtime.objects import write_privately
-from sixfold.api_access import url_of
+from sixfold.api_access import parse_api, url_of
+from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
-from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.options import DEFAULT_DIR, Control, Dir
+from volume.rights import KEY_PREFIX, aws_secret_of, key_id_of
 
 ANSWER_S_MAX: Final = 30.0
 """The api process loads its libraries when its first client comes."""
@@ -32,23 +36,51 @@ def console(
     only_print: Annotated[
         bool, typer.Option("--print", help="Print only the link; open no browser.")
     ] = False,
+    control: Control = None,
+    api: Annotated[
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="The api process, if it is reached at another address."),
+    ] = None,
 ) -> None:
-    """Open the console in a browser, with a link that works once."""
-    folder = ClusterFolder(dir)
-    processes = folder.load().of_role("api")
-    if not processes:
-        raise CommandFailed("this cluster has no console yet: `sixfold down` and `sixfold up` add it")
-    own = folder.data_dir(processes[0].id)
+    """Open the console in a browser, with a link that works once.
+
+    With --control it has the right of the token in SIXFOLD_TOKEN.
+    """
+    folder, token = ClusterFolder(dir), os.environ.get("SIXFOLD_TOKEN", "").strip() if control else ""
+    if control and not token:
+        raise CommandFailed(
+            "without the cluster's folder, the console needs SIXFOLD_TOKEN: see `sixfold token`"
+        )
+    url, own = url_of(parse_api(api) if api else _api_address(folder, control)), folder.data_dir("api")
     try:
-        link, valid_s = _new_link(url_of(processes[0].address), read_key_pair(own / KEY_FILE))
+        keys = KeyPair(key_id_of(token), aws_secret_of(token)) if token else read_key_pair(own / KEY_FILE)
+        link, valid_s = _new_link(url, keys)
+    except PermissionError as error:
+        raise CommandFailed(
+            "the cluster is another user's: use --control, with a token in SIXFOLD_TOKEN"
+        ) from error
     except (ConnectionError, TimeoutError, HTTPException, FileNotFoundError) as error:
         raise CommandFailed(f"the console does not answer: `{command('up', dir=dir)}` starts it") from error
     except ValueError as error:
         raise CommandFailed(str(error)) from error
     if not only_print:
-        lead = "If no browser opens, use" if _open_browser(own / "console.html", link) else "Open"
+        lead = "If no browser opens, use" if _open_browser(None if token else own, link) else "Open"
         typer.echo(f"{lead} this link. It works once, within {valid_s // 60} minutes:")
     typer.echo(link)
+
+
+def _api_address(folder: ClusterFolder, control: str | None) -> str:
+    if control:
+        with ControlClient(control) as client:
+            found = [each.address for each in client.status().processes if each.role == "api"]
+        if not found:
+            raise CommandFailed("the control plane knows no api process: name it with --api HOST:PORT")
+        host, port = host_and_port(found[0])
+        return f"{control.split(',')[0].rpartition(':')[0]}:{port}" if host in ("0.0.0.0", "::") else found[0]
+    processes = folder.load().of_role("api")
+    if not processes:
+        raise CommandFailed("this cluster has no console yet: `sixfold down` and `sixfold up` add it")
+    return processes[0].address
 
 
 def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
@@ -65,6 +97,8 @@ def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
         connection.request("POST", "/", headers=dict(request.headers))
         host, port = connection.sock.getpeername()[:2]
         response = connection.getresponse()
+        if response.status != 200 and keys.id.startswith(KEY_PREFIX):
+            raise CommandFailed(json.load(response).get("message", f"{url} does not take the token"))
         if response.status != 200:
             raise CommandFailed(
                 f"{url} does not take this folder's key pair (HTTP {response.status}):"
@@ -77,10 +111,11 @@ def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
     return f"http://{host}:{port}/#code={answer['code']}", answer["valid_s"]
 
 
-def _open_browser(file: Path, link: str) -> bool:
+def _open_browser(folder: Path | None, link: str) -> bool:
     """False if there is no desktop. A browser for the terminal could not show the console."""
     if not any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):
         return False
+    file = (folder or Path(tempfile.mkdtemp(prefix="sixfold-"))) / "console.html"
     write_privately(file, f'<meta http-equiv="refresh" content="0;url={html.escape(link)}">'.encode())
     # In a process of its own, since Python's webbrowser waits for some browsers to end.
     words = [sys.executable, "-P", "-m", "webbrowser", "-t", file.as_uri()]

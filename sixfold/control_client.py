@@ -1,6 +1,7 @@
 """A synchronous client of the control plane. While the control plane is down, it can ask instances for their status."""
 
 import asyncio
+import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
@@ -15,7 +16,7 @@ from clients.instance import INSTANCE
 from clients.meter import METER
 from clients.regions import REGIONS, standing_from
 from clients.restores import RESTORES
-from clients.service import Reply
+from clients.service import Reply, Service
 from control_plane.decisions.model import Appointment, Instance, InstanceReport
 from launcher.plan import Wanted
 from proto import control_pb2 as pb
@@ -243,6 +244,9 @@ class ControlClient:
         reply, address = regions_pb2.Standing, self._address
         return standing_from(self._run(lambda it: REGIONS.ask(it, address, request, reply, 2 * SLOW_S_MAX)))
 
+    def ask(self, service: Service, request: Message, reply: type[Reply]) -> Reply:
+        return self._run(lambda it: service.ask(it, self._address, request, reply, CHANGE_S_MAX))
+
     def shutdown(self) -> None:
         self._call(pb.ShutdownRequest(), pb.ShutdownReply, SLOW_S_MAX)
 
@@ -269,7 +273,7 @@ class ControlClient:
                 # The event loop has not answered pings since then, so the other end may have closed the connection.
                 await self._transport.close()
                 self._transport = None
-            self._transport = self._transport or SocketTransport()
+            self._transport = self._transport or SocketTransport(token=os.environ.get("SIXFOLD_TOKEN", ""))
             try:
                 return await ask(self._transport)
             finally:

@@ -34,6 +34,7 @@ Rows = Iterator[tuple[object, ...]]
 _METRICS_FILES: Final = {
     "all": "runtime/metrics.py",
     "control plane": "control_plane/gauges.py",
+    "control plane, by `stranger` or `person`": "control_plane/audit.py",
     "control plane, for each backup": "control_plane/backup/edge.py",
     "control plane, for each cluster": "control_plane/meter_edge.py",
     "control plane, for each region": "control_plane/region_report.py",
@@ -44,6 +45,7 @@ _METRICS_FILES: Final = {
 _METRIC_TYPES: Final = {
     "gauge": "gauge",
     "counter": "counter",
+    "Counter": "counter",
     "GaugeMetricFamily": "gauge",
     "CounterMetricFamily": "counter",
     "metric": "histogram",

@@ -70,6 +70,10 @@ class InvalidRequest(VolumeError):
     """The message makes no sense: truncated, oversized, or a field out of range."""
 
 
+class NotAllowed(VolumeError):
+    """The caller is not known, or lacks the right. Nothing was changed."""
+
+
 class QuorumLost(VolumeError):
     """Too few segments of a protection group answer."""
 

@@ -14,6 +14,7 @@ from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime import events
 from volume.limits import TIER_USUAL
+from volume.rights import Act
 
 log = events.get_logger("console")
 
@@ -98,24 +99,24 @@ async def _want(plane: Plane, target: str, wanted: str) -> Answer:
 
 class ConsoleAction(NamedTuple):
     run: Callable[..., Awaitable[Answer]]
-    changes: bool
+    needs: Act
 
 
 ACTIONS: Final = {
-    "state": ConsoleAction(state, changes=False),
-    "history": ConsoleAction(history, changes=False),
-    "find-moment": ConsoleAction(_find_moment, changes=False),
-    "add-reader": ConsoleAction(_add_reader, changes=True),
-    "remove-reader": ConsoleAction(_remove_reader, changes=True),
-    "failover": ConsoleAction(_failover, changes=True),
-    "clone": ConsoleAction(_clone, changes=True),
-    "snapshot": ConsoleAction(_snapshot, changes=True),
-    "backtrack": ConsoleAction(_backtrack, changes=True),
-    "delete": ConsoleAction(_delete, changes=True),
-    "start-cluster": ConsoleAction(_start_cluster, changes=True),
-    "kill": ConsoleAction(_kill, changes=True),
-    "start": ConsoleAction(_start, changes=True),
-    "sql": ConsoleAction(run_sql, changes=True),
+    "state": ConsoleAction(state, Act.LOOK),
+    "history": ConsoleAction(history, Act.LOOK),
+    "find-moment": ConsoleAction(_find_moment, Act.LOOK),
+    "add-reader": ConsoleAction(_add_reader, Act.OPERATE),
+    "remove-reader": ConsoleAction(_remove_reader, Act.OPERATE),
+    "failover": ConsoleAction(_failover, Act.OPERATE),
+    "clone": ConsoleAction(_clone, Act.OPERATE),
+    "snapshot": ConsoleAction(_snapshot, Act.OPERATE),
+    "backtrack": ConsoleAction(_backtrack, Act.OPERATE),
+    "delete": ConsoleAction(_delete, Act.OPERATE),
+    "start-cluster": ConsoleAction(_start_cluster, Act.OPERATE),
+    "kill": ConsoleAction(_kill, Act.OPERATE),
+    "start": ConsoleAction(_start, Act.OPERATE),
+    "sql": ConsoleAction(run_sql, Act.ADMINISTER),  # as a superuser, who can read the machine's keys
 }
 
 
@@ -124,8 +125,9 @@ async def perform(plane: Plane, name: str, fields: Mapping[str, Any]) -> Answer:
     if name not in ACTIONS:
         raise ApiError("NotFound", f"The console has no action {name!a}.", 404)
     action = ACTIONS[name]
+    plane = await plane.admit(action.needs, name)
     _check(name, inspect.signature(action.run), fields)
-    if action.changes:
+    if action.needs is not Act.LOOK:
         about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
         log.info("console.action", action=name, about=about)
     return await action.run(plane, **fields)

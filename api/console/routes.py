@@ -7,6 +7,7 @@ import json
 import re
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,10 +18,11 @@ from starlette.routing import BaseRoute, Route
 from api.console.actions import perform
 from api.console.sessions import CODE_S, SESSION_S, ConsoleSession, ConsoleSessions
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import Plane, Visitor
 from runtime import events
-from runtime.aws_signature import Signed
-from volume.errors import DeadlineExceeded, LsnCollected, PeerUnavailable, VolumeError
+from runtime.aws_signature import BadSignature, Signed
+from volume.errors import DeadlineExceeded, LsnCollected, NotAllowed, PeerUnavailable, VolumeError
+from volume.rights import Who
 
 log = events.get_logger("console")
 
@@ -64,9 +66,9 @@ class BrowserConsole:
             Route("/console/{file:path}", _guarded(self._file)),
         ]
 
-    async def new_code(self, request: Request, body: bytes, signed: Signed) -> Response:
-        """The signed service `console`: the owner of the key pair gets a code."""
-        return JSONResponse({"code": self._sessions.new_code(time.time()), "valid_s": CODE_S})
+    async def new_code(self, plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
+        """The signed service `console`: the owner of a key pair gets a code, with the right of that pair."""
+        return JSONResponse({"code": self._sessions.new_code(time.time(), plane.who), "valid_s": CODE_S})
 
     async def _file(self, request: Request) -> Response:
         found = self._files.get(request.path_params.get("file", "index.html"))
@@ -77,6 +79,9 @@ class BrowserConsole:
     async def _sign_in(self, request: Request) -> Response:
         session = self._sessions.begin(str((await self._fields(request)).get("code")), time.time())
         if session is None:
+            await self._plane.people.note(
+                Who(""), host_of(request), "console", "sign-in", "a wrong or old link"
+            )
             raise ApiError("BadCode", "That link was used before, or is too old. Get a new one:", 401)
         response = JSONResponse({"proof": session.proof})
         response.set_cookie(
@@ -91,10 +96,24 @@ class BrowserConsole:
         return response
 
     async def _do(self, request: Request) -> Response:
-        if not self._sessions.admits(_session_of(request), time.time()):
+        who = self._sessions.admits(_session_of(request), time.time())
+        if who is None or not await self._still_holds(who, request):
             raise ApiError("SignedOut", "This browser is not signed in. On the cluster's machine, run:", 401)
         fields = await self._fields(request)
-        return JSONResponse(await perform(self._plane, request.path_params["action"], fields))
+        plane = replace(self._plane, visitor=Visitor(who, host_of(request), "console"))
+        return JSONResponse(await perform(plane, request.path_params["action"], fields))
+
+    async def _still_holds(self, who: Who, request: Request) -> bool:
+        """A session ends with its token."""
+        try:
+            if who.key_id:
+                await self._plane.people.key_of(who.key_id)
+        except BadSignature as error:
+            self._sessions.end(_session_of(request))
+            gone = Who("", key_id=who.key_id)
+            await self._plane.people.note(gone, host_of(request), "console", "a request", str(error))
+            return False
+        return True
 
     async def _fields(self, request: Request) -> dict[str, Any]:
         body = await self._read_body(request, REQUEST_BYTES_MAX)
@@ -105,6 +124,10 @@ class BrowserConsole:
         if not isinstance(fields, dict):
             raise invalid("The request must be a JSON object.")
         return fields
+
+
+def host_of(request: Request) -> str:
+    return request.client.host if request.client else ""
 
 
 def _guarded(handler: _Handler) -> _Handler:
@@ -129,6 +152,8 @@ def _explained(error: Exception) -> tuple[int, str]:
             return error.status, error.message
         case PeerUnavailable() | DeadlineExceeded():
             return 503, "The control plane does not answer; `sixfold up` starts it."
+        case NotAllowed():
+            return 403, str(error)
         case LsnCollected():
             return 400, "That moment is before the kept history."
         case VolumeError():

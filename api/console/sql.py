@@ -31,6 +31,7 @@ async def run_sql(
         login = Login(chosen.report.login.user, database or chosen.report.login.database)
         # A driver takes long to load, and a cluster needs only one.
         run = await asyncio.to_thread(_driver, status.engine)
+        await plane.note(f"sql cluster={cluster} instance={chosen.id} database={login.database}")
         output, began_s = SqlOutput(), time.monotonic()
         try:
             async with asyncio.timeout(RUN_S_MAX):

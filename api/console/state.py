@@ -16,6 +16,7 @@ from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from volume.ids import MAIN_VOLUME
 from volume.quorum import WRITE_QUORUM
+from volume.rights import Act, Who, may
 
 LOOK_S_MAX: Final = 3.0
 FAILOVERS_MAX: Final = 5
@@ -38,7 +39,12 @@ async def state(plane: Plane, *, cluster: str = "") -> dict[str, Any]:
             plane.ask(pb.GetWritersRequest(cluster=chosen["name"]), pb.GetWritersReply, LOOK_S_MAX),
         )
         found |= {"status": _status(status.status), "failovers": _failovers(writers.writer)}
-    return found | {"now_s": time.time()}
+    return found | {"now_s": time.time(), "you": _you(plane.who)}
+
+
+def _you(who: Who) -> dict[str, Any]:
+    allowed = [each for each in (Act.OPERATE, Act.ADMINISTER) if may(who, each)]
+    return {"name": who.name if who.key_id else "", "may": [each.name.lower() for each in allowed]}
 
 
 def _fields(message: Message, *names: str) -> dict[str, Any]:

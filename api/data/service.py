@@ -17,7 +17,8 @@ from api.json_protocol import BadBody, read_json
 from api.plane import Plane
 from api.records import Fields
 from runtime.aws_signature import Signed
-from volume.errors import VolumeError
+from volume.errors import NotAllowed, VolumeError
+from volume.rights import Act
 
 _STATUS: Final = {
     "DatabaseNotFoundException": 404,
@@ -28,8 +29,7 @@ _STATUS: Final = {
 
 
 class DataApi:
-    def __init__(self, plane: Plane, limits: Limits | None = None) -> None:
-        self._plane = plane
+    def __init__(self, limits: Limits | None = None) -> None:
         self._connections = Connections(limits or Limits())
         self._operations = {
             "/Execute": ("ExecuteStatement", self._execute),
@@ -39,23 +39,26 @@ class DataApi:
             "/RollbackTransaction": ("RollbackTransaction", self._rollback),
         }
 
-    async def answer(self, request: Request, body: bytes, _: Signed) -> Response:
+    async def answer(self, plane: Plane, request: Request, body: bytes, _: Signed) -> Response:
         try:
-            reply = await self.call(request.scope["path"], body)
+            reply = await self.call(plane, request.scope["path"], body)
         except ApiError as error:
             raise ApiError(error.code, error.message, _STATUS.get(error.code, error.status)) from None
         return await asyncio.to_thread(JSONResponse, reply)
 
-    async def call(self, path: str, body: bytes) -> Fields:
+    async def call(self, plane: Plane, path: str, body: bytes) -> Fields:
         if path not in self._operations:  # Aurora, too, has ExecuteSql only for Serverless v1
             known = ", ".join(name for name, _ in self._operations.values())
             raise ApiError("BadRequestException", f"The Data API does not offer {path[1:64]}. Use {known}.")
         name, operation = self._operations[path]
         try:
+            plane = await plane.admit(Act.USE, f"rds-data:{name}")
             given = await asyncio.to_thread(read_json, "rds-data", name, body)
-            target = await find_target(self._plane, given)
+            target = await find_target(plane, given)
         except BadBody as error:
             raise ApiError("BadRequestException", str(error)) from None
+        except NotAllowed as error:
+            raise ApiError("AccessDeniedException", str(error), 403) from None
         except VolumeError as error:
             raise ApiError("ServiceUnavailableError", f"The control plane does not answer: {error}") from None
         return await operation(target, given)

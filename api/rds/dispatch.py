@@ -19,6 +19,7 @@ from api.records import CALL, Fields
 from runtime import events
 from runtime.aws_signature import Signed
 from volume.errors import RecordChanged
+from volume.rights import Act
 
 log = events.get_logger("api")
 
@@ -46,6 +47,7 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
         raise ApiError(
             "UnsupportedOperation", f"Sixfold does not offer {action}: docs/aws.md lists what it offers"
         )
+    plane = await plane.admit(_needed_for(action), f"rds:{action}")
     call = request.headers.get("amz-sdk-invocation-id", "")[:_ID_LENGTH_MAX]
     CALL.set(call)
     try:
@@ -53,9 +55,15 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
     except ApiError as error:
         error.status = CODEC.status_of(error)
         raise
-    if not action.startswith(("Describe", "List", "Download")):
+    if _needed_for(action) is Act.OPERATE:
         log.info("action.done", action=action)
     return Response(CODEC.write(action, result), media_type="text/xml")
+
+
+def _needed_for(action: str) -> Act:
+    if action.startswith("Download"):  # an engine's log may hold statements
+        return Act.USE
+    return Act.LOOK if action.startswith(("Describe", "List")) else Act.OPERATE
 
 
 async def _carry_out(plane: Plane, action: str, given: Fields, call: str) -> Fields:

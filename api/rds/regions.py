@@ -33,20 +33,28 @@ async def fail_over(plane: Plane, regions: pb.GlobalStatus, target: pb.RegionSta
     there = await _plane_of(plane, regions, target)
     if there is None:
         raise VolumeBusy(f"{target.name} does not answer from here: run `sixfold promote` there")
+    await _note_if_abroad(plane, there, f"Regions/Promote region={target.name}")
     await _wait_until_begun(plane, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX))
 
 
 async def remove_follower(plane: Plane, regions: pb.GlobalStatus, follower: pb.RegionStatus) -> None:
     """The follower goes on as a cluster of its own. If it does not answer, only the primary forgets it."""
     there = await _plane_of(plane, regions, follower)
+    await _note_if_abroad(plane, there or plane, f"Regions/Leave region={follower.name}")
     await (there or plane).ask(pb.LeaveRequest(region=follower.name), pb.Standing, _CHANGE_S_MAX)
+
+
+async def _note_if_abroad(plane: Plane, there: Plane, what: str) -> None:
+    """The other region's audit log cannot name the person."""
+    if there is not plane:
+        await plane.note(what)
 
 
 async def _plane_of(plane: Plane, regions: pb.GlobalStatus, region: pb.RegionStatus) -> Plane | None:
     """The control plane of a region. None if nothing answers at its address, or another cluster does."""
     if region.name == regions.own:
         return plane
-    there = replace(plane, address=region.control)
+    there = replace(plane, address=region.control, visitor=None)  # it does not know this region's tokens
     try:
         found = (
             await there.ask(control_pb2.StatusRequest(), control_pb2.StatusReply, _REACH_S)

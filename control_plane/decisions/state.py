@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from control_plane.decisions.audit_lines import AuditLine
 from control_plane.decisions.kept_history import Moment
 from control_plane.decisions.machine_model import CONTROL_PORT, Hold, JoinToken, Machine, SharedSettings
 from control_plane.decisions.model import (
@@ -21,6 +22,7 @@ from control_plane.decisions.model import (
     Profile,
     WriterGroup,
 )
+from control_plane.decisions.tokens import PersonToken
 from control_plane.decisions.trust import Trust
 from control_plane.decisions.usage import MeterState
 from volume.database import Database, EngineName
@@ -79,6 +81,8 @@ class State:
     memos: Mapping[str, Memo] = field(default_factory=dict)
     events: Mapping[int, Event] = field(default_factory=dict)
     """By a number that grows."""
+    tokens: tuple[PersonToken, ...] = ()
+    audit: Mapping[int, AuditLine] = field(default_factory=dict)
     trust: Trust | None = None
     """None as long as no process has a certificate."""
     machines: tuple[Machine, ...] = ()

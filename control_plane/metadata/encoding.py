@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from control_plane.decisions.audit_lines import AuditLine
 from control_plane.decisions.model import Event, Memo
 from control_plane.decisions.state import State, VolumeRecord
 from volume.errors import UnknownFormat
@@ -17,6 +18,7 @@ _ONE_KEY_EACH: Final = {
     "records": ("volume/", int, VolumeRecord),
     "memos": ("memo/", str, Memo),
     "events": ("event/", int, Event),
+    "audit": ("audit/", int, AuditLine),
 }
 """The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 

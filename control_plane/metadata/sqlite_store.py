@@ -17,8 +17,9 @@ from control_plane.metadata.old_tables import take_old_tables
 from control_plane.metadata.store import Conflict
 from volume.errors import UnknownFormat, VolumeBusy
 
-FORMAT: Final = 6
-"""Format 5 has no profiles, memos and events. Format 4 also knows only PostgreSQL. Their records lack some fields, which get their defaults."""
+FORMAT: Final = 7
+"""Format 6 has no machines, authority, tokens and audit log. Format 5 also has no profiles, memos and events. Format 4 also knows only PostgreSQL.
+Their records lack some fields, which get their defaults."""
 
 _FIRST_WITH_RECORDS: Final = 4
 LOCK_TIMEOUT_S: Final = 2.0

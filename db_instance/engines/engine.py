@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
+from clients.rights import People
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
@@ -133,6 +134,8 @@ class Place:
     """Let all requests that wait for the mount fail, as soon as the kernel has killed the engine."""
     key_file: Path | None = None
     """The key pair that signs IAM tokens."""
+    people: People | None = None
+    """Their key pairs sign IAM tokens, too."""
 
 
 def buffer_mib(memory_bytes: int) -> int:

@@ -218,11 +218,11 @@ async def test_calls_and_transactions_are_bounded_and_expire(db, cluster):
     """With a DataApi of its own, whose limits are small."""
     transport = SocketTransport()
     plane = Plane(transport, cluster.spec().process("control").address, cluster.folder.data_dir("api"))
-    api = DataApi(plane, Limits(connections=2, transactions=1, waiting_calls=1, call_s=2, idle_s=1))
+    api = DataApi(Limits(connections=2, transactions=1, waiting_calls=1, call_s=2, idle_s=1))
 
     async def call(path, **given):
         try:
-            return await api.call(path, json.dumps(db.arns | given).encode())
+            return await api.call(plane, path, json.dumps(db.arns | given).encode())
         except ApiError as error:
             return {"error": f"{error.code}: {error.message}"}
 

@@ -1,6 +1,7 @@
 """IAM tokens as passwords of PostgreSQL."""
 
 import datetime
+import json
 from unittest.mock import patch
 
 import psycopg
@@ -55,6 +56,17 @@ def test_everything_else_is_refused(own, aws):
     assert not _admits(own, user="jane", password=_token(own), sslmode="disable")
     logs = "".join(file.read_text() for file in own.cluster.folder.path.glob("tokens-*/log/*.log"))
     assert "made for another user" in logs and "X-Amz-Signature" not in logs
+
+
+def test_a_persons_key_pair_needs_the_right_to_operate(own, cluster, aws):
+    def token_of(name, right):
+        made = json.loads(cluster.must("token", "make", name, "--right", right, "--json"))
+        return _token(own, rds=aws("rds", **{key: made[key] for key in made if key.startswith("aws_")}))
+
+    assert not _admits(own, user="jane", password=token_of("tokens-looker", "look"))
+    assert _admits(own, user="jane", password=(token := token_of("tokens-operator", "operate")))
+    cluster.must("token", "revoke", "tokens-operator")
+    assert not _admits(own, user="jane", password=token)
 
 
 def test_logins_need_neither_the_api_nor_the_control_plane(own, cluster):

@@ -38,10 +38,17 @@ function draw(state) {
   seen_s = state.now_s;
   document.title = `${state.cluster.name} · Sixfold`;
   drawLink("good", "live", troubles(state));
+  drawYou(state.you);
   drawTree(state);
   drawSummary(state);
   byId("of-cluster").hidden = !state.status;
   if (state.status) [drawZones, refreshCharts, drawPast, drawFailovers, drawSql].forEach((part) => part(state));
+}
+
+/** base.css hides each element whose `data-needs` names a right that is not in `data-may`. */
+function drawYou({ name, may }) {
+  document.body.dataset.may = may.join(" ");
+  byId("you").textContent = name && `${name} may ${may.at(-1) ?? "look"}`;
 }
 
 function drawAway(error) {

@@ -24,7 +24,7 @@ function whoWrites(cluster, status) {
 }
 
 function buttons({ name, is_first, stopped, instances }, status) {
-  const button = (text, onclick, more) => h("button", { "data-key": text, onclick, ...more }, text);
+  const button = (text, onclick, more) => h("button", { "data-key": text, "data-needs": "operate", onclick, ...more }, text);
   const readers = instances.filter((each) => !each.writes).map((each) => each.name);
   const added = instances.length ? "reader" : "writer";
   const hasOneWriter = status && !status.writer_group && !stopped;

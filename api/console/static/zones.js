@@ -36,7 +36,7 @@ function zone(az, { status, cluster, clusters }) {
 /** Start and Kill, as far as they would change something. The first one keeps its key, and so the focus. */
 function switches(target, processes, noun = "", others = []) {
   const alive = processes.filter((each) => each.wanted !== "killed").map((each) => each.id);
-  const button = (verb, kind, onclick) => h("button", { class: kind, "aria-label": `${verb}${noun} ${target}`, onclick }, verb + noun);
+  const button = (verb, kind, onclick) => h("button", { class: kind, "data-needs": "operate", "aria-label": `${verb}${noun} ${target}`, onclick }, verb + noun);
   return [
     processes.some((each) => each.wanted !== "running") && button("Start", "quiet wanted", () => actions.start(target)),
     alive.length > 0 && button("Kill", "quiet", () => actions.kill(target, [...alive, ...others])),
@@ -51,7 +51,7 @@ function instance(process, status, cluster) {
   const tone = runs ? (serves ? "good" : "warn") : TONES[process.state] ?? "bad";
   const role = report.follows ? "follower" : writes ? "writer" : "reader";
   const load = [counted(report.connections ?? 0, "connection"), !writes && `lag ${report.lag_ms ?? 0} ms`].filter(Boolean).join(" · ");
-  const remove = h("button", { class: "quiet", "data-key": "remove", "aria-label": `Remove ${id}`, onclick: () => actions.removeReader(id) }, "Remove");
+  const remove = h("button", { class: "quiet", "data-key": "remove", "data-needs": "operate", "aria-label": `Remove ${id}`, onclick: () => actions.removeReader(id) }, "Remove");
   return h("li", { class: `process ${tone}${writes && serves && runs ? " writes" : ""}`, "data-key": id },
     h("div", { class: "heading" },
       h("div", { class: "row" }, h("b", {}, id), runs && h("span", { class: writes ? "tag strong" : "tag" }, role)),

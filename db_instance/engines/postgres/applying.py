@@ -55,7 +55,7 @@ class PostgresOptions:
     ) -> None:
         self.at_start: dict[str, str] = {}
         """The settings that the options ask for at the server's start."""
-        self._tokens = TokenServer(place.key_file)
+        self._tokens = TokenServer(place.key_file, place.people)
         self._sandbox = sandbox
         self._sessions = sessions
         self._chosen = {name.lower() for name in chosen}

@@ -1,0 +1,39 @@
+"""Asks the control plane about tokens and the audit log. proto/rights.proto says what each request means."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from clients.service import Service
+from proto import rights_pb2 as pb
+from runtime.aws_signature import BadSignature, KeyPair
+from runtime.transport import Transport
+from volume.errors import VolumeError
+from volume.rights import Right, Who
+
+RIGHTS: Final = Service(pb.DESCRIPTOR)
+
+_ASK_S_MAX: Final = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class People:
+    """For a process that checks people's signatures. It asks each time, so a revoked token ends at once."""
+
+    transport: Transport
+    control: str
+
+    async def key_of(self, key_id: str) -> tuple[Who, KeyPair]:
+        """Raises BadSignature unless the token is valid, and VolumeError."""
+        request = pb.GetKeyRequest(key_id=key_id)
+        key = await RIGHTS.ask(self.transport, self.control, request, pb.GetKeyReply, _ASK_S_MAX)
+        if not key.right:
+            raise BadSignature("InvalidClientTokenId", key.problem)
+        return Who(key.name, Right(key.right), key_id=key_id), KeyPair(key_id, key.secret)
+
+    async def note(self, who: Who, address: str, via: str, what: str, refusal: str = "") -> None:
+        """Add a line to the audit log. Without a control plane, the line is lost."""
+        behalf = pb.Behalf(key_id=who.key_id, address=address, via=via, unproven=who.right is None)
+        request = pb.NoteRequest(behalf=behalf, what=what, refusal=refusal)
+        with suppress(VolumeError):
+            await RIGHTS.ask(self.transport, self.control, request, pb.NoteReply, _ASK_S_MAX)

@@ -1,0 +1,136 @@
+"""Keeps the audit log in the metadata, so that the next leading control plane has it.
+
+A change is stored before it begins, and again with its result. Refusals cost at most one write a second. While the
+metadata cannot be written, lines wait in memory and requests go on. Each line is also an event in the process's log.
+"""
+
+import asyncio
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from prometheus_client import CollectorRegistry, Counter
+
+from control_plane.decisions.audit_lines import LINES_MAX, AuditLine, Room, printable, with_lines
+from control_plane.metadata.metadata import Metadata
+from runtime.clock import Clock
+from runtime.events import get_logger
+from volume.errors import VolumeError
+from volume.rights import Who
+
+events = get_logger("control")
+
+_PAUSE_S: Final = 1.0
+_SAME_S: Final = 60.0
+"""For this long, the repetitions of a refusal are counted in its line."""
+
+_KINDS_MAX: Final = 100
+"""More different refusals of one room within _SAME_S share a single line."""
+
+
+class Attempt(NamedTuple):
+    who: Who
+    address: str
+    via: str
+    what: str
+
+
+class Audit:
+    def __init__(self, metadata: Metadata, clock: Clock, registry: CollectorRegistry) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._number = 0
+        self._waiting: dict[int, AuditLine] = {}
+        self._has_waiting = asyncio.Event()
+        self._recent: dict[AuditLine, tuple[int, AuditLine]] = {}
+        """The refusals since `_recent_since_s`, by their line without its time."""
+        self._recent_since_s = 0.0
+        self._refusals = Counter(
+            "sixfold_refusals",
+            "Requests that were refused; `sixfold audit` has them",
+            ["of"],
+            registry=registry,
+        )
+        for of in ("stranger", "person"):
+            self._refusals.labels(of)
+
+    async def begin(self, attempt: Attempt) -> tuple[int, AuditLine]:
+        number, line = self._new(_line(attempt, Room.CHANGES, "begun"))
+        await self.store()
+        return number, line
+
+    def end(self, number: int, line: AuditLine, result: str, reason: str = "") -> None:
+        self._put(number, ended := replace(line, result=result, reason=reason))
+        _log(ended)
+
+    def refuse(self, attempt: Attempt, reason: str) -> None:
+        room = Room.REFUSALS if attempt.who.right else Room.STRANGERS
+        self._refusals.labels("person" if attempt.who.right else "stranger").inc()
+        self._count(_line(attempt, room, "refused", reason))
+
+    async def repeated_change(self, attempt: Attempt, result: str, reason: str = "") -> None:
+        """For a request that its caller repeats until the change is complete."""
+        if self._count(_line(attempt, Room.CHANGES, result, reason)) == 1:
+            await self.store()
+
+    def _count(self, kind: AuditLine) -> int:
+        if self._clock.monotonic() - self._recent_since_s > _SAME_S or not self._recent:
+            self._recent, self._recent_since_s = {}, self._clock.monotonic()
+        if kind not in self._recent and sum(each.room is kind.room for each in self._recent) >= _KINDS_MAX:
+            kind = _line(Attempt(Who(""), "", "", "various"), kind.room, kind.result, "too many to list")
+        if kind in self._recent:
+            number, line = self._recent[kind]
+            self._recent[kind] = self._put(number, replace(line, count=line.count + 1))
+        else:
+            self._recent[kind] = self._new(kind)
+        return self._recent[kind][1].count
+
+    def _new(self, line: AuditLine) -> tuple[int, AuditLine]:
+        """A line's number is its time in microseconds, so the next control plane needs no counter."""
+        now_s = self._clock.now()
+        self._number = max(self._number + 1, round(now_s * 1e6))
+        _log(line)
+        return self._put(self._number, replace(line, time_s=now_s))
+
+    def _put(self, number: int, line: AuditLine) -> tuple[int, AuditLine]:
+        self._waiting[number] = line
+        if len(self._waiting) > sum(LINES_MAX.values()):
+            self._waiting = with_lines({}, self._waiting)
+        self._has_waiting.set()
+        return number, line
+
+    async def lines(self) -> list[AuditLine]:
+        """The oldest first."""
+        return list(with_lines((await self._metadata.state()).audit, self._waiting).values())
+
+    async def store(self) -> None:
+        if not (lines := dict(self._waiting)):
+            return
+
+        def current() -> dict[int, AuditLine]:
+            return {number: line for number, line in lines.items() if self._waiting.get(number) is line}
+
+        try:
+            await self._metadata.change(lambda it: replace(it, audit=with_lines(it.audit, current())))
+        except (VolumeError, OSError) as error:
+            events.warning("audit.not_stored", reason=str(error))
+            return
+        for number in current():
+            del self._waiting[number]
+
+    async def run(self) -> None:
+        while True:
+            await self._has_waiting.wait()
+            await self.store()
+            if not self._waiting:
+                self._has_waiting.clear()
+            await asyncio.sleep(_PAUSE_S)
+
+
+def _line(attempt: Attempt, room: Room, result: str, reason: str = "") -> AuditLine:
+    who, address, via, what = attempt
+    return AuditLine(0, room, *map(printable, (who.name, who.key_id, address, via, what, result, reason)))
+
+
+def _log(line: AuditLine) -> None:
+    about = {name: getattr(line, name) for name in ("who", "token", "address", "via", "what", "reason")}
+    events.info("audit", result=line.result, **about)

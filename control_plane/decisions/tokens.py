@@ -1,0 +1,81 @@
+"""People's tokens. The metadata has hashes of a token, never the token. Pure."""
+
+import hmac
+import re
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from volume.errors import InvalidRequest
+from volume.rights import Right, Who, aws_secret_of, digest_of, key_id_of
+
+TOKENS_MAX: Final = 500
+LIFETIME_S_MAX: Final = 366 * 24 * 3600
+_NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
+_ASK: Final = "an administrator makes a new one with `sixfold token make`"
+
+
+@dataclass(frozen=True, slots=True)
+class PersonToken:
+    id: str
+    name: str
+    right: Right
+    made_s: float
+    ends_s: float
+    digest: str = field(repr=False)
+    aws_secret: str = field(repr=False)
+    """Another hash of the token. AWS's signatures can be checked only with the secret that has made them."""
+    revoked: bool = False
+
+    def state(self, now_s: float) -> str:
+        return "revoked" if self.revoked else "valid" if now_s < self.ends_s else "ended"
+
+
+PersonTokens = tuple[PersonToken, ...]
+
+
+def new_token(secret: str, name: str, right: Right, lifetime_s: int, now_s: float) -> PersonToken:
+    if not _NAME.fullmatch(name):
+        raise InvalidRequest("a token's name has 1 to 64 letters, digits and _.@+-, as in jane@example.com")
+    if not 0 < lifetime_s <= LIFETIME_S_MAX:
+        raise InvalidRequest("a token lives for at least a second, and at most a year")
+    hashes = digest_of(secret), aws_secret_of(secret)
+    return PersonToken(key_id_of(secret), name, right, now_s, now_s + lifetime_s, *hashes)
+
+
+def with_token(tokens: PersonTokens, new: PersonToken) -> PersonTokens:
+    """Tokens that are over stay until their room is needed, so that a refusal can name them."""
+    if len(tokens) < TOKENS_MAX:
+        return (*tokens, new)
+    over = next((each for each in tokens if each.state(new.made_s) != "valid"), None)
+    if over is None:
+        raise InvalidRequest(f"there is room for {TOKENS_MAX} valid tokens: revoke one first")
+    return (*(each for each in tokens if each is not over), new)
+
+
+def tokens_called(tokens: PersonTokens, name_or_id: str) -> PersonTokens:
+    return tuple(each for each in tokens if name_or_id in (each.name, each.id))
+
+
+def with_revoked(tokens: PersonTokens, name_or_id: str) -> PersonTokens:
+    if not (found := tokens_called(tokens, name_or_id)):
+        raise InvalidRequest("no token has that name or id: `sixfold token list` shows them")
+    return tuple(replace(each, revoked=True) if each in found else each for each in tokens)
+
+
+def holder_of(tokens: PersonTokens, token: str, now_s: float) -> Who:
+    digest = digest_of(token)
+    return _holder(next((it for it in tokens if hmac.compare_digest(it.digest, digest)), None), now_s)
+
+
+def holder_of_key(tokens: PersonTokens, key_id: str, now_s: float) -> Who:
+    """An id is no secret. Ask this only for a process that checks the signature."""
+    return _holder(next((each for each in tokens if each.id == key_id), None), now_s)
+
+
+def _holder(token: PersonToken | None, now_s: float) -> Who:
+    if token is None:
+        return Who("", problem=f"the token is not one of this cluster: {_ASK}")
+    if (state := token.state(now_s)) != "valid":
+        fate = "was revoked" if state == "revoked" else "has ended"
+        return Who(token.name, key_id=token.id, problem=f"the token of {token.name} {fate}: {_ASK}")
+    return Who(token.name, token.right, key_id=token.id)

@@ -1,0 +1,118 @@
+"""Stands before every handler of the control port: asks `may`, and writes changes and refusals into the audit log."""
+
+from functools import partial
+
+from clients.rights import RIGHTS
+from control_plane.audit import Attempt, Audit
+from control_plane.decisions.tokens import holder_of_key
+from control_plane.guard_callers import who_is
+from control_plane.guard_requests import action_of, in_words, short_name
+from control_plane.metadata.metadata import Metadata
+from control_plane.rights_edge import RightsEdge
+from proto import rights_pb2 as pb
+from runtime.callers import Caller, caller
+from runtime.clock import Clock
+from runtime.transport import Handlers, Unary
+from volume.errors import InvalidRequest, MachineRemoved, NotAllowed
+from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Who, may, why_not
+
+
+class Guard:
+    def __init__(self, metadata: Metadata, audit: Audit, owners: frozenset[int] | None, clock: Clock) -> None:
+        """`owners`: from `local_owners`."""
+        self._metadata = metadata
+        self._audit = audit
+        self._owners = owners
+        self._clock = clock
+        self._handlers: dict[str, Unary] = {}
+
+    def before(self, handlers: Handlers) -> Handlers:
+        """These handlers and those of proto/rights.proto, all guarded."""
+        assert not handlers.stream, "a stream would pass the guard"
+        own = RIGHTS.answered_by(self, RightsEdge(self._metadata, self._audit, self._clock))
+        self._handlers = {**handlers.unary, **own.unary}
+        return Handlers({method: partial(self._answer, method) for method in self._handlers})
+
+    def turn_away(self, who: Caller, reason: str) -> None:
+        """The transport has refused a connection."""
+        name = f"machine {who.name}" if who.name else ""
+        self._audit.refuse(Attempt(Who(name), who.host, "", "connect"), reason)
+
+    async def act_for(self, request: pb.ActForRequest) -> pb.ActForReply:
+        if request.method not in self._handlers:
+            raise InvalidRequest(f"no method is called {request.method!r}")
+        attempt = await self._attempt_of(request.behalf)
+        return pb.ActForReply(reply=await self._carry_out(attempt, request.method, request.request))
+
+    async def note(self, request: pb.NoteRequest) -> None:
+        attempt = (await self._attempt_of(request.behalf))._replace(what=request.what)
+        if request.refusal:
+            self._audit.refuse(attempt, request.refusal)
+        else:
+            await self._audit.begin(attempt)
+
+    async def _attempt_of(self, behalf: pb.Behalf) -> Attempt:
+        if behalf.unproven:
+            who = Who("", key_id=behalf.key_id, problem="the signature is not valid")
+        elif behalf.key_id:
+            who = holder_of_key((await self._metadata.state()).tokens, behalf.key_id, self._clock.now())
+        else:
+            who = KEY_HOLDER
+        return Attempt(who, behalf.address, behalf.via, "")
+
+    async def _answer(self, method: str, request: bytes) -> bytes:
+        calling = caller()
+        who = who_is(calling, await self._metadata.state(), self._owners, self._clock.now())
+        try:
+            return await self._carry_out(Attempt(who, calling.host, "", ""), method, request)
+        except NotAllowed:
+            if calling.name and not calling.token and who.right is None:
+                raise MachineRemoved(who.problem) from None  # so the machine ends its processes
+            raise
+
+    async def _carry_out(self, attempt: Attempt, method: str, request: bytes) -> bytes:
+        action, name = action_of(method, request), short_name(method)
+        if not may(attempt.who, action):
+            reason = why_not(attempt.who, action, name)
+            # Only the method: a stranger does not choose the words of the log.
+            what = in_words(method, request) if attempt.who.right else name
+            self._audit.refuse(attempt._replace(what=what), reason)
+            raise NotAllowed(reason)
+        handler = self._handlers[method]
+        if action in CHANGES:
+            change = self._repeated_change if name in REPEATED else self._change
+            return await change(attempt._replace(what=in_words(method, request)), handler, request)
+        try:
+            return await handler(request)
+        except NotAllowed as error:
+            if name != "Rights/ActFor":  # the inner request has its line
+                self._audit.refuse(attempt._replace(what=name), str(error))
+            raise
+
+    async def _change(self, attempt: Attempt, handler: Unary, request: bytes) -> bytes:
+        """Of an error, the log gets only the class: its message may quote the request."""
+        begun = await self._audit.begin(attempt)
+        try:
+            reply = await handler(request)
+        except Exception as error:
+            self._audit.end(
+                *begun, "refused" if isinstance(error, NotAllowed) else "failed", type(error).__name__
+            )
+            raise
+        self._audit.end(*begun, "done")
+        await self._audit.store()
+        return reply
+
+    async def _repeated_change(self, attempt: Attempt, handler: Unary, request: bytes) -> bytes:
+        try:
+            reply = await handler(request)
+        except Exception as error:
+            if isinstance(error, NotAllowed):
+                self._audit.refuse(attempt, str(error))
+            elif attempt.who.right is None:
+                self._audit.refuse(attempt, type(error).__name__)
+            else:
+                await self._audit.repeated_change(attempt, "failed", type(error).__name__)
+            raise
+        await self._audit.repeated_change(attempt, "done")
+        return reply

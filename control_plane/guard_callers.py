@@ -1,0 +1,57 @@
+"""Finds out who calls the control port: by token, else by certificate, else by the user id on loopback."""
+
+import ipaddress
+import os
+import pwd
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from control_plane.decisions.state import State
+from control_plane.decisions.tokens import holder_of
+from runtime.addresses import host_and_port
+from runtime.callers import Caller
+from volume.rights import Right, Who
+
+_SHOW_TOKEN: Final = "set SIXFOLD_TOKEN to a token that an administrator has made with `sixfold token make`"
+
+
+def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
+    """The users who administer a cluster on loopback. None if other hosts reach the port: user ids prove nothing then."""
+    host = host_and_port(listen)[0]
+    try:
+        is_loopback = ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        is_loopback = host == "localhost"
+    return frozenset({0, os.geteuid(), folder.stat().st_uid}) if is_loopback else None
+
+
+def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Who:
+    if caller.token:
+        return holder_of(state.tokens, caller.token, now_s)
+    if caller.name:
+        if any(each.name == caller.name and each.removed for each in state.machines):
+            return Who(
+                f"machine {caller.name}", problem=f"the machine {caller.name} was removed from the cluster"
+            )
+        return _own(f"machine {caller.name}")
+    if not caller.is_encrypted and owners is not None:
+        name = _user_name(caller.user_id)
+        if caller.user_id in owners:
+            return _own(name)
+        return Who(name, problem=f"the cluster belongs to another user: {_SHOW_TOKEN}")
+    if not caller.is_encrypted and (state.trust is None or state.trust.accepts_plain):
+        return _own("anybody without TLS")  # until `sixfold secure`
+    return Who("", problem=f"the request has neither a certificate nor a token: {_SHOW_TOKEN}")
+
+
+def _own(name: str) -> Who:
+    return Who(name, Right.ADMINISTER, is_own=True)
+
+
+@cache
+def _user_name(user_id: int | None) -> str:
+    try:
+        return "" if user_id is None else f"user {pwd.getpwuid(user_id).pw_name}"
+    except KeyError:
+        return f"user {user_id}"

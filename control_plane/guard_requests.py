@@ -1,0 +1,80 @@
+"""What a request to the control port asks for: its action, and words for the audit log that contain no secret."""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from google.protobuf import descriptor_pool
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.message_factory import GetMessageClass
+
+from proto.clusters_pb2 import GetRecordsRequest
+from proto.control_pb2 import ScrubRequest
+from volume.rights import METHODS, Act
+
+_SECRETS: Final = "arn:aws:secretsmanager:"
+"""The keys of the records of Secrets Manager begin like this."""
+
+_SHOWN: Final = {
+    *(
+        "name",
+        "cluster",
+        "volume",
+        "source",
+        "instance",
+        "node",
+        "machine",
+        "region",
+        "az",
+        "host",
+        "address",
+    ),
+    *("target", "wanted", "to", "engine", "key", "prefix", "right", "snapshot", "user"),
+}
+"""The fields whose text the audit log shows. Of all other texts, it says only that they were given."""
+
+_ITEMS_MAX: Final = 5
+
+
+def short_name(method: str) -> str:
+    """As in "Control/Status"."""
+    return method.rpartition(".")[2]
+
+
+def action_of(method: str, request: bytes) -> Act:
+    """A method that METHODS lacks is for administrators."""
+    name = short_name(method)
+    if name == "Clusters/GetRecords":
+        prefix = GetRecordsRequest.FromString(request).prefix
+        return Act.USE if prefix.startswith(_SECRETS) or _SECRETS.startswith(prefix) else Act.LOOK
+    if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
+        return Act.LOOK
+    return METHODS.get(name, Act.ADMINISTER)
+
+
+def in_words(method: str, request: bytes) -> str:
+    """As in "Control/Failover to=db2 cluster=main"."""
+    try:
+        found = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))  # type: ignore[no-untyped-call]
+        message = GetMessageClass(found.input_type).FromString(request)
+    except (KeyError, DecodeError):
+        return short_name(method)
+    return " ".join([short_name(method), *_fields(message)])
+
+
+def _fields(message: Message, path: str = "") -> Iterator[str]:
+    for field, value in message.ListFields():
+        name = path + field.name
+        if field.message_type and field.message_type.GetOptions().map_entry:
+            yield name
+        else:
+            for each in value[:_ITEMS_MAX] if field.is_repeated else [value]:
+                yield from _value(name, each, field.name in _SHOWN)
+
+
+def _value(name: str, value: Any, is_shown: bool) -> Iterator[str]:
+    if isinstance(value, Message):
+        yield from list(_fields(value, f"{name}.")) or [name]
+    elif isinstance(value, int | float):
+        yield f"{name}={str(value).lower()}"
+    else:
+        yield f"{name}={value}" if is_shown else name

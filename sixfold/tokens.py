@@ -1,0 +1,84 @@
+"""`sixfold token`: makes, lists and revokes people's tokens."""
+
+import json
+from typing import Annotated, Final
+
+import typer
+from rich.table import Table
+from rich.text import Text
+
+from clients.as_json import json_object
+from clients.rights import RIGHTS
+from proto import rights_pb2 as pb
+from sixfold.control_client import ControlClient
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.output import console, counted
+from sixfold.times import parse_length, to_second
+from volume.rights import aws_secret_of, right_called
+
+_LIFETIME: Final = "30 days"
+_SECONDS_MAX: Final = 2**63
+
+
+def token(
+    action: Annotated[str, typer.Argument(metavar="make|list|revoke", show_default=False)] = "list",
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="The person or program. `revoke` also takes a token's id.")
+    ] = "",
+    right: Annotated[
+        str | None, typer.Option(metavar="look|operate|administer", help="Of a new token; by default look.")
+    ] = None,
+    lifetime: Annotated[
+        str | None,
+        typer.Option(
+            "--lifetime", "--ttl", metavar="LENGTH", help=f"Of a new token; by default {_LIFETIME}."
+        ),
+    ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Make, list or revoke the tokens with which people use the cluster.
+
+    Example: sixfold token make jane --right operate --lifetime "8 hours"
+    """
+    action = "make" if action == "create" else action
+    if action not in ("make", "list", "revoke") or bool(name) == (action == "list"):
+        raise typer.BadParameter("type `token make NAME`, `token list` or `token revoke NAME`")
+    if action != "make" and (right or lifetime):
+        raise typer.BadParameter("--right and --lifetime belong to `token make NAME`")
+    with ControlClient(control_address(dir, control)) as client:
+        if action == "make":
+            seconds = min(round(parse_length(lifetime or _LIFETIME).total_seconds()), _SECONDS_MAX)
+            wish = pb.MakeTokenRequest(name=name, right=right_called(right or "look"), lifetime_s=seconds)
+            _show_new(client.ask(RIGHTS, wish, pb.MakeTokenReply), as_json)
+            return
+        request = pb.RevokeTokenRequest(name=name) if name else pb.ListTokensRequest()
+        found = client.ask(RIGHTS, request, pb.TokensReply)
+    if as_json:
+        print(json.dumps(json_object(found)["token"], indent=2))
+    elif name:
+        console.out(f"Revoked {counted(len(found.token), 'token')} of {found.token[0].name}.")
+    else:
+        _show_all(found)
+
+
+def _show_new(reply: pb.MakeTokenReply, as_json: bool) -> None:
+    made, secret = reply.made, aws_secret_of(reply.token)
+    if as_json:
+        keys = {"token": reply.token, "aws_access_key_id": made.id, "aws_secret_access_key": secret}
+        print(json.dumps(json_object(made) | keys, indent=2))
+        return
+    print(f"# {made.name} may {made.right} until {to_second(made.ends_s)}. These lines are shown only once.")
+    print(f"export SIXFOLD_TOKEN={reply.token}")
+    print(f"export AWS_ACCESS_KEY_ID={made.id} AWS_SECRET_ACCESS_KEY={secret}")
+
+
+def _show_all(found: pb.TokensReply) -> None:
+    if not found.token:
+        console.out("There are no tokens. `sixfold token make NAME` makes one.")
+        return
+    table = Table("name", "right", "ends", "state", "id", box=None, pad_edge=False)
+    for each in found.token:
+        table.add_row(Text(each.name), each.right, to_second(each.ends_s), each.state, each.id)
+    console.print(table)

@@ -1,0 +1,203 @@
+"""The guard of the control port, behind a real socket: tokens, user ids, certificates and the audit log."""
+
+import asyncio
+import os
+import time
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+from clients.clusters import CLUSTERS
+from clients.control import CONTROL
+from clients.rights import RIGHTS
+from clients.service import Service
+from control_plane.audit import Attempt, Audit
+from control_plane.decisions import tokens
+from control_plane.decisions.audit_lines import LINES_MAX, AuditLine, Room, with_lines
+from control_plane.decisions.machine_model import Machine
+from control_plane.decisions.state import State
+from control_plane.decisions.trust import Trust
+from control_plane.guard import Guard
+from control_plane.guard_callers import local_owners, who_is
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from proto import clusters_pb2, control_pb2
+from proto import rights_pb2 as pb
+from runtime.callers import Caller
+from runtime.clock import RealClock
+from runtime.socket_transport import SocketTransport
+from runtime.transport import Handlers
+from volume.errors import InvalidRequest, NotAllowed
+from volume.rights import METHODS, Act, Right, Who, may
+
+_AT_OTHER_PORTS = {"Storage", "Instance", "Streams"}
+_OWN = frozenset({os.geteuid()})
+_STATUS, _FAILOVER = control_pb2.StatusRequest(), control_pb2.FailoverRequest(to="db2")
+
+
+def test_every_method_of_the_control_port_has_an_action():
+    files = (Path(pb.__file__).parent).glob("*_pb2.py")
+    methods = {
+        f"{service.name}/{method.name}"
+        for file in files
+        for service in import_module(f"proto.{file.stem}").DESCRIPTOR.services_by_name.values()
+        for method in service.methods
+        if service.name not in _AT_OTHER_PORTS and service.full_name.startswith("sixfold.")
+    }
+    assert methods and methods - METHODS.keys() == set(), "give each method its action in volume/rights.py"
+
+
+def test_each_right_includes_the_lower_ones():
+    def actions(who):
+        return {each.name for each in Act if may(who, each)} - {"GREET", "JOIN"}
+
+    assert actions(Who("")) == set()
+    assert actions(Who("a", Right.LOOK)) == {"LOOK"}
+    assert actions(Who("a", Right.OPERATE)) == {"LOOK", "USE", "OPERATE"}
+    assert actions(Who("a", Right.ADMINISTER)) == {"LOOK", "USE", "OPERATE", "INSPECT", "ADMINISTER"}
+
+
+class Port:
+    """A guard before handlers that only record their calls."""
+
+    def __init__(self, folder, owners):
+        self.metadata, self.registry = Metadata(SqliteStore(folder / "metadata.db")), CollectorRegistry()
+        self.audit = Audit(self.metadata, RealClock(), self.registry)
+        self.guard = Guard(self.metadata, self.audit, owners, RealClock())
+        self.reached, self.address = [], ""
+
+    async def handle(self, request):
+        self.reached.append(request)
+        return b""
+
+    async def ask(self, request, token="", reply=pb.NoteReply):
+        transport = SocketTransport(token=token)
+        try:
+            return await Service(request.DESCRIPTOR.file).ask(transport, self.address, request, reply)
+        finally:
+            await transport.close()
+
+    async def token(self, name, right, age_s=0):
+        new = tokens.new_token(f"secret-of-{name}", name, right, 600, time.time() - age_s)
+        await self.metadata.change(lambda state: replace(state, tokens=(*state.tokens, new)))
+        return f"secret-of-{name}"
+
+    async def lines(self):
+        return [(each.who, each.what, each.result) for each in await self.audit.lines()]
+
+
+@asynccontextmanager
+async def serving(folder, owners=_OWN):
+    port = Port(folder, owners)
+    methods = [CONTROL.method(type(each)) for each in (_STATUS, _FAILOVER, control_pb2.GetVolumeRequest())]
+    methods += map(CLUSTERS.method, (clusters_pb2.GetRecordsRequest, clusters_pb2.ChangeClusterRequest))
+    handlers = port.guard.before(Handlers(dict.fromkeys(methods, port.handle)))
+    server = await SocketTransport().serve("127.0.0.1:0", handlers)
+    port.address = server.address
+    try:
+        yield port
+    finally:
+        await server.stop()
+        await port.metadata.close()
+
+
+async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
+    async with serving(tmp_path, owners=frozenset()) as port:
+        looker, old = await port.token("lea", Right.LOOK), await port.token("old", Right.ADMINISTER, 601)
+        gone, admin = await port.token("gone", Right.OPERATE), await port.token("ada", Right.ADMINISTER)
+        await port.ask(pb.RevokeTokenRequest(name="gone"), admin)
+        cases = [
+            ("", _STATUS, "belongs to another user"),
+            ("wrong", _STATUS, "not one of this cluster"),
+            (old, _STATUS, "of old has ended"),
+            (gone, _STATUS, "of gone was revoked"),
+            (looker, _FAILOVER, "needs the right to operate, and lea may only look"),
+            (looker, clusters_pb2.GetRecordsRequest(), "operate"),
+            (looker, clusters_pb2.GetRecordsRequest(prefix="arn:aws:secretsmanager:x"), "operate"),
+            (looker, pb.MakeTokenRequest(name="me", right="administer", lifetime_s=9), "administer"),
+            (looker, pb.ActForRequest(method=CONTROL.method(type(_FAILOVER))), "own processes"),
+            (admin, pb.GetKeyRequest(), "own processes"),
+        ]
+        for count, (token, request, words) in enumerate(cases, 2):
+            with pytest.raises(NotAllowed, match=words):
+                await port.ask(request, token)
+            assert len(lines := await port.lines()) == count and lines[-1][2] == "refused"
+        assert port.reached == []
+        assert port.registry.get_sample_value("sixfold_refusals_total", {"of": "stranger"}) == 4
+        await port.ask(clusters_pb2.GetRecordsRequest(prefix="arn:aws:rds:"), looker)
+
+
+async def test_the_next_control_plane_has_the_changes_but_no_secret(tmp_path):
+    async with serving(tmp_path) as port:
+        wish = pb.MakeTokenRequest(name="jane", right="operate", lifetime_s=60)
+        made = await port.ask(wish, reply=pb.MakeTokenReply)
+        settings = clusters_pb2.ChangeClusterRequest.Settings(all={"a": "hidden"})
+        change = clusters_pb2.ChangeClusterRequest(name="a\nb", password="hidden", settings=settings)
+        await port.ask(change, made.token)
+        behalf = pb.Behalf(key_id=made.made.id, address="10.0.0.7", via="api")
+        method = CONTROL.method(type(_FAILOVER))
+        await port.ask(pb.ActForRequest(behalf=behalf, method=method, request=_FAILOVER.SerializeToString()))
+        await port.ask(_STATUS, made.token)
+        await port.ask(control_pb2.GetVolumeRequest())
+        with pytest.raises(NotAllowed, match="jane may only operate"):
+            await port.ask(pb.ActForRequest(behalf=behalf, method=RIGHTS.method(pb.MakeTokenRequest)))
+        await port.audit.store()
+    stored = (tmp_path / "metadata.db").read_bytes()
+    assert b"hidden" not in stored and made.token.encode() not in stored
+    async with serving(tmp_path) as port:
+        assert (await port.lines())[1:] == [
+            ("jane", "Clusters/ChangeCluster name=a?b settings.all password", "done"),
+            ("jane", "Control/Failover to=db2", "done"),
+            ("jane", "Rights/MakeToken", "refused"),
+        ]
+
+
+async def test_a_flood_of_refusals_takes_few_lines(tmp_path):
+    async with serving(tmp_path) as port:
+        storing = asyncio.create_task(port.audit.run())
+        for number in range(2000):
+            port.audit.refuse(Attempt(Who(""), f"10.0.0.{number % 200}", "", "connect"), "no certificate")
+        while not (stored := (await port.metadata.state()).audit):
+            await asyncio.sleep(0)
+        storing.cancel()
+        assert len(stored) == 101 and sum(each.count for each in stored.values()) == 2000
+
+
+def test_a_flood_pushes_out_only_its_own_lines():
+    def line(room, who):
+        return AuditLine(0, room, who, "", "", "", "", "")
+
+    first = {1: line(Room.CHANGES, "jane"), 2: line(Room.REFUSALS, "lea")}
+    flood = {n: line(Room.CHANGES, "bot") if n % 2 else line(Room.STRANGERS, str(n)) for n in range(3, 4100)}
+    kept = with_lines(first, flood)
+    assert first.keys() < kept.keys() and 4099 in kept
+    assert len(kept) == LINES_MAX[Room.CHANGES] + LINES_MAX[Room.STRANGERS] + 1
+
+
+def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
+    assert local_owners("0.0.0.0:5450", tmp_path) is None and 0 in local_owners("127.0.0.1:5450", tmp_path)
+    secure = State(trust=Trust("", ""), machines=(Machine("m2", "az2", "", 0, removed=True),))
+    mixed, plain = replace(secure, trust=Trust("", "", accepts_plain=True)), Caller("10.0.0.1:1")
+    tls = replace(plain, is_encrypted=True)
+
+    def right(caller, state):
+        return who_is(caller, state, None, 0).right
+
+    assert (
+        right(plain, State()) == right(plain, mixed) == right(replace(tls, name="m1"), secure) == "administer"
+    )
+    assert right(plain, secure) is right(tls, mixed) is right(replace(tls, name="m2"), secure) is None
+
+
+def test_tokens_have_limits():
+    for name, lifetime_s in (("", 1), ("a b", 1), ("a", 0), ("a", tokens.LIFETIME_S_MAX + 1)):
+        with pytest.raises(InvalidRequest):
+            tokens.new_token("s", name, Right.LOOK, lifetime_s, 0)
+    full = tuple(tokens.new_token(str(n), "a", Right.LOOK, 9, 0) for n in range(tokens.TOKENS_MAX))
+    with pytest.raises(InvalidRequest, match="revoke one"):
+        tokens.with_token(full, tokens.new_token("s", "b", Right.LOOK, 9, 8))
+    assert len(tokens.with_token(full, tokens.new_token("s", "b", Right.LOOK, 9, 9))) == len(full)

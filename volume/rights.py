@@ -1,0 +1,158 @@
+"""Who may do what. `may` decides for the command line, the API and the console. Pure."""
+
+import hashlib
+import re
+from base64 import b32encode
+from dataclasses import dataclass
+from enum import Enum, StrEnum, auto
+from typing import Final
+
+from volume.errors import InvalidRequest
+
+
+class Right(StrEnum):
+    """Each one includes those before it."""
+
+    LOOK = "look"
+    OPERATE = "operate"
+    ADMINISTER = "administer"
+
+
+class Act(Enum):
+    """The kinds of action."""
+
+    GREET = auto()
+    """Ask for what is public."""
+    JOIN = auto()
+    """Become a part of the cluster. The handler checks the secret that the request contains."""
+    LOOK = auto()
+    USE = auto()
+    """Reach data: secrets, the engine's logs, the Data API, a login with an IAM token."""
+    OPERATE = auto()
+    INSPECT = auto()
+    """Read the list of tokens and the audit log."""
+    ADMINISTER = auto()
+    SERVE = auto()
+    """The routine calls between the cluster's processes, and between regions."""
+
+
+CHANGES: Final = {Act.JOIN, Act.OPERATE, Act.ADMINISTER}
+
+_NEEDS: Final = {
+    Act.LOOK: Right.LOOK,
+    Act.USE: Right.OPERATE,
+    Act.OPERATE: Right.OPERATE,
+    Act.INSPECT: Right.ADMINISTER,
+    Act.ADMINISTER: Right.ADMINISTER,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Who:
+    name: str
+    right: Right | None = None
+    is_own: bool = False
+    """Is it one of the cluster's processes, or a user who could start one?"""
+    key_id: str = ""
+    """Of a person's token."""
+    problem: str = ""
+    """Why there is no right, and what to do."""
+
+
+KEY_HOLDER: Final = Who("the cluster's key pair", Right.ADMINISTER)
+
+
+def may(who: Who, action: Act) -> bool:
+    if action in (Act.GREET, Act.JOIN):
+        return True
+    if action is Act.SERVE:
+        return who.is_own
+    order = list(Right)
+    return who.right is not None and order.index(who.right) >= order.index(_NEEDS[action])
+
+
+def why_not(who: Who, action: Act, what: str) -> str:
+    if who.right is None:
+        return who.problem
+    if action is Act.SERVE:
+        return f"{what} is only for the cluster's own processes"
+    return f"{what} needs the right to {_NEEDS[action]}, and {who.name} may only {who.right}"
+
+
+def right_called(text: str) -> Right:
+    name = text.strip().lower()
+    for right in Right:
+        if name in (right, {"look": "read", "operate": "operator", "administer": "admin"}[right]):
+            return right
+    raise InvalidRequest(f"{text[:40]!r} is no right: choose look, operate or administer")
+
+
+_BY_ACTION: Final = {
+    Act.LOOK: {
+        "Control": "FindPoint GetClusters GetWriters GetEndpoints Status",
+        "Clusters": "Describe GetRecords GetEvents",
+        "Meter": "GetUsage GetSeries",
+    },
+    Act.OPERATE: {
+        "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
+        " SetEndpoint Drain RemoveNode Scrub SetWanted",
+        "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
+        " DropEndpoint PutRecords",
+        "Regions": "Switchover LimitLag Promote Leave",
+    },
+    Act.INSPECT: {"Rights": "ListTokens GetAudit"},
+    Act.ADMINISTER: {
+        "Control": "AddNode AcceptLoss Shutdown",
+        "Backup": "SetBackup",
+        "Restores": "Restore",
+        "Regions": "Join",
+        "Rights": "MakeToken RevokeToken",
+        "Machines": "MakeJoinToken Leave ChangeSettings",
+    },
+    Act.SERVE: {
+        "Control": "OpenVolume GetVolume AddGroup ReportMachine",
+        "Regions": "Meet",
+        "Rights": "GetKey Note ActFor",
+        "Machines": "Report",
+        "Council": "TakeSeat",
+    },
+    Act.JOIN: {"Machines": "Join"},
+}
+
+METHODS: Final = {
+    f"{service}/{name}": action
+    for action, services in _BY_ACTION.items()
+    for service, names in services.items()
+    for name in names.split()
+}
+"""The action of each method of the control port, as in "Control/Status"."""
+
+REPEATED: Final = {"Machines/Join", "Machines/Leave"}
+"""Changes that a caller repeats until they are complete, or that a stranger can ask for. They are logged at their end."""
+
+KEY_PREFIX: Final = "SIXT"
+"""The id of a person's token begins like this. It is also the id of the token's key pair for AWS's tools."""
+
+
+def key_id_in(signature: str) -> str:
+    """The id of the person's key pair that an AWS signature or an IAM token names; empty if it names another key."""
+    found = re.search(rf"Credential=({KEY_PREFIX}[A-Z2-7]{{16}})", signature)
+    return found[1] if found else ""
+
+
+def key_id_of(token: str) -> str:
+    return KEY_PREFIX + b32encode(_hash("id", token)[:10]).decode()
+
+
+def digest_of(token: str) -> str:
+    return _hash("check", token).hex()
+
+
+def aws_secret_of(token: str) -> str:
+    return _hash("aws", token).hex()[:40]
+
+
+def _hash(purpose: str, token: str) -> bytes:
+    """Of the token's secret, without the hash of the authority that may follow it."""
+    secret = token.strip().partition(".")[0]
+    return hashlib.sha256(f"{purpose} {secret}".encode(errors="replace")).digest()
