@@ -9,6 +9,7 @@ import socket
 import sys
 from pathlib import Path
 
+from clients.trust import with_upkeep
 from runtime import events
 from runtime.addresses import address_argument, host_and_port
 from runtime.aws_signature import KEY_FILE, KeyPair, ensure_key_pair, read_key_pair
@@ -70,7 +71,11 @@ def main() -> int:
     except (OSError, ValueError) as error:
         print(f"sixfold: {error}", file=sys.stderr)
         return 1
-    return run(lambda stopping: serve(listener, found.control, found.dir, keys, stopping, found.tls))
+    return run(
+        with_upkeep(
+            lambda stopping: serve(listener, found.control, found.dir, keys, stopping, found.tls), found.tls
+        )
+    )
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from control_plane.decisions.model import segments_by_node
 from control_plane.decisions.state import State
 from control_plane.fleet import Fleet
 from control_plane.metadata.metadata import Metadata
-from control_plane.trust import certify
+from control_plane.trust import certify, policy_of
 from proto import machines_pb2 as pb
 from runtime.aws_signature import KEY_FILE
 from runtime.callers import caller
@@ -141,13 +141,15 @@ class MachineEdge:
 
 def _orders(state: State, fleet: Fleet, name: str) -> pb.ReportReply:
     """The version is a checksum, so it means the same to every control plane."""
+    policy = policy_of(state)
     reply = pb.ReportReply(
         settings=_settings(state),
         control_planes=state.control_planes(),
         end=fleet.must_end(name),
         removed=state.machine(name).removed,
-        removed_machines=[each.name for each in state.machines if each.removed],
-        accepts_plain=state.trust is not None and state.trust.accepts_plain,
+        removed_machines=policy.removed,
+        accepts_plain=policy.accepts_plain,
+        hosts=policy.hosts,
     )
     for each in fleet.wanted_on(name):
         reply.process.add(**{field: getattr(each, field) for field in _PROCESS_FIELDS})

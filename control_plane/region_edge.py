@@ -177,7 +177,7 @@ class RegionEdge:
         request.database = charter.id
         try:
             reply = await REGIONS.ask(
-                self._transport, charter.primary.control, request, pb.Standing, timeout_s
+                self._regions.abroad, charter.primary.control, request, pb.Standing, timeout_s
             )
         except (PeerUnavailable, DeadlineExceeded) as error:
             raise VolumeBusy(

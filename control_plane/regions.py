@@ -19,6 +19,8 @@ from volume.errors import (
     DeadlineExceeded,
     InvalidRequest,
     LsnCollected,
+    NotAllowed,
+    NotTrusted,
     PeerUnavailable,
     VolumeBusy,
     VolumeError,
@@ -40,8 +42,23 @@ _MEET_S: Final = 3.0
 _UNKNOWN: Final = Progress(problem="not heard yet")
 
 
+def _problem_with(region: Region, error: VolumeError) -> str:
+    if isinstance(error, NotTrusted | NotAllowed):
+        return f"{error} (`sixfold region-token {region.name}`)"
+    return str(error) if isinstance(error, InvalidRequest) else "no answer"
+
+
 class Regions:
-    def __init__(self, metadata: Metadata, clusters: Clusters, transport: Transport, clock: Clock) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        clusters: Clusters,
+        transport: Transport,
+        clock: Clock,
+        abroad: Transport | None = None,
+    ) -> None:
+        self.abroad: Final = abroad or transport
+        """Reaches the other regions."""
         self.standing = Standing()
         self.stuck = ""
         """Why the way back has failed."""
@@ -101,10 +118,10 @@ class Regions:
     async def meet(self, region: Region, awaits: str = "") -> Progress:
         assert self.standing.charter is not None
         try:
-            told, progress = await meet(self._transport, region, self.standing.charter, awaits, _MEET_S)
+            told, progress = await meet(self.abroad, region, self.standing.charter, awaits, _MEET_S)
             await self.change(lambda own: rules.heard(own, told))
         except VolumeError as error:
-            progress = Progress(problem=str(error) if isinstance(error, InvalidRequest) else "no answer")
+            progress = Progress(problem=_problem_with(region, error))
             self.silent.add(region.name)
         else:
             self.silent.discard(region.name)

@@ -25,6 +25,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from control_plane.region_edge import RegionEdge
 from control_plane.restore_edge import restore_status
+from control_plane.trust import is_open_to_all
 from control_plane.volume_edge import VolumeEdge
 from control_plane.volumes import Volumes
 from launcher.plan import ProcessFacts, Wanted
@@ -279,6 +280,7 @@ class ControlServer:
         )
         status = describe(view)
         status.engine = state.engine_of(cluster)
+        status.accepts_plain = is_open_to_all(state, self._own.address)
         if why := why_idle(state, cluster):
             status.idle, status.trouble = True, why
             status.ClearField("writer")

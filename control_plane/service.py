@@ -9,6 +9,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from archive.contents import Facts
+from clients.trust import with_upkeep
 from control_plane.agents import Agents
 from control_plane.audit import Audit
 from control_plane.backup.backups import Backups
@@ -45,7 +46,8 @@ from control_plane.restore_edge import RestoreEdge
 from control_plane.restores import Restores
 from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import Supervisor
-from control_plane.trust import adopt_authority
+from control_plane.trust import RegionTransport, adopt_authority
+from control_plane.trust_edge import TrustEdge
 from control_plane.upkeep import Upkeep, start_known
 from control_plane.volumes import Volumes
 from launcher.local_cluster import ClusterFolder, LocalClusterError
@@ -100,10 +102,11 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     )
     volumes.windows.archived_up_to = backups.floor
     registry.register(backup := BackupEdge(backups, clusters.absence_of))
-    regions = Regions(metadata, clusters, transport, clock)
+    regions = Regions(metadata, clusters, transport, clock, abroad := RegionTransport(metadata))
     region_edge = RegionEdge(regions, metadata, transport, clock)
     await region_edge.start(config.dir)
     registry.register(RegionMetrics(regions, clock))
+    trust_edge = TrustEdge(metadata, transport, clock, is_local=config.local_cluster is not None)
     meter = UsageMeter(metadata, observer, clock)
     registry.register(meter_edge := MeterEdge(meter))
     control = ControlServer(
@@ -130,7 +133,10 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
     guard = Guard(metadata, audit, owners, clock)
     server = await transport.serve(
-        config.listen, guard.before(handlers), admits_strangers=True, on_refusal=guard.turn_away
+        config.listen,
+        guard.before(trust_edge.beside(handlers)),
+        admits_strangers=True,
+        on_refusal=guard.turn_away,
     )
     metrics = await serve_metrics(*host_and_port(config.metrics), registry)
     log.info("control.started", address=server.address)
@@ -158,6 +164,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         await audit.store()
         metrics.close()
         await transport.close()
+        await abroad.close()
         await metadata.close()
 
 
@@ -191,7 +198,7 @@ def run(config: Config, nursery: Nursery | None) -> int:
     """`nursery`: starts the processes of a local cluster."""
     events.configure(config.dir / "log" / f"{config.id}.log")
     try:
-        return lifecycle.run(lambda stop: serve(config, nursery, stop))
+        return lifecycle.run(with_upkeep(lambda stop: serve(config, nursery, stop), config.tls))
     except (OSError, sqlite3.Error, LocalClusterError, VolumeError) as error:
         print(f"control_plane: {type(error).__name__}: {error}", file=sys.stderr)
         return 1

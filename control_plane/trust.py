@@ -1,35 +1,102 @@
-"""The control plane as the cluster's certificate authority."""
+"""The control plane as the cluster's certificate authority.
 
+runtime/certificates.py is imported late: it is large, and a cluster on loopback never needs it.
+"""
+
+import time
 from collections.abc import Iterable
 from dataclasses import replace
 
 from control_plane.decisions.state import State
 from control_plane.decisions.trust import Trust
 from control_plane.metadata.metadata import Metadata
-from runtime.tls import AUTHORITY_KEY_FILE, Tls
+from runtime.addresses import host_and_port
+from runtime.socket_transport import SocketTransport
+from runtime.tls import AUTHORITY_KEY_FILE, CERTIFICATE_FILE, Policy, Tls, write_policy, write_whole
 from volume.errors import InvalidRequest
 
 
 async def adopt_authority(metadata: Metadata, tls: Tls | None) -> None:
-    """Move a new authority's key from the TLS folder into the metadata. Raises InvalidRequest."""
+    """Move a new authority's key from the TLS folder into the metadata, and bring that folder up to date.
+
+    So this machine has a valid certificate, however long the cluster was stopped. Raises InvalidRequest.
+    """
+    state = await metadata.state()
     if tls is None:
+        if state.trust is not None and not state.trust.accepts_plain:
+            raise InvalidRequest("this cluster accepts only TLS: start its control plane with --tls")
         return
-    path, state = tls.folder / AUTHORITY_KEY_FILE, await metadata.state()
-    if state.trust is None and path.exists():
+    if (path := tls.folder / AUTHORITY_KEY_FILE).exists():
         trust = Trust(tls.authority, path.read_text(), tls.policy.accepts_plain)
         state = await metadata.change(lambda state: replace(state, trust=state.trust or trust))
     if state.trust is None or state.trust.authority != tls.authority:
         raise InvalidRequest(f"the certificates in {tls.folder} are not of this cluster")
     path.unlink(missing_ok=True)
+    write_policy(tls.folder, policy_of(state))
+    own = tls.folder / CERTIFICATE_FILE
+    if certificate := renewed(state, own.read_text(), tls.own_name(), time.time()):
+        write_whole(own, certificate)
+
+
+def trust_of(state: State) -> Trust:
+    if state.trust is None:
+        raise InvalidRequest("this cluster has no certificates: `sixfold up --listen ADDRESS` makes them")
+    return state.trust
+
+
+def policy_of(state: State) -> Policy:
+    if state.trust is None:
+        return Policy(accepts_plain=True)
+    removed = {*state.trust.revoked, *(each.name for each in state.machines if each.removed)}
+    hosts = {each.host for each in state.machines if not each.removed} or {
+        host_and_port(each.address)[0] for each in state.endpoints
+    }
+    return Policy(state.trust.accepts_plain, tuple(sorted(removed)), tuple(sorted(hosts)))
+
+
+def is_open_to_all(state: State, listen: str) -> bool:
+    """Can other hosts get in without a certificate or token? `listen`: the control plane's address."""
+    host = host_and_port(listen)[0]
+    return policy_of(state).accepts_plain and not (host in ("localhost", "::1") or host.startswith("127."))
 
 
 def certify(
     state: State, request: str, name: str, hosts: Iterable[str], now: float, *, is_engine: bool = False
 ) -> str:
     """A certificate for the machine of this name. Raises InvalidRequest."""
-    from runtime.certificates import Authority, sign  # large, and a cluster on loopback never needs it
+    from runtime.certificates import Authority, sign
 
-    if state.trust is None:
-        raise InvalidRequest("this cluster has no certificates: start it with `sixfold up --listen ADDRESS`")
-    authority = Authority(state.trust.authority, state.trust.key)
-    return sign(authority, request, name, hosts, now, is_engine=is_engine)
+    trust = trust_of(state)
+    return sign(Authority(trust.authority, trust.key), request, name, hosts, now, is_engine=is_engine)
+
+
+def renewed(state: State, certificate: str, name: str, now: float) -> str:
+    """The successor of this machine's certificate; empty while that is young. Raises InvalidRequest."""
+    from runtime.certificates import Authority, renew
+
+    trust = trust_of(state)
+    return renew(Authority(trust.authority, trust.key), certificate, name, now)
+
+
+class RegionTransport(SocketTransport):
+    """Calls other regions. They do not know our authority: each is called with its own token, or without TLS."""
+
+    def __init__(self, metadata: Metadata) -> None:
+        super().__init__()
+        self._metadata = metadata
+        self._by_token: dict[str, SocketTransport] = {}
+
+    async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
+        tokens = {each.control: each.token for each in (await self._metadata.state()).region_tokens}
+        for replaced in [self._by_token.pop(each) for each in self._by_token.keys() - tokens.values()]:
+            await replaced.close()
+        if (token := tokens.get(address)) is None:
+            return await super().call(address, method, request, timeout_s=timeout_s)
+        if token not in self._by_token:
+            self._by_token[token] = SocketTransport(token=token)
+        return await self._by_token[token].call(address, method, request, timeout_s=timeout_s)
+
+    async def close(self) -> None:
+        for transport in self._by_token.values():
+            await transport.close()
+        await super().close()

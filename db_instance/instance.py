@@ -16,6 +16,7 @@ from typing import Any
 
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, Kind
+from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.life import Life, Surroundings, events
 from db_instance.member import MemberWriter
@@ -27,6 +28,7 @@ from db_instance.tally import Tally
 from db_instance.tasks import until_first_ends
 from db_instance.tuning import Tuning
 from db_instance.writer import Writer
+from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.transport import Transport
 from volume.database import EngineName
@@ -77,6 +79,7 @@ class DbInstance:
             self.tally,
             self._on_change,
             self.tuning,
+            config.tls and Identity(config.tls, config.id, host_and_port(config.sql)[0]),
         )
 
     @property
@@ -119,8 +122,12 @@ class DbInstance:
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until told to stop. Raises EngineError, CannotMount or OSError if this process cannot go on."""
+        around, identity = self._around, self._around.identity
+        chores = (
+            [identity.keep_certified(around.transport, self.config.control, around.clock)] if identity else []
+        )
         try:
-            await until_first_ends(self._live(), stopping.wait())
+            await until_first_ends(self._live(), stopping.wait(), *chores)
         except (EngineError, CannotMount) as error:
             self._failure_file.write_text(str(error))
             raise
@@ -134,6 +141,8 @@ class DbInstance:
     async def _live(self) -> None:
         """Live one life after another, as ordered."""
         await self._ordered.wait()
+        if self._around.identity is not None:
+            await self._around.identity.is_ready.wait()
         while True:
             orders = self.orders
             self.life = life = self._role_in(orders)(self._around, orders)

@@ -11,6 +11,7 @@ from typing import Any, Final
 from clients.rights import People
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import Activity, Engine, EngineError, Kind, Place
+from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.orders import Orders, Role
 from db_instance.served_files import NewMount, ServedFiles, served_files
@@ -48,6 +49,7 @@ class Surroundings:
     on_change: Callable[[], None]
     """Called when `phase` has changed."""
     tuning: Tuning
+    identity: Identity | None = None
 
 
 class Life(ABC):
@@ -116,6 +118,7 @@ class Life(ABC):
             owner=served.owner,
             password=config.password,
             locale=config.locale,
+            identity=around.identity,
             device=served.mount.device,
             abort_mount=served.mount.abort,
             key_file=config.key_file,

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from clients.control import endpoints_after
+from clients.trust import with_upkeep
 from endpoints.choice import in_order
 from endpoints.relay import RegionRelay, Relay
 from runtime import events
@@ -121,7 +122,9 @@ def main() -> int:
     add_tls_option(parser)
     found = parser.parse_args()
     events.configure(found.dir / "log" / f"{found.id}.log")
-    return run(lambda stopping: serve(found.control, found.names or "", stopping, found.tls))
+    return run(
+        with_upkeep(lambda stopping: serve(found.control, found.names or "", stopping, found.tls), found.tls)
+    )
 
 
 if __name__ == "__main__":

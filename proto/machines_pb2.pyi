@@ -299,6 +299,7 @@ class ReportReply(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     REMOVED_MACHINES_FIELD_NUMBER: _builtins.int
     ACCEPTS_PLAIN_FIELD_NUMBER: _builtins.int
+    HOSTS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     end: _builtins.bool
     """the cluster is being stopped: end all processes, then the machine's own"""
@@ -317,6 +318,10 @@ class ReportReply(_message.Message):
     def removed_machines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """this and the next one: for the policy of runtime/tls.py"""
 
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """for the same policy"""
+
     def __init__(
         self,
         *,
@@ -328,10 +333,11 @@ class ReportReply(_message.Message):
         removed: _builtins.bool = ...,
         removed_machines: _abc.Iterable[_builtins.str] | None = ...,
         accepts_plain: _builtins.bool = ...,
+        hosts: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_plain", b"accepts_plain", "control_planes", b"control_planes", "end", b"end", "process", b"process", "removed", b"removed", "removed_machines", b"removed_machines", "settings", b"settings", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_plain", b"accepts_plain", "control_planes", b"control_planes", "end", b"end", "hosts", b"hosts", "process", b"process", "removed", b"removed", "removed_machines", b"removed_machines", "settings", b"settings", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

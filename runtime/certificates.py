@@ -4,6 +4,7 @@ Keys are ECDSA P-256, because gRPC refuses Ed25519. A certificate's common name 
 """
 
 import ipaddress
+import re
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -22,6 +23,8 @@ from volume.errors import InvalidRequest
 
 _DAY_S: Final = 86_400
 LIFE_S: Final = 365 * _DAY_S
+_YOUNG_S: Final = 30 * _DAY_S
+"""An older certificate is renewed. So a machine may be switched off for eleven months."""
 _AUTHORITY_LIFE_S: Final = 30 * LIFE_S
 _EARLY_S: Final = _DAY_S
 """A certificate is valid this long before it was made, since clocks differ."""
@@ -72,29 +75,58 @@ def sign(
 
     An engine's certificate is good for nothing between our processes, since the engine's users may get at its key.
     """
-    issuer = x509.load_pem_x509_certificate(authority.certificate.encode())
     names = [each for each in dict.fromkeys(hosts) if each and each.lower().rstrip(".") != SHARED_NAME]
-    purposes = [ExtendedKeyUsageOID.SERVER_AUTH]
-    if not is_engine:
-        names.append(SHARED_NAME)
-        purposes.append(ExtendedKeyUsageOID.CLIENT_AUTH)
     try:
         asked = x509.load_pem_x509_csr(request.encode())
-        public = asked.public_key()
-        if not asked.is_signature_valid or not isinstance(public, ec.EllipticCurvePublicKey):
-            raise ValueError("it needs an ECDSA key, and that key's signature")
-        draft = (
-            _draft(_named(name), issuer.subject, public, now, life_s)
-            .add_extension(x509.SubjectAlternativeName([_host(each) for each in names]), critical=False)
-            .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_public_key(_key(authority.key).public_key()),
-                critical=False,
-            )
-        )
+        if not asked.is_signature_valid:
+            raise ValueError("its signature is wrong")
+        listed = [_host(each) for each in (names if is_engine else [*names, SHARED_NAME])]
+        return _issue(authority, asked.public_key(), name, listed, now, life_s, is_engine)
     except (ValueError, UnsupportedAlgorithm) as error:
-        raise InvalidRequest(f"sign a certificate for {name!r}: the request is not valid: {error}") from None
+        raise InvalidRequest(f"sign a certificate for {name!r}: {error}") from None
+
+
+def renew(authority: Authority, certificate: str, name: str, now: float) -> str:
+    """The certificate of this machine again, valid from now on; empty while it is young. Raises InvalidRequest."""
+    try:
+        old = x509.load_pem_x509_certificate(certificate.encode())
+        old.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.certificate.encode()))
+        listed = list(old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+        if name_in(certificate) != name or _host(SHARED_NAME) not in listed:
+            raise ValueError
+    except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
+        raise InvalidRequest(f"renew a certificate: it is not that of {name} in this cluster") from None
+    if old.not_valid_after_utc.timestamp() - now > LIFE_S - _YOUNG_S:
+        return ""
+    return _issue(authority, old.public_key(), name, listed, now, LIFE_S, False)
+
+
+def name_in(certificate: str) -> str:
+    subject = x509.load_pem_x509_certificate(certificate.encode()).subject
+    return "".join(str(each.value) for each in subject.get_attributes_for_oid(NameOID.COMMON_NAME))
+
+
+def _issue(
+    authority: Authority,
+    key: object,
+    name: str,
+    hosts: list[x509.GeneralName],
+    now: float,
+    life_s: float,
+    is_engine: bool,
+) -> str:
+    if not isinstance(key, ec.EllipticCurvePublicKey):
+        raise ValueError("its key is not ECDSA")
+    issuer = x509.load_pem_x509_certificate(authority.certificate.encode())
+    purposes = [ExtendedKeyUsageOID.SERVER_AUTH, *([] if is_engine else [ExtendedKeyUsageOID.CLIENT_AUTH])]
+    signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(_key(authority.key).public_key())
+    draft = (
+        _draft(_named(name), issuer.subject, key, now, life_s)
+        .add_extension(x509.SubjectAlternativeName(hosts), critical=False)
+        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(signer, critical=False)
+    )
     return _signed(draft, authority.key)
 
 
@@ -122,7 +154,8 @@ def _signed(draft: x509.CertificateBuilder, key: str) -> str:
 
 def _key(text: str) -> ec.EllipticCurvePrivateKey:
     key = serialization.load_pem_private_key(text.encode(), None)
-    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise ValueError("the key is not ECDSA")
     return key
 
 
@@ -134,4 +167,6 @@ def _host(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
+        if not re.fullmatch(r"[A-Za-z0-9*_.-]{1,253}", host):
+            raise ValueError(f"{host[:60]!r} is neither an IP address nor a DNS name") from None
         return x509.DNSName(host)

@@ -3,7 +3,7 @@
     authority.crt   the cluster's own authority
     machine.crt     signed by it. A renewed one has the same key, so the two files always fit each other
     machine.key
-    policy.json     who is refused; without this file, only plain connections are
+    policy.json     the Policy; without this file, only plain connections are
 
 Callers know only addresses. So every certificate has the DNS name `sixfold`, and callers check that one.
 """
@@ -41,6 +41,8 @@ class Policy:
     """True until `sixfold secure`, in a cluster that began without certificates."""
     removed: tuple[str, ...] = ()
     """The names of machines whose certificates do not count any more."""
+    hosts: tuple[str, ...] = ()
+    """Where clients reach the cluster's endpoints. Each engine's certificate names them all."""
 
     def refusal(self, name: str | None) -> str:
         """Why the peer with this certificate is refused; empty if it is not. None stands for a plain connection."""
@@ -92,6 +94,11 @@ class Tls:
     def server_context(self, admits_strangers: bool) -> ssl.SSLContext:
         return self._context(True, ssl.CERT_OPTIONAL if admits_strangers else ssl.CERT_REQUIRED)
 
+    def own_name(self) -> str:
+        from runtime.certificates import name_in  # large
+
+        return name_in((self.folder / CERTIFICATE_FILE).read_text())
+
     def refresh(self) -> None:
         """Read the files again if they have changed. While they are damaged, what was read before stays in use."""
         try:
@@ -122,9 +129,10 @@ class Tls:
         if self._looks_in is not asyncio.get_running_loop():
             self._look_later()
 
-    def plain_peers(self) -> list[str]:
-        """The hosts at the other ends of the open connections that have no TLS."""
-        plain = (each for each, name in self._watched.items() if name is None and not each.is_closing())
+    def plain_callers(self, port: int) -> list[str]:
+        """The hosts that have a connection without TLS to this port of ours."""
+        plain = [each for each, name in self._watched.items() if name is None and not each.is_closing()]
+        plain = [each for each in plain if each.get_extra_info("sockname")[1] == port]
         return sorted({peer[0] for each in plain if (peer := each.get_extra_info("peername"))})
 
     def _look_later(self) -> None:
@@ -176,7 +184,9 @@ def read_policy(folder: Path) -> Policy:
             raise ValueError(
                 f"{POLICY_FILE} has format {stored['format']}, this release knows {POLICY_FORMAT}"
             )
-        return Policy(stored["accepts_plain"] is True, tuple(stored["removed"]))
+        return Policy(
+            stored["accepts_plain"] is True, tuple(stored["removed"]), tuple(stored.get("hosts", ()))
+        )
     except FileNotFoundError:
         return Policy()
     except (KeyError, TypeError) as error:

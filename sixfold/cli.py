@@ -38,6 +38,7 @@ COMMANDS: Final = {
     },
     "Backup": {"backup": ["backup"]},
     "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote", "leave"]},
+    "Certificates": {"secure": ["certificate", "secure", "region-token"]},
     "Storage nodes": {
         "nodes": ["add-node", "drain", "remove-node"],
         "scrub": ["scrub"],

@@ -191,6 +191,12 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
                 " choose an address with `sixfold down` and `sixfold up --api PORT`."
             )
             texts.append(Text(line, style="yellow"))
+    if found.accepts_plain:
+        line = (
+            "Whoever reaches this cluster's ports can read and change all data: give each process a certificate"
+            " (`sixfold certificate`), then run `sixfold secure`."
+        )
+        texts.append(Text(line, style="yellow"))
     texts += region_notes(found.regions)
     texts += _restore_lines(found.restore)
     for each in found.instances:

@@ -32,8 +32,10 @@ class Act(Enum):
     INSPECT = auto()
     """Read the list of tokens and the audit log."""
     ADMINISTER = auto()
+    MEET = auto()
+    """The routine call between regions."""
     SERVE = auto()
-    """The routine calls between the cluster's processes, and between regions."""
+    """The routine calls between the cluster's processes."""
 
 
 CHANGES: Final = {Act.JOIN, Act.OPERATE, Act.ADMINISTER}
@@ -41,6 +43,7 @@ CHANGES: Final = {Act.JOIN, Act.OPERATE, Act.ADMINISTER}
 _NEEDS: Final = {
     Act.LOOK: Right.LOOK,
     Act.USE: Right.OPERATE,
+    Act.MEET: Right.OPERATE,
     Act.OPERATE: Right.OPERATE,
     Act.INSPECT: Right.ADMINISTER,
     Act.ADMINISTER: Right.ADMINISTER,
@@ -107,15 +110,17 @@ _BY_ACTION: Final = {
         "Restores": "Restore",
         "Regions": "Join",
         "Rights": "MakeToken RevokeToken",
+        "Trust": "Certify Revoke Secure SetRegionToken",
         "Machines": "MakeJoinToken Leave ChangeSettings",
     },
     Act.SERVE: {
         "Control": "OpenVolume GetVolume AddGroup ReportMachine",
-        "Regions": "Meet",
+        "Trust": "Renew CertifyEngine GetPolicy",
         "Rights": "GetKey Note ActFor",
         "Machines": "Report",
         "Council": "TakeSeat",
     },
+    Act.MEET: {"Regions": "Meet"},
     Act.JOIN: {"Machines": "Join"},
 }
 

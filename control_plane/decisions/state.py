@@ -23,7 +23,7 @@ from control_plane.decisions.model import (
     WriterGroup,
 )
 from control_plane.decisions.tokens import PersonToken
-from control_plane.decisions.trust import Trust
+from control_plane.decisions.trust import RegionToken, Trust
 from control_plane.decisions.usage import MeterState
 from volume.database import Database, EngineName
 from volume.endpoint import Endpoint
@@ -85,6 +85,7 @@ class State:
     audit: Mapping[int, AuditLine] = field(default_factory=dict)
     trust: Trust | None = None
     """None as long as no process has a certificate."""
+    region_tokens: tuple[RegionToken, ...] = ()
     machines: tuple[Machine, ...] = ()
     """In the order in which they joined, with the removed ones. Empty on loopback."""
     join_tokens: tuple[JoinToken, ...] = ()

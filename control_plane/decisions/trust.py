@@ -10,3 +10,14 @@ class Trust:
     key: str = field(repr=False)
     accepts_plain: bool = False
     """True until `sixfold secure`, in a cluster that began without certificates."""
+    names: tuple[str, ...] = ()
+    """Of the certificates that `sixfold certificate` has made. Those of machines are not among them."""
+    revoked: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RegionToken:
+    """Another region has another authority, so this one calls it as a person would."""
+
+    control: str
+    token: str = field(repr=False)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from clients.rights import People
+from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
@@ -136,6 +137,8 @@ class Place:
     """The key pair that signs IAM tokens."""
     people: People | None = None
     """Their key pairs sign IAM tokens, too."""
+    identity: Identity | None = None
+    """Without it, the engine signs its certificate itself."""
 
 
 def buffer_mib(memory_bytes: int) -> int:

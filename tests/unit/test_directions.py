@@ -92,6 +92,7 @@ PROTO_EDGES: Final = {
     "control_plane/rights_edge.py",
     "control_plane/meter_edge.py",
     "control_plane/region_edge.py",
+    "control_plane/trust_edge.py",
     "control_plane/region_report.py",
     "control_plane/restore_edge.py",
     "control_plane/backup/edge.py",

@@ -7,9 +7,11 @@ import secrets
 import shlex
 import signal
 from collections.abc import Coroutine, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from db_instance.engines.engine import Ended, EngineError, Place, buffer_mib
+from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import until_free
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
@@ -20,6 +22,11 @@ from runtime.clock import Clock
 from runtime.memory import usable_bytes
 from volume.mysql_settings import FILES, FIXED
 
+_CERTIFICATE: Final = {
+    "ssl_ca": AUTHORITY,
+    "ssl_cert": f"{LOCAL}/server.crt",
+    "ssl_key": f"{LOCAL}/server.key",
+}
 _POLL_S: Final = 0.01
 _REFUSED_S: Final = 10.0
 """How long MySQL may refuse its instance's first connection."""
@@ -57,9 +64,13 @@ class Mysqld:
         self._gate.unlink(missing_ok=True)
         os.mkfifo(self._gate, 0o600)
         os.chown(self._gate, *place.owner)
+        identity = None if "ssl_cert" in chosen else place.identity
+        if identity is not None:
+            identity.write(folder.write)
         settings = {
             "plugin_load": "",  # first, because it drops the plugins that an earlier `plugin_load_add` has named
             **of_machine(),
+            **(_CERTIFICATE if identity else {}),
             **{
                 name: folder.copy(name, value) if name in FILES else value
                 for name, value in with_defaults(chosen).items()
@@ -81,8 +92,18 @@ class Mysqld:
         )
         self._process = await self._sandbox.launch(script, {})
         self.meanwhile(self._sandbox.limit_log(self._clock))
+        if identity is not None:
+            self.meanwhile(identity.keep_written(folder.write, self._reload_certificate))
         self._process.ended.add_done_callback(self._on_ended)
         self._process.watchdog_ended.add_done_callback(self._on_watchdog_ended)
+
+    async def _reload_certificate(self) -> None:
+        while True:
+            with suppress(SqlError):  # the server is still starting
+                if self.is_open:
+                    await self.session.ask("ALTER INSTANCE RELOAD TLS")
+                    return
+            await self._clock.sleep(1.0)
 
     def meanwhile(self, chore: Coroutine[Any, Any, None]) -> None:
         """Run this until the server has ended."""

@@ -43,11 +43,15 @@ class ReplicaState(NamedTuple):
     """When the source has committed the newest transaction that is repeated here; 0 if there was none."""
 
 
-def following(address: str, password: str, threads: str = "") -> list[str]:
-    """Statements that make a server follow another one. The password is stored in no table."""
+def following(address: str, password: str, authority: str = "", threads: str = "") -> list[str]:
+    """Statements that make a server follow another one. The password is stored in no table.
+
+    `authority`: a file with the certificate that must have signed the other server's one.
+    """
     host, port = host_and_port(address)
     return [
         f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(host)}, SOURCE_PORT = {port}, SOURCE_SSL = 1,"
+        f" SOURCE_SSL_CA = {escape_str(authority)},"
         " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5"
         + ("" if threads else ", SOURCE_AUTO_POSITION = 1"),
         f"START REPLICA {threads} USER = '{REPLICA}' PASSWORD = {escape_str(password)}",
@@ -55,7 +59,10 @@ def following(address: str, password: str, threads: str = "") -> list[str]:
 
 
 class Replication:
-    def __init__(self, session: SqlSession, clock: Clock, address: str, password: str) -> None:
+    def __init__(
+        self, session: SqlSession, clock: Clock, address: str, password: str, authority: str = ""
+    ) -> None:
+        self._authority = authority
         self.address = address
         self.password: Final = password
         self._session = session
@@ -65,13 +72,16 @@ class Replication:
 
     @property
     def first_statements(self) -> list[str]:
-        return [FORGET_SOURCE, *following(self.address, self.password)]
+        return [FORGET_SOURCE, *following(self.address, self.password, self._authority)]
 
     async def follow(self, address: str) -> None:
         """The GTIDs are on the volume, so they go on at the next writer. Raises SqlError."""
         if address != self.address:
             # As one text, so that `state` never sees the stopped thread.
-            statements = ["STOP REPLICA IO_THREAD", *following(address, self.password, "IO_THREAD")]
+            statements = [
+                "STOP REPLICA IO_THREAD",
+                *following(address, self.password, self._authority, "IO_THREAD"),
+            ]
             await self._session.ask("; ".join(statements))
             self.address = address
 
@@ -82,7 +92,7 @@ class Replication:
             with suppress(SqlError):
                 if (await self.state()).has_stopped:
                     await self._session.ask(
-                        "; ".join(["STOP REPLICA", *following(self.address, self.password)])
+                        "; ".join(["STOP REPLICA", *following(self.address, self.password, self._authority)])
                     )
 
     async def until_repeated(self) -> None:

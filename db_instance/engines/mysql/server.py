@@ -16,6 +16,7 @@ from db_instance.engines.engine import (
     Upstream,
     Wishes,
 )
+from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.mysql.accounts import REPLICA, ROOT
 from db_instance.engines.mysql.applying import MysqlOptions
 from db_instance.engines.mysql.binaries import MysqlBinaries
@@ -125,7 +126,11 @@ class Mysql:
         if not password:
             raise NotYet("the volume has no database of MySQL")
         await self._data.take_new_uuid()  # a source refuses a replica with its own UUID
-        self._replication = Replication(self._server.session, self._clock, source.address, password)
+        identity = self._place.identity if self._is_reader and "ssl_cert" not in self._settings else None
+        authority = AUTHORITY if identity and identity.peers_have_one else ""
+        self._replication = Replication(
+            self._server.session, self._clock, source.address, password, authority
+        )
         await self._server.start(self._settings, role)
         await self._server.open(self._replication.first_statements)
         return self._replication

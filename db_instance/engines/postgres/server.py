@@ -26,6 +26,7 @@ from db_instance.engines.engine import (
     Upstream,
     Wishes,
 )
+from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import listens, peer_process, until_free
 from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres import copies
@@ -177,7 +178,7 @@ class Postgres:
         if await self._data.note(_OWNER):
             self._settings = copies.inherited(self._settings)
         self._upstream, self._sessions.hint = writer, writer.login
-        await self._data.prepare_reader(_connection(writer, name, password=self._place.password or None))
+        await self._data.prepare_reader(self._to_writer(writer, name))
         self._sizes = sizes_of_writer(control)
         await self._start_server({**READER, **self._like_writer(control)})
 
@@ -199,6 +200,13 @@ class Postgres:
         source = {"primary_conninfo": connection, "primary_slot_name": slot}
         await self._start_server({**FOLLOWER, **self._like_writer(control), **source})
 
+    def _to_writer(self, writer: Upstream, name: str) -> str:
+        """A reader checks the writer's certificate, unless the user has chosen another one, or none."""
+        identity, chosen = self._place.identity, {each.lower() for each in self._settings}
+        verifies = identity and identity.peers_have_one and not chosen & {"ssl_cert_file", "ssl"}
+        checks = {"sslmode": "verify-ca", "sslrootcert": AUTHORITY} if verifies else {}
+        return _connection(writer, name, password=self._place.password or None, **checks)
+
     def _like_writer(self, control: Mapping[str, str]) -> dict[str, str]:
         return like_writer(control, {**self._options.at_start, **self._settings})
 
@@ -206,7 +214,7 @@ class Postgres:
         assert self._upstream is not None and self._process is not None
         before, self._upstream, self._sessions.hint = self._upstream, writer, writer.login
         if (writer.address, writer.login.user) != (before.address, before.login.user):
-            await self._data.follow(_connection(writer, name, password=self._place.password or None))
+            await self._data.follow(self._to_writer(writer, name))
             self._process.signal(signal.SIGHUP)
 
     async def announce(self) -> None:
@@ -226,9 +234,12 @@ class Postgres:
     async def _start_server(self, fixed: Mapping[str, str]) -> EngineProcess:
         place, folder = self._place, self._sandbox.folder
         await until_free(place.addresses, place.port, self._clock)
+        if place.identity is not None:
+            place.identity.write(folder.write)
         if alters_ssl(await self._data.altered()):
             folder.make_certificate()
-        options = folder.write_settings(place.addresses, place.port, self._settings, fixed)
+        chosen = {"ssl": "on", **self._settings} if place.identity else self._settings
+        options = folder.write_settings(place.addresses, place.port, chosen, fixed)
         if await self._has_new_icu():
             self._precautions.enter_context(folder.clients_refused())
         server = shlex.join([self._binaries.program("postgres"), "-D", DATA, *options])
@@ -239,7 +250,15 @@ class Postgres:
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
         self._chores.append(asyncio.create_task(self._sandbox.limit_log(self._clock)))
+        if place.identity is not None:
+            self._chores.append(asyncio.create_task(place.identity.keep_written(folder.write, self._reload)))
         return self._process
+
+    async def _reload(self) -> None:
+        while not self.ended.done() and await self._data.status() not in ("ready", "standby"):
+            await self._clock.sleep(_ASK_AGAIN_S)
+        if self._process is not None and not self.ended.done():
+            self._process.signal(signal.SIGHUP)
 
     def _hold_back_subscriptions(self) -> dict[str, Path]:
         """Only SQL can disable subscriptions. Until then, the server sees an unreadable copy of the library that connects

@@ -1,0 +1,171 @@
+"""The gRPC edge for certificates, and for the step from a cluster that accepts plain connections to one that does not."""
+
+import asyncio
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from clients.trust import TRUST, policy_message
+from control_plane.decisions.state import State
+from control_plane.decisions.trust import RegionToken, Trust
+from control_plane.metadata.metadata import Metadata
+from control_plane.trust import certify, policy_of, renewed, trust_of
+from proto import trust_pb2 as pb
+from runtime.addresses import host_and_port
+from runtime.callers import caller
+from runtime.clock import Clock
+from runtime.socket_transport import SocketTransport
+from runtime.tls import write_policy
+from runtime.tls_by_token import AUTHORITY_METHOD, check_token
+from runtime.transport import Handlers
+from volume.errors import InvalidRequest, NotTrusted, VolumeError
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+_NAMES_MAX: Final = 1000
+_PROBE_S: Final = 3.0
+
+
+class TrustEdge:
+    def __init__(self, metadata: Metadata, transport: SocketTransport, clock: Clock, is_local: bool) -> None:
+        """`is_local`: the control plane runs the whole cluster itself, on loopback."""
+        self._metadata = metadata
+        self._transport = transport
+        self._clock = clock
+        self._is_local = is_local
+
+    def beside(self, others: Handlers) -> Handlers:
+        return Handlers({**others.unary, **TRUST.answered_by(self).unary}, others.stream)
+
+    async def certify(self, request: pb.CertifyRequest) -> pb.CertifyReply:
+        state, name, hosts = await self._metadata.state(), request.name, list(request.hosts)
+        self._refuse_local()
+        if not _NAME.fullmatch(name):
+            raise InvalidRequest("the name of a certificate has up to 63 letters, digits, '-', '_' and '.'")
+        if name in policy_of(state).removed:
+            raise InvalidRequest(f"{name} was removed from the cluster for good: choose another name")
+        if state.machines:
+            machine = next((each for each in state.machines if each.name == name), None)
+            if machine is None:
+                raise InvalidRequest(
+                    f"no machine is called {name}: a new one gets its certificate by `sixfold join`"
+                )
+            hosts.append(machine.host)
+        reply = pb.CertifyReply(is_machine=bool(state.machines))
+
+        def rule(state: State) -> State:
+            state = state if state.machines else self._with_name(state, name)
+            reply.certificate = certify(state, request.certificate_request, name, hosts, self._clock.now())
+            return state
+
+        state = await self._metadata.change(rule)
+        reply.authority = trust_of(state).authority
+        reply.policy.CopyFrom(policy_message(policy_of(state)))
+        return reply
+
+    def _with_name(self, state: State, name: str) -> State:
+        from runtime.certificates import make_authority  # large
+
+        if (trust := state.trust) is None:
+            authority = make_authority("cluster", self._clock.now())
+            trust = Trust(authority.certificate, authority.key, accepts_plain=True)
+        if len(names := {*trust.names, name}) > _NAMES_MAX:
+            raise InvalidRequest(f"the cluster has certificates of {_NAMES_MAX} names already")
+        return replace(state, trust=replace(trust, names=tuple(sorted(names))))
+
+    async def revoke(self, request: pb.RevokeRequest) -> None:
+        name, tls = request.name, self._transport.tls
+        state = await self._metadata.state()
+        if name not in trust_of(state).names:
+            known = ", ".join(trust_of(state).names) or "none; `sixfold leave NAME` removes a machine"
+            raise InvalidRequest(f"no certificate is called {name!r}. There are: {known}")
+        if name == caller().name or (tls is not None and name == tls.own_name()):
+            raise InvalidRequest(
+                f"the control plane or this command uses {name}: give it another certificate first"
+            )
+        await self._change(lambda trust: replace(trust, revoked=tuple(sorted({*trust.revoked, name}))))
+
+    async def secure(self, request: pb.SecureRequest) -> pb.SecureReply:
+        self._refuse_local()
+        state = await self._metadata.state()
+        if state.trust is None or state.trust.accepts_plain:
+            if lacking := await self._without_certificate(state):
+                raise InvalidRequest(
+                    f"nothing was changed, because these have no certificate: {'; '.join(lacking)}."
+                    " `sixfold certificate` makes one; then start the process with --tls"
+                )
+            state = await self._change(lambda trust: replace(trust, accepts_plain=False))
+        names = {*trust_of(state).names, *(each.name for each in state.machines)}
+        return pb.SecureReply(names=sorted(names - set(policy_of(state).removed)))
+
+    async def _without_certificate(self, state: State) -> list[str]:
+        """Nodes and instances are asked. Other processes have no port: only their connections to this one show them."""
+        tls, processes = self._transport.tls, (*state.nodes, *state.instances)
+        if tls is None:
+            return ["the control plane"]
+        asked = [each for each in processes if not state.profile(getattr(each, "cluster", "")).stopped]
+        lacking = await asyncio.gather(*(self._probe(each.id, each.address) for each in asked))
+        if not caller().is_encrypted:
+            return [*filter(None, lacking), "this command (set SIXFOLD_TLS to a folder with a certificate)"]
+        return [
+            *filter(None, lacking),
+            *(f"a process at {host}" for host in tls.plain_callers(host_and_port(caller().called)[1])),
+        ]
+
+    async def _probe(self, id: str, address: str) -> str:
+        """Empty if the process has a certificate of this cluster."""
+        stream = self._transport.open_stream(address, AUTHORITY_METHOD)
+        try:
+            with suppress(VolumeError, TimeoutError):
+                async with asyncio.timeout(_PROBE_S):
+                    return "" if await stream.receive() else id
+            return f"{id} (or it does not answer)"
+        finally:
+            stream.cancel()
+
+    async def _change(self, rule: Callable[[Trust], Trust]) -> State:
+        state = await self._metadata.change(lambda state: replace(state, trust=rule(trust_of(state))))
+        if tls := self._transport.tls:
+            write_policy(tls.folder, policy_of(state))
+        return state
+
+    def _refuse_local(self) -> None:
+        if self._is_local:
+            raise InvalidRequest(
+                "a cluster on loopback needs no certificates; `sixfold up --listen` makes them"
+            )
+
+    async def set_region_token(self, request: pb.SetRegionTokenRequest) -> None:
+        if token := request.token.strip():
+            check_token(token)
+
+        def rule(state: State) -> State:
+            region = next((each for each in state.standing.others if each.name == request.region), None)
+            if region is None:
+                raise InvalidRequest(
+                    f"no other region is called {request.region!r}; `sixfold regions` lists them"
+                )
+            others = {each.control for each in state.standing.others} - {region.control}
+            kept = [each for each in state.region_tokens if each.control in others]
+            return replace(state, region_tokens=(*kept, *[RegionToken(region.control, token)] * bool(token)))
+
+        await self._metadata.change(rule)
+
+    async def renew(self, request: pb.RenewRequest) -> pb.RenewReply:
+        if not (name := caller().name):
+            raise NotTrusted("a certificate is renewed only over a connection that has shown it")
+        state = await self._metadata.state()
+        return pb.RenewReply(certificate=renewed(state, request.certificate, name, self._clock.now()))
+
+    async def certify_engine(self, request: pb.CertifyEngineRequest) -> pb.RenewReply:
+        state, now = await self._metadata.state(), self._clock.now()
+        signed = certify(
+            state, request.certificate_request, request.instance, request.hosts, now, is_engine=True
+        )
+        return pb.RenewReply(certificate=signed)
+
+    async def get_policy(self, request: pb.GetPolicyRequest) -> pb.Policy:
+        state = await self._metadata.state()
+        trust_of(state)
+        return policy_message(policy_of(state))

@@ -1,0 +1,214 @@
+"""From a cluster without certificates to one that refuses plain connections, and how certificates stay current."""
+
+import asyncio
+import time
+from contextlib import AsyncExitStack
+from dataclasses import replace
+
+import pytest
+from cryptography import x509
+
+from clients import trust as trust_client
+from clients.trust import CONTROL_FILE, TRUST, policy_from, with_upkeep
+from control_plane.decisions.model import Node
+from control_plane.decisions.trust import RegionToken
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.trust import RegionTransport, adopt_authority, certify, is_open_to_all, renewed
+from control_plane.trust_edge import TrustEdge
+from db_instance.engines import identity as identity_module
+from db_instance.engines.identity import Identity
+from proto import trust_pb2 as pb
+from runtime.callers import caller
+from runtime.certificates import LIFE_S, found_cluster, make_key, make_request
+from runtime.clock import RealClock
+from runtime.socket_transport import SocketTransport
+from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy, write_whole
+from runtime.transport import Handlers
+from volume.errors import InvalidRequest, MachineRemoved, NotTrusted
+
+
+class Cluster:
+    def __init__(self, folder, stack):
+        self.folder, self.stack = folder, stack
+        self.metadata = Metadata(SqliteStore(folder / "metadata.db"))
+        stack.push_async_callback(self.metadata.close)
+
+    def transport(self, tls):
+        transport = SocketTransport(tls)
+        self.stack.push_async_callback(transport.close)
+        return transport
+
+    async def serve(self, transport, handlers, **options):
+        server = await transport.serve("127.0.0.1:0", handlers, **options)
+        self.stack.push_async_callback(server.stop)
+        return server.address
+
+    async def start_control(self, tls):
+        await adopt_authority(self.metadata, tls)
+        transport = self.transport(tls)
+        edge = TrustEdge(self.metadata, transport, RealClock(), is_local=False)
+        self.control = await self.serve(transport, edge.beside(Handlers()))
+
+    async def start_node(self, id, tls):
+        node = Node(id, "az1", await self.serve(self.transport(tls), Handlers()))
+        await self.metadata.change(
+            lambda state: replace(state, nodes=(*(it for it in state.nodes if it.id != id), node))
+        )
+
+    async def ask(self, tls, request, reply):
+        transport = SocketTransport(tls)
+        try:
+            return await TRUST.ask(transport, self.control, request, reply, 20)
+        finally:
+            await transport.close()
+
+    async def certificate(self, name, by=None, hosts=()):
+        key = make_key()
+        request = pb.CertifyRequest(name=name, hosts=hosts, certificate_request=make_request(key))
+        reply = await self.ask(by, request, pb.CertifyReply)
+        write_policy(self.folder / name, policy_from(reply.policy))
+        write_identity(self.folder / name, reply.authority, reply.certificate, key)
+        return Tls.load(self.folder / name)
+
+    async def found(self):
+        found_cluster(self.folder / "m1", "m1", ["127.0.0.1"])
+        await self.start_control(tls := Tls.load(self.folder / "m1"))
+        return tls
+
+    async def age(self, tls, name, age_s):
+        request = make_request((tls.folder / "machine.key").read_text())
+        old = certify(await self.metadata.state(), request, name, ["10.1.2.3"], time.time() - age_s)
+        write_whole(tls.folder / "machine.crt", old)
+        return old
+
+
+@pytest.fixture
+async def cluster(tmp_path):
+    async with AsyncExitStack() as stack:
+        yield Cluster(tmp_path, stack)
+
+
+async def _until(condition):
+    while not condition():
+        await asyncio.sleep(0.005)
+
+
+def _hosts(certificate):
+    names = x509.load_pem_x509_certificate(certificate.encode()).extensions
+    return {str(each.value) for each in names.get_extension_for_class(x509.SubjectAlternativeName).value}
+
+
+async def test_secure_waits_for_every_process(cluster):
+    async def secure(tls):
+        return await cluster.ask(tls, pb.SecureRequest(), pb.SecureReply)
+
+    await cluster.start_control(None)
+    await cluster.start_node("s1", None)
+    own, host = await cluster.certificate("control"), await cluster.certificate("host")
+    with pytest.raises(InvalidRequest, match="no certificate: the control plane"):
+        await secure(host)
+    await cluster.start_control(own)
+    with pytest.raises(InvalidRequest, match="no certificate: s1; this command"):
+        await secure(None)
+    await cluster.start_node("s1", host)
+    portless = cluster.transport(None)
+    await TRUST.ask(portless, cluster.control, pb.GetPolicyRequest(), pb.Policy)
+    with pytest.raises(InvalidRequest, match=r"no certificate: a process at 127\.0\.0\.1\."):
+        await secure(host)
+    assert is_open_to_all(await cluster.metadata.state(), "0.0.0.0:5450")
+    await portless.close()
+    assert (await secure(host)).names == ["control", "host"]
+    assert not is_open_to_all(await cluster.metadata.state(), "0.0.0.0:5450")
+    with pytest.raises(NotTrusted, match="accepts only TLS"):
+        await secure(None)
+    with pytest.raises(InvalidRequest, match="start its control plane with --tls"):
+        await cluster.start_control(None)
+
+
+async def test_a_revoked_name_is_refused_for_good(cluster):
+    own = await cluster.found()
+    lost = await cluster.certificate("lost", own)
+    await cluster.ask(own, pb.RevokeRequest(name="lost"), pb.RevokeReply)
+    with pytest.raises(MachineRemoved):
+        await cluster.ask(lost, pb.GetPolicyRequest(), pb.Policy)
+    for name, hosts, told in (
+        ("lost", (), "for good"),
+        ("a b", (), "63 letters"),
+        ("a", ["x y"], "DNS name"),
+    ):
+        with pytest.raises(InvalidRequest, match=told):
+            await cluster.certificate(name, own, hosts)
+    assert (await cluster.metadata.state()).trust.names == ("lost",)
+
+
+async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, monkeypatch):
+    monkeypatch.setattr(trust_client, "LOOK_S", 0.01)
+    own = await cluster.found()
+    tls, _ = await cluster.certificate("host", own), await cluster.certificate("lost", own)
+    old, path = await cluster.age(tls, "host", LIFE_S - 60), tls.folder / "machine.crt"
+    write_whole(tls.folder / CONTROL_FILE, cluster.control)
+
+    async def service(_stopping):
+        await cluster.ask(own, pb.RevokeRequest(name="lost"), pb.RevokeReply)
+        await _until(lambda: path.read_text() != old and Tls.load(tls.folder).policy.removed == ("lost",))
+        return 7
+
+    assert await with_upkeep(service, tls)(asyncio.Event()) == 7
+    state = await cluster.metadata.state()
+    assert _hosts(path.read_text()) == {"10.1.2.3", "sixfold"}
+    assert renewed(state, path.read_text(), "host", time.time()) == ""
+    with pytest.raises(InvalidRequest, match="not that of m1"):
+        await cluster.ask(own, pb.RenewRequest(certificate=old), pb.RenewReply)
+
+
+async def test_the_control_plane_takes_the_key_and_mends_its_own_certificate(cluster):
+    own = await cluster.found()
+    assert not (own.folder / "authority.key").exists()
+    await cluster.age(own, "m1", 2 * LIFE_S)
+    await cluster.start_control(own)
+    assert not (await cluster.ask(own, pb.GetPolicyRequest(), pb.Policy)).accepts_plain
+    found_cluster(cluster.folder / "other", "m1", [])
+    with pytest.raises(InvalidRequest, match="not of this cluster"):
+        await cluster.start_control(Tls.load(cluster.folder / "other"))
+
+
+async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, monkeypatch):
+    monkeypatch.setattr(identity_module, "LOOK_S", 0.01)
+    tls, files, reloaded = await cluster.found(), {}, asyncio.Event()
+    identity = Identity(tls, "db1", "10.0.0.1")
+
+    async def reload():
+        reloaded.set()
+
+    tasks = [
+        asyncio.create_task(identity.keep_certified(cluster.transport(tls), cluster.control, RealClock()))
+    ]
+    await identity.is_ready.wait()
+    identity.write(files.__setitem__)
+    tasks.append(asyncio.create_task(identity.keep_written(files.__setitem__, reload)))
+    assert {"10.0.0.1", "10.0.0.2", "sixfold"} & _hosts(files["server.crt"].decode()) == {"10.0.0.1"}
+    write_policy(tls.folder, Policy(hosts=("10.0.0.2",)))
+    await reloaded.wait()
+    assert "10.0.0.2" in _hosts(files["server.crt"].decode())
+    for task in tasks:
+        task.cancel()
+
+
+async def test_another_region_is_called_with_its_token(cluster):
+    async def token_of_caller(_request):
+        return caller().token.encode()
+
+    found_cluster(cluster.folder / "west", "m1", [])
+    west, handlers = Tls.load(cluster.folder / "west"), Handlers({"who": token_of_caller})
+    with_tls = await cluster.serve(cluster.transport(west), handlers, admits_strangers=True)
+    abroad, token = RegionTransport(cluster.metadata), f"secret.{authority_hash(west.authority)}"
+    cluster.stack.push_async_callback(abroad.close)
+    with pytest.raises(NotTrusted, match="accepts only TLS"):
+        await abroad.call(with_tls, "who", b"", timeout_s=20)
+    await cluster.metadata.change(lambda state: replace(state, region_tokens=(RegionToken(with_tls, token),)))
+    assert await abroad.call(with_tls, "who", b"", timeout_s=20) == token.encode()
+    assert (
+        await abroad.call(await cluster.serve(cluster.transport(None), handlers), "who", b"", timeout_s=20)
+        == b""
+    )
