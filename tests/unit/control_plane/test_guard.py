@@ -57,8 +57,8 @@ def test_each_right_includes_the_lower_ones():
 
     assert actions(Who("")) == set()
     assert actions(Who("a", Right.LOOK)) == {"LOOK"}
-    assert actions(Who("a", Right.OPERATE)) == {"LOOK", "USE", "OPERATE"}
-    assert actions(Who("a", Right.ADMINISTER)) == {"LOOK", "USE", "OPERATE", "INSPECT", "ADMINISTER"}
+    assert actions(Who("a", Right.OPERATE)) == {"LOOK", "USE", "MEET", "OPERATE"}
+    assert actions(Who("a", Right.ADMINISTER)) == {"LOOK", "USE", "MEET", "OPERATE", "INSPECT", "ADMINISTER"}
 
 
 class Port:
