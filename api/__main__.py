@@ -13,6 +13,7 @@ from clients.trust import with_upkeep
 from runtime import events
 from runtime.addresses import address_argument, host_and_port
 from runtime.aws_signature import KEY_FILE, KeyPair, ensure_key_pair, read_key_pair
+from runtime.control_planes import control_argument
 from runtime.lifecycle import run
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls, add_tls_option
@@ -60,7 +61,7 @@ def main() -> int:
     parser.add_argument("--dir", required=True, type=Path, help="folder of its key pair and its log")
     parser.add_argument("--listen", required=True, type=address_argument, metavar="HOST:PORT")
     parser.add_argument(
-        "--control", required=True, type=address_argument, metavar="HOST:PORT", help="the control plane"
+        "--control", required=True, type=control_argument, metavar="HOST:PORT", help="the control plane"
     )
     add_tls_option(parser)
     found = parser.parse_args()

@@ -99,6 +99,7 @@ class MachineEdge:
                 while reply.version == request.known_version:
                     await fleet.until_woken()
                     reply = _orders(self._metadata.known, fleet, name)
+        self._metadata.check_leading()  # old orders would make the machine delete what is newer
         return reply
 
     async def leave(self, request: pb.LeaveRequest) -> pb.LeaveReply:

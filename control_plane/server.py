@@ -16,7 +16,7 @@ from control_plane.agents import Agents, member_messages
 from control_plane.backup.edge import BackupEdge
 from control_plane.clusters import Clusters
 from control_plane.decisions import group_rules
-from control_plane.decisions.machine_status import add_machines
+from control_plane.decisions.machine_status import add_machines, add_metadata
 from control_plane.decisions.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.decisions.profiles import refuse_idle, why_idle
 from control_plane.decisions.status import StatusSources, describe
@@ -290,6 +290,7 @@ class ControlServer:
         status.endpoint = await self._clusters.directory.writer_address(cluster)
         if state.machines:
             add_machines(status, state, self._machines.heard(), view.node_reports)
+            add_metadata(status, state, self._own.address)
         if self._backup and (backup := await self._backup.status_of(cluster)):
             status.backup.CopyFrom(backup)
         if self._regions and cluster == MAIN_VOLUME and (regions := await self._regions.status()):

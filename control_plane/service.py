@@ -18,6 +18,7 @@ from control_plane.cluster_edge import ClusterEdge
 from control_plane.clusters import Clusters
 from control_plane.config import Config
 from control_plane.configured import record_processes
+from control_plane.council import CouncilKeeper
 from control_plane.decisions.event_log import with_events
 from control_plane.decisions.machine_model import CONTROL_PORT
 from control_plane.decisions.membership import Patience
@@ -29,10 +30,10 @@ from control_plane.gauges import Gauges
 from control_plane.guard import Guard
 from control_plane.guard_callers import local_owners
 from control_plane.joined_machines import JoinedMachines
+from control_plane.leadership import Leadership
 from control_plane.machine_edge import MachineEdge
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
-from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.meter import UsageMeter
 from control_plane.meter_edge import MeterEdge
 from control_plane.mover import Mover
@@ -66,9 +67,10 @@ log = events.get_logger("control")
 async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) -> int:
     clock, dice = RealClock(), random.Random()
     folder = ClusterFolder(config.local_cluster) if config.local_cluster else None
-    metadata = Metadata(
-        SqliteStore(config.dir / "metadata.db"), lambda old, new: with_events(old, new, clock.now())
-    )
+    leadership = Leadership(config.dir, config.machine, config.listen, clock)
+    if (store := await leadership.open(stop)) is None:
+        return 0
+    metadata = Metadata(store, lambda old, new: leadership.files.carry(with_events(old, new, clock.now())))
     fleet = Fleet(metadata, clock, config.listen) if config.machine else None
     machines: Machines = fleet or (
         OwnMachine(folder, clock, dice, nursery=nursery) if folder else JoinedMachines(clock)
@@ -87,6 +89,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     volumes = Volumes(metadata, agents, observer, clock, engine)
     patience = Patience(unreachable_s=config.replace_after_s)
     repairs = Repairs(metadata, agents, observer, clock, patience, volumes.is_asking)
+    volumes.leases.inherit(state)
     registry = CollectorRegistry()
     gauges = Gauges(registry, metadata)
     first_size = None if config.awaits_restore else segment_size
@@ -129,9 +132,12 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     handlers = RestoreEdge(restores).beside(
         meter_edge.beside(cluster_edge.beside(machine_edge.beside(control.handlers()), EndpointEdge(upkeep)))
     )
+    council = CouncilKeeper(metadata, leadership, fleet.heard, fleet.wake, clock) if fleet else None
+    handlers = council.beside(handlers) if council else handlers
     audit = Audit(metadata, clock, registry)
     owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
     guard = Guard(metadata, audit, owners, clock)
+    leadership.free_address()
     server = await transport.serve(
         config.listen,
         guard.before(trust_edge.beside(handlers)),
@@ -151,6 +157,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         meter.run(),
         *([Mover(metadata, fleet, clusters, clock).run()] if fleet else []),
         audit.run(),
+        *([council.run()] if council else []),
     )
     try:
         return await _until_stopped(supervising, stop)
@@ -165,6 +172,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         metrics.close()
         await transport.close()
         await abroad.close()
+        await leadership.close()
         await metadata.close()
 
 

@@ -88,6 +88,7 @@ class Supervisor:
         if self._segment_size is not None:
             await self._volumes.create_main(self._segment_size)
         await self._volumes.create_missing()
+        await self._volumes.leases.forget_ended()
         await self._repairs.act()
         await self._volumes.windows.act()
         await self._gauges.update(self._observer, self._machines)

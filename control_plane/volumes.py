@@ -15,13 +15,13 @@ from control_plane.decisions.placement import place
 from control_plane.decisions.reconcile import CreateSegment, plan_segments
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
+from control_plane.prolonged_leases import ProlongedLeases
 from control_plane.windows import Windows
 from runtime.clock import Clock
 from runtime.events import get_logger
 from volume.database import EngineName
 from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
-from volume.limits import LEASE_S
 from volume.quorum import COPIES, WRITE_QUORUM
 
 events = get_logger("control.volumes")
@@ -57,7 +57,7 @@ class Volumes:
         self._first_engine = first_engine
         self._unmade_since_s: dict[VolumeId, float] = {}
         """When each fork was first seen that lacks segments, and so cannot be opened."""
-        self._leases: dict[VolumeId, float] = {}
+        self.leases: Final = ProlongedLeases(metadata, clock)
         self._started_s = clock.monotonic()
         self._creating: dict[tuple[VolumeId, GroupId, SlotHolder], asyncio.Task[bool]] = {}
 
@@ -87,13 +87,12 @@ class Volumes:
         if epoch and appointed and appointed[0].writer != volume.writer:
             raise StaleEpoch(f"confirm epoch {epoch} of {name}: {appointed[0].writer} is to write it now")
         if epoch:
-            self._leases[volume.id] = self._clock.monotonic() + LEASE_S
+            await self.leases.prolong(volume.id)
         return volume
 
     def lease_left_s(self, volume: VolumeId) -> float:
-        """How long the lease of the last confirmed writer still lasts. After a restart, a whole lease is assumed."""
-        until_s = self._leases.get(volume, self._started_s + LEASE_S)
-        return max(0.0, until_s - self._clock.monotonic())
+        """How long the lease of the last confirmed writer still lasts."""
+        return self.leases.left_s(volume)
 
     async def add_group(self, name: str, group: GroupId, epoch: Epoch) -> PlacedVolume:
         """Add the group if the volume lacks it, and return once a write quorum of its segments exists."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from runtime.addresses import address_argument
+from runtime.control_planes import control_argument
 from runtime.tls import Tls, add_tls_option
 from volume.database import EngineName
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
@@ -65,8 +66,10 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--dir", required=True, type=Path, help="folder for logs, sockets and temporary files"
     )
+    parser.add_argument(
+        "--control", required=True, type=control_argument, metavar="HOST:PORT", help="the control plane"
+    )
     for name, purpose in (
-        ("--control", "the control plane"),
         ("--listen", "gRPC, for the cluster"),
         ("--metrics", "HTTP /metrics"),
         ("--sql", "SQL, for clients"),

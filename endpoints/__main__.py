@@ -17,6 +17,7 @@ from endpoints.relay import RegionRelay, Relay
 from runtime import events
 from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
+from runtime.control_planes import control_argument
 from runtime.lifecycle import run
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls, add_tls_option
@@ -114,7 +115,7 @@ def main() -> int:
     parser.add_argument("--id", required=True)
     parser.add_argument("--dir", required=True, type=Path, help="folder of its log")
     parser.add_argument(
-        "--control", required=True, type=address_argument, metavar="HOST:PORT", help="the control plane"
+        "--control", required=True, type=control_argument, metavar="HOST:PORT", help="the control plane"
     )
     parser.add_argument(
         "--names", type=address_argument, metavar="HOST:PORT", help="answer DNS there, for *.sixfold"

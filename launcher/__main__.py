@@ -17,8 +17,9 @@ from launcher.local_processes import LocalProcesses
 from launcher.nursery import Nursery
 from proto import control_pb2 as pb
 from runtime import events, lifecycle
-from runtime.addresses import address_argument, host_and_port
+from runtime.addresses import host_and_port
 from runtime.clock import RealClock
+from runtime.control_planes import control_argument
 from runtime.socket_transport import SocketTransport
 from volume.database import EngineName, engine_called
 from volume.errors import VolumeError
@@ -96,7 +97,7 @@ def main() -> int:
     parser.add_argument("--az", required=True, help="its availability zone")
     parser.add_argument("--host", required=True, help="the IP address at which its instances listen")
     parser.add_argument("--dir", required=True, type=Path, help="a folder of its own")
-    parser.add_argument("--control", required=True, type=address_argument, metavar="HOST:PORT")
+    parser.add_argument("--control", required=True, type=control_argument, metavar="HOST:PORT")
     parser.add_argument(
         "--engine",
         type=EngineName,

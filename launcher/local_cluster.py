@@ -35,6 +35,7 @@ AWAITS_RESTORE: Final = "--awaits-restore"
 
 MODULES: Final = {
     "control": "control_plane",
+    "etcd": "launcher.etcd",
     "storage": "storage_node",
     "endpoints": "endpoints",
     "api": "api",

@@ -26,7 +26,7 @@ from runtime.installation import module_name
 
 _PROGRAM: Final = [sys.executable, "-P", "-m"]
 _NURSERY: Final = [*_PROGRAM, module_name("launcher.nursery")]
-_MODULES: Final = [module_name(module) for role, module in MODULES.items() if role != "control"]
+_MODULES: Final = [module_name(module) for role, module in MODULES.items() if role not in ("control", "etcd")]
 _COMMAND_LINE_BYTES: Final = 8192
 _REQUEST_BYTES_MAX: Final = 65536
 

@@ -47,6 +47,7 @@ class ClusterStatus(_message.Message):
     BACKUP_FIELD_NUMBER: _builtins.int
     MACHINES_FIELD_NUMBER: _builtins.int
     ACCEPTS_PLAIN_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     engine: _builtins.str
     """"postgres" or "mysql" """
@@ -98,6 +99,10 @@ class ClusterStatus(_message.Message):
     def machines(self) -> _containers.RepeatedCompositeFieldContainer[Global___Machine]:
         """only of a cluster that listens beyond loopback. Each has the endpoints' ports"""
 
+    @_builtins.property
+    def metadata(self) -> Global___MetadataStatus:
+        """only with `machines`"""
+
     def __init__(
         self,
         *,
@@ -123,10 +128,11 @@ class ClusterStatus(_message.Message):
         backup: _archive_pb2.BackupStatus | None = ...,
         machines: _abc.Iterable[Global___Machine] | None = ...,
         accepts_plain: _builtins.bool = ...,
+        metadata: Global___MetadataStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "idle", b"idle", "instances", b"instances", "machines", b"machines", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "idle", b"idle", "instances", b"instances", "machines", b"machines", "metadata", b"metadata", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
@@ -142,6 +148,42 @@ class ClusterStatus(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__writer) -> _WhichOneofReturnType__writer | None: ...
 
 Global___ClusterStatus: _TypeAlias = ClusterStatus  # noqa: Y015
+
+@_typing.final
+class MetadataStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STORE_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    JOINING_FIELD_NUMBER: _builtins.int
+    store: _builtins.str
+    """"sqlite" or "etcd" """
+    leader: _builtins.str
+    """the machine whose control plane leads"""
+    @_builtins.property
+    def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the machines that hold the metadata"""
+
+    @_builtins.property
+    def joining(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """machines that are about to"""
+
+    def __init__(
+        self,
+        *,
+        store: _builtins.str = ...,
+        leader: _builtins.str = ...,
+        members: _abc.Iterable[_builtins.str] | None = ...,
+        joining: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["joining", b"joining", "leader", b"leader", "members", b"members", "store", b"store"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MetadataStatus: _TypeAlias = MetadataStatus  # noqa: Y015
 
 @_typing.final
 class Machine(_message.Message):

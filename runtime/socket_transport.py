@@ -12,6 +12,7 @@ from typing import Final
 from proto import runtime_pb2
 from runtime.addresses import host_and_port
 from runtime.calls import Calls, answering
+from runtime.control_planes import WHO_ANSWERS, ControlPlanes, names_several
 from runtime.door import Door, OnRefusal
 from runtime.grpc_bridge import GrpcBridge, call_once
 from runtime.socket_stream import StreamServer, connect
@@ -30,7 +31,8 @@ class GrpcServer:
     def __init__(self, handlers: Handlers, door: Door) -> None:
         self.address = ""
         self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, door)
-        own = {_CALLS: answering(handlers.unary), AUTHORITY_METHOD: self._tell_authority}
+        calls = answering({**handlers.unary, WHO_ANSWERS: self._tell_address})
+        own = {_CALLS: calls, AUTHORITY_METHOD: self._tell_authority}
         self._streams = StreamServer({**handlers.stream, **own}, self._bridge.take, door)
 
     async def start(self, address: str) -> None:
@@ -44,6 +46,9 @@ class GrpcServer:
         return runtime_pb2.LocateReply(
             port=self._streams.port, process=self._streams.process
         ).SerializeToString()
+
+    async def _tell_address(self, _request: bytes) -> bytes:
+        return self.address.encode()
 
     async def _tell_authority(self, stream: Stream) -> None:
         if tls := self._streams.door.tls:
@@ -70,8 +75,17 @@ class SocketTransport:
             if tls is None and self._token.partition(".")[2]:
                 self._client_tls = TlsByToken(self._token)
         self._calls: dict[str, Calls] = {}
+        self._control_planes: dict[str, ControlPlanes] = {}
 
     async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
+        """`address` may name several control planes (control_planes.py)."""
+        if not names_several(address):
+            return await self._call_one(address, method, request, timeout_s)
+        if address not in self._control_planes:
+            self._control_planes[address] = ControlPlanes(address, self._call_one)
+        return await self._control_planes[address].call(method, request, timeout_s)
+
+    async def _call_one(self, address: str, method: str, request: bytes, timeout_s: float) -> bytes:
         calls = self._calls.get(address)
         if calls is None or calls.is_over:
             calls = self._calls[address] = Calls(self.open_stream(address, _CALLS))

@@ -4,6 +4,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from control_plane.decisions.council_model import ETCD_PORT
 from control_plane.decisions.machine_model import CONTROL_PORT, Hold
 from control_plane.decisions.machine_places import metrics_of
 from control_plane.decisions.state import State
@@ -26,6 +27,8 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
     if machine.runs_control:
         address = machine.at(CONTROL_PORT)
         found.append(ProcessSpec("control", "control", "", address, metrics_of(machine, address)))
+    if state.council.seat_of(name):
+        found.append(ProcessSpec("etcd", "etcd", "", machine.at(ETCD_PORT), ""))
     found += [
         ProcessSpec(each.id, "storage", each.az, each.address, metrics_of(machine, each.address))
         for each in state.nodes

@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 
 from control_plane.decisions.growth import instances_to_move
 from control_plane.decisions.health import answers
-from control_plane.decisions.machine_model import Machine
+from control_plane.decisions.machine_model import CONTROL_PORT, Machine
 from control_plane.decisions.machine_places import front_of, port_of
 from control_plane.decisions.model import NodeId, NodeReport, segments_by_node
 from control_plane.decisions.state import State
@@ -46,6 +46,15 @@ def add_machines(
     if status.endpoint:
         silent = {each.name for each in state.machines} - set(heard)
         status.endpoint = front_of(state, silent).at_port(port_of(status.endpoint))
+
+
+def add_metadata(status: pb.ClusterStatus, state: State, leader: str) -> None:
+    """`leader`: the address of this control plane."""
+    machines, told = state.present_machines(), status.metadata
+    told.store = "etcd" if state.council.in_etcd else "sqlite"
+    told.leader = next((each.name for each in machines if each.at(CONTROL_PORT) == leader), "")
+    told.members.extend(each.name for each in machines if each.runs_control)
+    told.joining.extend(each.machine for each in state.council.seats if not each.votes)
 
 
 def _state_of(machine: Machine, heard: Collection[str]) -> str:

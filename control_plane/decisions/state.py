@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from control_plane.decisions.audit_lines import AuditLine
+from control_plane.decisions.council_model import Council
 from control_plane.decisions.kept_history import Moment
 from control_plane.decisions.machine_model import CONTROL_PORT, Hold, JoinToken, Machine, SharedSettings
 from control_plane.decisions.model import (
@@ -90,6 +91,7 @@ class State:
     """In the order in which they joined, with the removed ones. Empty on loopback."""
     join_tokens: tuple[JoinToken, ...] = ()
     holds: tuple[Hold, ...] = ()
+    council: Council = field(default_factory=Council)
     shared: SharedSettings = field(default_factory=SharedSettings)
 
     def machine(self, name: str) -> Machine:

@@ -14,7 +14,7 @@ from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.metadata.store import Conflict, Store
 from volume.database import Database
 from volume.endpoint import Endpoint
-from volume.errors import VolumeBusy
+from volume.errors import PeerUnavailable, VolumeBusy
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,16 +56,24 @@ class Metadata:
         self._turn = asyncio.Lock()
 
     async def state(self) -> State:
+        self.check_leading()
         return self._state or await self.change(lambda state: state)
 
-    async def change(self, rule: Callable[[State], State]) -> State:
+    def check_leading(self) -> None:
+        """A process that was paused must not act on what it remembers. Raises PeerUnavailable."""
+        if not self._store.leads():
+            raise PeerUnavailable("read the metadata: this control plane does not lead any more")
+
+    async def change(self, rule: Callable[[State], State], *, always_write: bool = False) -> State:
+        """`always_write`: even if nothing changes. A write proves that no other control plane has taken over."""
         async with self._turn:
+            self.check_leading()
             if self._state is None:
                 stored, self._revision = await self._store.read()
                 self._state = decode(stored)
             state = self._annotate(self._state, rule(self._state))
             try:
-                if changed := encode_changes(self._state, state):
+                if (changed := encode_changes(self._state, state)) or always_write:
                     self._revision = await self._store.write(changed, self._revision)
             except BaseException as error:
                 self._state = None  # only the store knows what it holds now
@@ -74,6 +82,17 @@ class Metadata:
                 raise
             self._state = self.known = state
             return state
+
+    async def move_to(self, store: Store, rule: Callable[[State], State], commit: Callable[[], None]) -> None:
+        """Let another store hold exactly what ours does, changed by the rule. Once `commit` has returned, it is ours."""
+        async with self._turn:
+            (stored, _), (remains, revision) = await self._store.read(), await store.read()
+            state = rule(before := decode(stored))
+            changed = encode_changes(before, state)
+            revision = await store.write({**dict.fromkeys(remains), **stored, **changed}, revision)
+            commit()
+            old, self._store, self._state, self._revision = self._store, store, state, revision
+            await old.close()
 
     async def close(self) -> None:
         await self._store.close()

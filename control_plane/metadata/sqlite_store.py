@@ -96,6 +96,9 @@ class SqliteStore:
         self._leading = asyncio.Future()
         return self._leading
 
+    def leads(self) -> bool:
+        return True
+
     async def close(self) -> None:
         self._db.close()
         if self._leading and not self._leading.done():

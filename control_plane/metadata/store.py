@@ -25,4 +25,7 @@ class Store(Protocol):
     async def lead(self, name: str, ttl_s: int) -> Future[None]:
         """Wait until this control plane leads. The result is done when it may not lead any more."""
 
+    def leads(self) -> bool:
+        """May this control plane act and answer at this moment?"""
+
     async def close(self) -> None: ...

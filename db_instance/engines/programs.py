@@ -70,6 +70,9 @@ MYSQL: Final = Package("MySQL", "8.4", "mysqld", ("mysql-server >=8.4,<8.5", "my
 PACKAGES: Final = {"postgres": POSTGRES, "mysql": MYSQL}
 """By the engine's name (volume/database.py)."""
 
+ETCD: Final = Package("etcd", "3.4", "etcd", ("etcd >=3.4.16,<3.5",))
+"""No engine, but fetched like one. It holds the metadata of a cluster on three machines or more."""
+
 
 def _say(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
@@ -145,9 +148,9 @@ def main() -> int:
     where = parser.add_mutually_exclusive_group()
     where.add_argument("folder", nargs="?", type=Path)
     where.add_argument("--link", action="store_true")
-    parser.add_argument("--engine", choices=PACKAGES, default="postgres")
+    parser.add_argument("--engine", choices=[*PACKAGES, "etcd"], default="postgres")
     arguments = parser.parse_args()
-    package = PACKAGES[arguments.engine]
+    package = PACKAGES.get(arguments.engine, ETCD)
     if package is not POSTGRES and arguments.folder is None:
         parser.error(f"name a folder for {package.name}")
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the next run cleans up

@@ -90,6 +90,10 @@ PROTO_EDGES: Final = {
     "control_plane/guard.py",
     "control_plane/guard_requests.py",
     "control_plane/rights_edge.py",
+    "control_plane/council.py",
+    "control_plane/metadata/etcd_client.py",
+    "control_plane/metadata/etcd_store.py",
+    "launcher/etcd.py",
     "control_plane/meter_edge.py",
     "control_plane/region_edge.py",
     "control_plane/trust_edge.py",
@@ -228,7 +232,7 @@ def test_services_meet_only_in_proto(file: str) -> None:
         other = name.split(".")[0]
         if other == package or other not in {*_PACKAGES, "proto"}:
             continue
-        if package in ("sixfold", "api") and name.startswith("db_instance.engines.programs"):
+        if package in ("sixfold", "api", "launcher") and name.startswith("db_instance.engines.programs"):
             continue  # this file stands alone, and says where psql is
         assert other in MAY_IMPORT[package], (
             f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "

@@ -2,22 +2,34 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.metadata.store import Conflict, Store
+from tests.harness.etcd import LONG_LEASE_S, connect, one_etcd
 
 
-@pytest.fixture
-async def store(tmp_path: Path) -> AsyncIterator[Store]:
-    store = SqliteStore(tmp_path / "metadata.db")
-    leading = await store.lead("control", 2)
-    yield store
-    assert not leading.done()
-    await store.close()
-    assert leading.done()
+@pytest.fixture(params=["sqlite", "etcd"])
+async def store(request, tmp_path: Path) -> AsyncIterator[Store]:
+    async with AsyncExitStack() as stack:
+        if request.param == "etcd":
+            store = await connect(await stack.enter_async_context(one_etcd(tmp_path)))
+        else:
+            store = SqliteStore(tmp_path / "metadata.db")
+        leading = await store.lead("control", LONG_LEASE_S)
+        yield store
+        assert store.leads() and not leading.done()
+        await store.close()
+        assert leading.done()
+
+
+async def test_a_large_state_is_one_write(store: Store) -> None:
+    large = {f"key/{number}": bytes(1000) for number in range(4000)}
+    revision = await store.write(large, (await store.read())[1])
+    assert await store.read() == (large, revision)
 
 
 async def test_a_write_changes_only_its_keys(store: Store) -> None:

@@ -1,0 +1,140 @@
+"""Keeps three machines supplied with etcd and a control plane. decisions/council.py chooses the steps."""
+
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Final
+
+from clients.council import COUNCIL
+from control_plane.decisions import council as rules
+from control_plane.decisions.council_model import ETCD_PORT
+from control_plane.decisions.state import State
+from control_plane.leadership import Leadership
+from control_plane.metadata.metadata import Metadata
+from proto import council_pb2 as pb
+from runtime.callers import caller
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from runtime.transport import Handlers
+from volume.errors import NotAllowed, VolumeBusy, VolumeError
+
+if TYPE_CHECKING:
+    from control_plane.metadata.etcd_client import EtcdClient
+
+events = get_logger("control.council")
+
+_FIRST_REPORTS_S: Final = 3.0
+"""A new leader has not heard the machines yet, and a failover may be under way."""
+
+_BUSY_S: Final = 0.25
+_QUIET_S: Final = 2.0
+_CERTIFICATE_S: Final = 30 * 365 * 86_400
+"""As long as the authority. Only a leader could renew a certificate, and none leads while etcd's certificates are too old."""
+
+
+class CouncilKeeper:
+    def __init__(
+        self,
+        metadata: Metadata,
+        leadership: Leadership,
+        answering: Callable[[], Collection[str]],
+        on_change: Callable[[], None],
+        clock: Clock,
+    ) -> None:
+        """`answering`: the machines that report. `on_change`: they should run other processes."""
+        self._metadata = metadata
+        self._leadership = leadership
+        self._answering = answering
+        self._on_change = on_change
+        self._clock = clock
+
+    def beside(self, others: Handlers) -> Handlers:
+        return Handlers({**others.unary, **COUNCIL.answered_by(self).unary}, others.stream)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        complaint = ""
+        await self._clock.sleep(_FIRST_REPORTS_S)
+        while True:
+            before = (await self._metadata.state()).council.seats
+            try:
+                await self.act()
+                complaint = ""
+            except (
+                VolumeError,
+                OSError,
+            ) as error:  # etcd refuses a change for five seconds after the last one
+                if complaint != (complaint := f"{type(error).__name__}: {error}"):
+                    events.info("council.waits", reason=complaint)
+            state = await self._metadata.state()
+            if state.council.seats != before:
+                self._on_change()
+            is_quiet = not state.council.seats or rules.is_complete(state, self._answering())
+            await self._clock.sleep(until_tick(_QUIET_S) if is_quiet else _BUSY_S)
+
+    async def act(self) -> None:
+        state = await self._metadata.state()
+        if self._leadership.etcd is not None:
+            await self._tend(self._leadership.etcd.client)
+        elif state.council.seats:
+            await self._leadership.move_to_etcd(self._metadata)
+        elif rules.is_due(state):
+            from runtime import certificates  # large, and most clusters never need it here
+
+            made = certificates.make_authority("etcd", self._clock.now())
+            await self._metadata.change(lambda state: rules.founded(state, made.certificate, made.key))
+
+    async def _tend(self, etcd: "EtcdClient") -> None:
+        members = await etcd.members()
+        state = await self._metadata.change(lambda state: rules.as_in_etcd(state, members))
+        # When the machine of etcd's leader is lost, all leases begin anew. Ours should not be one of them.
+        heirs = rules.heirs(state, members, self._answering(), self._leadership.address)
+        if heirs and await etcd.is_raft_leader():
+            await etcd.make_raft_leader(heirs[0])
+        match step := rules.next_step(state, members, self._answering()):
+            case None:
+                return
+            case rules.AddMember(machine):
+                number = await etcd.add_learner(rules.peer_url(machine))
+                await self._metadata.change(lambda state: rules.with_seat(state, machine, number))
+            case rules.PromoteMember(id):
+                await etcd.promote(id)
+            case rules.RemoveMember(id):
+                await etcd.remove(id)
+        events.info("council.changed", step=repr(step))
+
+    async def take_seat(self, request: pb.TakeSeatRequest) -> pb.TakeSeatReply:
+        state, name = await self._metadata.state(), caller().name
+        if not name:
+            raise NotAllowed("take a seat: only a machine may, with its certificate")
+        if (seat := state.council.seat_of(name)) is None:
+            raise VolumeBusy(f"take a seat: {name} has none")
+        others = []
+        if (etcd := self._leadership.etcd) is not None:
+            members = {each.url: each for each in await etcd.client.members()}
+            own, has_data = members.pop(seat.url, None), request.HasField("number")
+            if own is not None and own.has_started and not has_data:
+                await etcd.client.remove(
+                    own.id
+                )  # it has forgotten its votes, so it must join as a new member
+                raise VolumeBusy(f"take a seat: {name} has lost etcd's data, and gets a new seat")
+            if own is None or seat.number not in (0, own.id):
+                raise VolumeBusy(f"take a seat: that of {name} is being replaced")
+            others = list(members)
+        reply = _certified(state, name, request.certificate_request, self._clock.now())
+        reply.MergeFrom(
+            pb.TakeSeatReply(number=seat.number, url=seat.url, other_urls=others, founds=not etcd)
+        )
+        return reply
+
+
+def _certified(state: State, name: str, request: str, now_s: float) -> pb.TakeSeatReply:
+    from runtime import certificates
+
+    machine, own_name = state.machine(name), f"{name}.etcd"
+    authority = certificates.Authority(state.council.authority, state.council.authority_key)
+    hosts = own_name, machine.host
+    return pb.TakeSeatReply(
+        name=own_name,
+        address=machine.at(ETCD_PORT),
+        certificate=certificates.sign(authority, request, own_name, hosts, now_s, life_s=_CERTIFICATE_S),
+        authority=authority.certificate,
+    )

@@ -1,0 +1,135 @@
+"""Which store is in charge, and this control plane's right to use it.
+
+One file decides (launcher/etcd_folder.py): with it etcd is in charge, without it SQLite. The first control plane makes the
+file when etcd has a whole copy, and no other control plane exists before that. So a crash leaves exactly one in charge.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from control_plane.decisions.council import moved
+from control_plane.metadata.carried_files import CarriedFiles
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.metadata.store import Conflict, Store
+from control_plane.standby import Standby
+from launcher.etcd_folder import EtcdFolder, OwnSeat
+from runtime.clock import Clock
+from runtime.events import get_logger
+from volume.errors import VolumeBusy
+
+if TYPE_CHECKING:
+    from control_plane.metadata.etcd_store import EtcdStore
+
+events = get_logger("control.leadership")
+
+LEADER_LEASE_S: Final = 2
+_MOVE_S: Final = 5.0
+_LOOK_S: Final = 0.2
+
+
+def _end_process() -> None:
+    """Nothing here may act or answer any more. The machine starts the process again, and it stands by."""
+    os._exit(1)
+
+
+class Leadership:
+    def __init__(
+        self,
+        folder: Path,
+        machine: Path | None,
+        address: str,
+        clock: Clock,
+        on_deposed: Callable[[], None] = _end_process,
+    ) -> None:
+        """`folder`: the control plane's own. `machine`: the machine's, in a cluster of several."""
+        self.address: Final = address
+        self.etcd: EtcdStore | None = None
+        self.files: Final = CarriedFiles(folder)
+        self._sqlite = folder / "metadata.db"
+        self._etcd_folder = EtcdFolder(machine) if machine else None
+        self._clock = clock
+        self._on_deposed = on_deposed
+        self._standby = Standby(address, lambda: self.etcd.leader if self.etcd else "")
+
+    async def open(self, stop: asyncio.Event) -> Store | None:
+        """Stand by until this control plane leads. None if it must stop before that."""
+        if self._etcd_folder is None or not self._etcd_folder.is_in_charge():
+            return SqliteStore(self._sqlite)
+        self._sqlite.unlink(missing_ok=True)
+        await self._standby.start()
+        events.info("control.stands_by")
+        leading, stopping = (
+            asyncio.create_task(self._lead(self._etcd_folder)),
+            asyncio.create_task(stop.wait()),
+        )
+        await asyncio.wait([leading, stopping], return_when=asyncio.FIRST_COMPLETED)
+        stopping.cancel()
+        if not leading.cancel():
+            return leading.result()
+        await self.close()
+        if self.etcd:
+            await self.etcd.close()
+        return None
+
+    async def _lead(self, folder: EtcdFolder) -> Store:
+        while (seat := folder.seat()) is None:
+            await self._clock.sleep(_LOOK_S)
+        self.etcd = self._connect(seat)
+        self._end_with(await self.etcd.lead(self.address, LEADER_LEASE_S))
+        events.info("control.leads")
+        return self.etcd
+
+    def _connect(self, seat: OwnSeat) -> "EtcdStore":
+        # gRPC takes long to load, and a cluster on SQLite does not need it.
+        from control_plane.metadata.etcd_client import EtcdClient
+        from control_plane.metadata.etcd_store import EtcdStore
+
+        return EtcdStore(EtcdClient(seat), self._clock)
+
+    def _end_with(self, leading: asyncio.Future[None]) -> None:
+        def deposed(_: object) -> None:
+            if not leading.cancelled():
+                events.warning("control.deposed")
+                self._on_deposed()
+
+        leading.add_done_callback(deposed)
+
+    async def move_to_etcd(self, metadata: Metadata) -> None:
+        """Does nothing before this machine's etcd has started. Raises VolumeError, OSError; then ask again."""
+        folder = self._etcd_folder
+        if folder is None or not folder.has_data() or (seat := folder.seat()) is None:
+            return
+        etcd = self._connect(seat)
+
+        def commit() -> None:
+            try:
+                folder.put_in_charge()
+            except OSError as error:  # the file may exist all the same; the next start will see
+                events.error("metadata.move_in_doubt", reason=str(error))
+                self._on_deposed()
+                raise
+            self.etcd = etcd
+            self._end_with(leading)
+
+        try:
+            async with asyncio.timeout(_MOVE_S):
+                leading = await etcd.lead(self.address, LEADER_LEASE_S)
+            await metadata.move_to(etcd, lambda state: self.files.carry(moved(state)), commit)
+        except Conflict:
+            raise VolumeBusy("move the metadata: etcd has changed meanwhile") from None
+        finally:
+            if self.etcd is None:
+                await etcd.close()
+        self._sqlite.unlink()
+        events.info("metadata.moved", to="etcd")
+
+    def free_address(self) -> None:
+        """The leader's own server is about to listen."""
+        self._standby.stop_listening()
+
+    async def close(self) -> None:
+        await self._standby.stop()

@@ -1,0 +1,44 @@
+"""Small files of the control plane's folder that the next leader needs. In etcd, each change of the metadata takes them along.
+
+So a key of an object store is there no later than the backup that needs it.
+"""
+
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from control_plane.decisions.state import State
+from runtime.keyring import KEYS_FILE
+from runtime.objects import write_privately
+
+CARRIED: Final = (f"backup/{KEYS_FILE}", f"restore/{KEYS_FILE}")
+
+
+class CarriedFiles:
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._is_current = False
+
+    def carry(self, state: State) -> State:
+        """Gets every state before it is stored. The first one comes from the last leader: its files replace ours."""
+        if state.council.in_etcd and not self._is_current:
+            self._unpack(dict(state.council.files))
+        self._is_current = True
+        if not state.council.in_etcd or (files := self._read()) == state.council.files:
+            return state
+        return replace(state, council=replace(state.council, files=files))
+
+    def _read(self) -> tuple[tuple[str, bytes], ...]:
+        files = []
+        for name in CARRIED:
+            with suppress(FileNotFoundError):
+                files.append((name, (self._folder / name).read_bytes()))
+        return tuple(files)
+
+    def _unpack(self, files: dict[str, bytes]) -> None:
+        for name in CARRIED:
+            if name in files:
+                write_privately(self._folder / name, files[name])
+            else:
+                (self._folder / name).unlink(missing_ok=True)

@@ -1,0 +1,106 @@
+"""Asks the member of etcd on this machine, which passes requests on to the others.
+
+A control plane whose own member is down or cut off cannot lead. Another one can, so no list of members is needed.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import grpc
+import grpc.aio
+from google.protobuf.message import Message
+
+from control_plane.decisions.council import EtcdMember
+from launcher.etcd_folder import REQUEST_BYTES_MAX, OwnSeat
+from proto import etcd_pb2 as pb
+from volume.errors import VolumeBusy
+
+Reply = TypeVar("Reply", bound=Message)
+
+_TIMEOUT_S: Final = 2.0
+_OPTIONS: Final = (
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 500),
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.max_send_message_length", REQUEST_BYTES_MAX),
+    ("grpc.enable_http_proxy", 0),
+)
+
+
+class EtcdClient:
+    """All methods raise VolumeBusy. A request that has failed may have been carried out all the same."""
+
+    def __init__(self, seat: OwnSeat) -> None:
+        credentials = grpc.ssl_channel_credentials(
+            seat.authority.encode(), seat.key.encode(), seat.certificate.encode()
+        )
+        options = (*_OPTIONS, ("grpc.ssl_target_name_override", seat.name))
+        self._channel = grpc.aio.secure_channel(seat.address, credentials, options)
+
+    async def ask(
+        self, method: str, request: Message, reply: type[Reply], timeout_s: float = _TIMEOUT_S
+    ) -> Reply:
+        call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = self._channel.unary_unary(
+            f"/etcdserverpb.{method}"
+        )
+        try:
+            return reply.FromString(await call(request.SerializeToString(), timeout=timeout_s))
+        except grpc.aio.AioRpcError as error:
+            raise VolumeBusy(f"ask etcd ({method}): {error.details()}") from None
+
+    async def prolong(self, lease: int, timeout_s: float) -> int:
+        """Returns for how many seconds the lease lasts from now on; 0 if it is over."""
+        call: grpc.aio.UnaryStreamCall[bytes, bytes] = self._channel.unary_stream(
+            "/etcdserverpb.Lease/LeaseKeepAlive"
+        )(pb.LeaseId(id=lease).SerializeToString(), timeout=timeout_s)
+        try:
+            async for answer in call:
+                return pb.LeaseResponse.FromString(answer).ttl
+        except grpc.aio.AioRpcError as error:
+            raise VolumeBusy(f"prolong the lease in etcd: {error.details()}") from None
+        finally:
+            call.cancel()
+        raise VolumeBusy("prolong the lease in etcd: no answer")
+
+    async def watch(self, key: bytes, after: int, longest_s: float) -> None:
+        """Return when the key has changed since that revision, after `longest_s`, or soon if etcd fails."""
+        call: grpc.aio.StreamStreamCall[bytes, bytes] = self._channel.stream_stream(
+            "/etcdserverpb.Watch/Watch"
+        )(timeout=longest_s)
+        request = pb.WatchRequest(create=pb.WatchRequest.Create(key=key, start_revision=after + 1))
+        try:
+            with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+                await call.write(request.SerializeToString())
+                async for answer in call:
+                    told = pb.WatchResponse.FromString(answer)
+                    if told.events or told.canceled:
+                        return
+            await asyncio.sleep(0.05)
+        finally:
+            call.cancel()
+
+    async def members(self) -> list[EtcdMember]:
+        await self.ask("KV/Range", pb.KeyRange(key=b"none"), pb.RangeResponse)  # our member catches up first
+        found = await self.ask("Cluster/MemberList", pb.Empty(), pb.MemberListResponse)
+        return [EtcdMember(it.id, it.peer_urls[0], not it.is_learner, bool(it.name)) for it in found.members]
+
+    async def add_learner(self, url: str) -> int:
+        request = pb.MemberAddRequest(peer_urls=[url], is_learner=True)
+        return (await self.ask("Cluster/MemberAdd", request, pb.MemberAddResponse)).member.id
+
+    async def promote(self, member: int) -> None:
+        await self.ask("Cluster/MemberPromote", pb.MemberId(id=member), pb.Empty)
+
+    async def remove(self, member: int) -> None:
+        await self.ask("Cluster/MemberRemove", pb.MemberId(id=member), pb.Empty)
+
+    async def is_raft_leader(self) -> bool:
+        found = await self.ask("Maintenance/Status", pb.Empty(), pb.StatusResponse)
+        return found.leader == found.header.member_id
+
+    async def make_raft_leader(self, member: int) -> None:
+        await self.ask("Maintenance/MoveLeader", pb.MemberId(id=member), pb.Empty)
+
+    async def close(self) -> None:
+        await self._channel.close()

@@ -1,0 +1,44 @@
+"""The writers' leases that a control plane has prolonged. A new writer must wait for them.
+
+That is rare: usually storage nodes prolong a lease, and tell a new writer how long to wait. A control plane on SQLite
+assumes a whole lease after its start. In etcd, each prolongation is written first. So a deposed leader grants none, and
+a new leader waits only for the volumes that are noted.
+"""
+
+from control_plane.decisions.council import with_prolonged
+from control_plane.decisions.state import State
+from control_plane.metadata.metadata import Metadata
+from runtime.clock import Clock
+from volume.ids import VolumeId
+from volume.limits import LEASE_S
+
+
+class ProlongedLeases:
+    def __init__(self, metadata: Metadata, clock: Clock) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._until_s: dict[int, float] = {}
+        self._others_until_s = clock.monotonic() + LEASE_S
+
+    def inherit(self, state: State) -> None:
+        """`state`: as the last control plane has left it."""
+        if state.council.in_etcd:
+            self._until_s = dict.fromkeys(state.council.prolonged, self._others_until_s)
+            self._others_until_s = 0.0
+
+    def left_s(self, volume: int) -> float:
+        return max(0.0, self._until_s.get(volume, self._others_until_s) - self._clock.monotonic())
+
+    async def prolong(self, volume: VolumeId) -> None:
+        """Call this right after the check of the writer's epoch. If it raises, the writer must get no answer."""
+        self._until_s[volume] = self._clock.monotonic() + LEASE_S
+        if (await self._metadata.state()).council.in_etcd:
+            await self._metadata.change(
+                lambda state: with_prolonged(state, {*state.council.prolonged, volume}), always_write=True
+            )
+
+    async def forget_ended(self) -> None:
+        if (await self._metadata.state()).council.prolonged:
+            await self._metadata.change(
+                lambda state: with_prolonged(state, [it for it in state.council.prolonged if self.left_s(it)])
+            )

@@ -1,0 +1,185 @@
+"""The process `etcd` of a machine: fetches etcd, asks the leading control plane for its seat, and runs etcd as its child.
+
+With data of its own it starts etcd without waiting for an answer: no control plane leads before etcd runs.
+"""
+
+import argparse
+import asyncio
+import shutil
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from clients.council import COUNCIL
+from db_instance.engines import programs
+from launcher.etcd_folder import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFolder, OwnSeat
+from proto import council_pb2 as pb
+from runtime import certificates, events, lifecycle, linux
+from runtime.addresses import host_and_port
+from runtime.control_planes import control_argument
+from runtime.objects import write_privately
+from runtime.socket_transport import SocketTransport
+from runtime.tls import Tls
+from volume.errors import VolumeError
+
+log = events.get_logger("etcd")
+
+_AGAIN_S: Final = 0.5
+_END_S: Final = 3.0
+
+_OPTIONS: Final = (
+    "--pre-vote",  # otherwise a member that comes back deposes the leader
+    "--heartbeat-interval=100",
+    "--election-timeout=500",  # an election must fit into a control plane's lease
+    "--snapshot-count=1000",
+    f"--max-txn-ops={OPERATIONS_MAX}",
+    f"--max-request-bytes={REQUEST_BYTES_MAX}",
+    "--client-cert-auth",
+    "--peer-client-cert-auth",
+    "--experimental-peer-skip-client-san-verification",  # a host may call from another of its addresses
+    "--enable-grpc-gateway=false",
+    "--logger=zap",
+    "--log-level=error",
+)
+
+
+async def find_program() -> Path:
+    """Without conda-forge, an etcd of the system will do. Raises FileNotFoundError."""
+    folder = programs.ETCD.installed
+    if not programs.ETCD.is_in(folder):
+        words = ["-P", programs.__file__, "--engine", "etcd", str(folder)]
+        await (await asyncio.create_subprocess_exec(sys.executable, *words)).wait()
+    if programs.ETCD.is_in(folder):
+        return folder / "bin" / "etcd"
+    if found := shutil.which("etcd"):
+        return Path(found)
+    raise FileNotFoundError(
+        f"etcd could not be fetched: install etcd {programs.ETCD.version} on this machine"
+    )
+
+
+async def start_etcd(program: Path, folder: EtcdFolder, seat: OwnSeat) -> asyncio.subprocess.Process:
+    words = [*_OPTIONS, f"--name={seat.name}", f"--data-dir={folder.data}"]
+    for option, text in ("cert", seat.certificate), ("key", seat.key), ("trusted-ca", seat.authority):
+        write_privately(file := folder.path / "tls" / f"{option}.pem", text.encode())
+        words += [f"--{option}-file={file}", f"--peer-{option}-file={file}"]
+    members = [f"{seat.name}={seat.url}", *(f"other{at}={url}" for at, url in enumerate(seat.other_urls))]
+    words += [
+        f"--client-cert-allowed-hostname={seat.name}",  # only the control plane of this machine
+        f"--listen-client-urls=https://{await _as_numbers(seat.address)}",
+        f"--advertise-client-urls=https://{seat.address}",
+        f"--listen-peer-urls=https://{await _as_numbers(seat.url.removeprefix('https://'))}",
+        f"--initial-advertise-peer-urls={seat.url}",
+        f"--initial-cluster={','.join(members)}",
+        f"--initial-cluster-state={'new' if seat.founds else 'existing'}",
+    ]
+    with suppress(FileNotFoundError):
+        folder.alone.unlink()  # first, since a later start must not give up the members of that time
+        words.append("--force-new-cluster")
+    # The user's variables ETCD_* would be options, and a proxy would come between the members.
+    environment = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
+    return await asyncio.create_subprocess_exec(
+        program, *words, env=environment, preexec_fn=linux.end_with_parent
+    )
+
+
+async def _as_numbers(address: str) -> str:
+    """etcd does not listen at a DNS name."""
+    host, port = host_and_port(address)
+    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    host = str(found[0][4][0])
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+async def _ask_for_seat(tls: Tls, control: str, number: int | None) -> OwnSeat:
+    key, complaint = certificates.make_key(), ""
+    request = pb.TakeSeatRequest(certificate_request=certificates.make_request(key), number=number)
+    transport = SocketTransport(tls)
+    try:
+        while True:
+            try:
+                it = await COUNCIL.ask(transport, control, request, pb.TakeSeatReply)
+            except VolumeError as error:
+                if complaint != (complaint := str(error)):
+                    log.info("seat.not_yet", reason=complaint)
+                await asyncio.sleep(_AGAIN_S)
+                continue
+            others = tuple(it.other_urls)
+            return OwnSeat(
+                it.number, it.name, it.address, it.url, others, it.founds, it.certificate, it.authority, key
+            )
+    finally:
+        await transport.close()
+
+
+async def _end(etcd: asyncio.subprocess.Process) -> None:
+    with suppress(ProcessLookupError):
+        etcd.terminate()
+        try:
+            await asyncio.wait_for(etcd.wait(), _END_S)
+        except TimeoutError:
+            etcd.kill()
+    await etcd.wait()
+
+
+async def hold_seat(folder: EtcdFolder, tls: Tls, control: str) -> None:
+    """Returns when etcd has ended. If cancelled, it ends etcd."""
+    program, seat = await find_program(), folder.seat()
+    if seat is None or not folder.has_data():
+        seat = await _ask_for_seat(tls, control, None)
+        shutil.rmtree(folder.data, ignore_errors=True)
+        if not seat.founds:
+            folder.put_in_charge()
+        folder.save(seat)
+    etcd = await start_etcd(program, folder, seat)
+    log.info("etcd.started", pid=etcd.pid, seat=seat.number)
+
+    async def until_outdated(number: int) -> None:
+        if (await _ask_for_seat(tls, control, number)).number == number:
+            await asyncio.Future()
+
+    waits = [asyncio.create_task(until_outdated(seat.number)), asyncio.create_task(etcd.wait())]
+    try:
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(waits[:1], timeout=_END_S)  # the others may have dismissed this member
+        is_outdated = waits[0].done()
+    finally:
+        for task in waits:
+            task.cancel()
+        await _end(etcd)
+    if is_outdated:
+        waits[0].result()
+        log.warning("etcd.data_outdated", seat=seat.number)
+        folder.forget_seat()
+    else:
+        log.warning("etcd.ended", status=etcd.returncode)
+
+
+async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
+    holding = asyncio.create_task(hold_seat(EtcdFolder(given.dir.parent), Tls.load(given.tls), given.control))
+    await asyncio.wait([holding, asyncio.create_task(stopping.wait())], return_when=asyncio.FIRST_COMPLETED)
+    holding.cancel()
+    with suppress(asyncio.CancelledError):
+        await holding
+    return 0 if stopping.is_set() else 1
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m launcher.etcd", description=__doc__)
+    parser.add_argument("--id", required=True)
+    parser.add_argument("--dir", required=True, type=Path, help="the folder `etcd` in the machine's folder")
+    parser.add_argument("--control", required=True, type=control_argument, metavar="HOST:PORT,...")
+    parser.add_argument("--tls", required=True, type=Path, metavar="DIR", help="the machine's certificate")
+    given = parser.parse_args()
+    events.configure(given.dir / "log" / f"{given.id}.log")
+    try:
+        return lifecycle.run(lambda stopping: _serve(given, stopping))
+    except (OSError, VolumeError) as error:
+        print(f"etcd: {error}", file=sys.stderr)
+        return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,81 @@
+"""What a machine with a seat in the council keeps for etcd.
+
+metadata-in-etcd    once this file exists, no control plane of this machine uses SQLite
+etcd/seat.json      the seat: addresses, and etcd's certificates with their key
+etcd/tls/           the same certificates as files, for etcd
+etcd/data/          etcd's own
+etcd/alone          asks the next start to give up all other members
+"""
+
+import json
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Final
+
+from runtime.objects import write_privately
+from volume.errors import UnknownFormat
+from volume.limits import MIB
+from volume.typed_json import MALFORMED, typed
+
+FORMAT: Final = 1
+ETCD_ID: Final = "etcd"
+
+OPERATIONS_MAX: Final = 100_000
+REQUEST_BYTES_MAX: Final = 64 * MIB
+"""Of one transaction. The whole metadata moves in one, so etcd's own limits of 128 and 1.5 MiB are too low."""
+
+
+@dataclass(frozen=True, slots=True)
+class OwnSeat:
+    """TakeSeatReply of proto/council.proto, with the certificate's key."""
+
+    number: int
+    name: str
+    address: str
+    url: str
+    other_urls: tuple[str, ...]
+    founds: bool
+    certificate: str
+    authority: str
+    key: str = field(repr=False)
+
+
+class EtcdFolder:
+    def __init__(self, machine: Path) -> None:
+        self.path: Final = machine / ETCD_ID
+        self.data: Final = self.path / "data"
+        self.alone: Final = self.path / "alone"
+        self._seat = self.path / "seat.json"
+        self._in_charge = machine / "metadata-in-etcd"
+
+    def is_in_charge(self) -> bool:
+        return self._in_charge.exists()
+
+    def put_in_charge(self) -> None:
+        """Durably, and for good."""
+        write_privately(
+            self._in_charge, b"The metadata of this cluster is in etcd. Do not delete this file.\n"
+        )
+
+    def has_data(self) -> bool:
+        return any(self.data.glob("member/wal/*.wal"))
+
+    def seat(self) -> OwnSeat | None:
+        """Raises UnknownFormat."""
+        try:
+            found = json.loads(self._seat.read_bytes())
+            if found.pop("format") != FORMAT:
+                raise ValueError("another format")
+            seat: OwnSeat = typed(OwnSeat, found)
+        except FileNotFoundError:
+            return None
+        except MALFORMED as error:
+            raise UnknownFormat(f"read {self._seat}: damaged, or of a later release") from error
+        return seat
+
+    def save(self, seat: OwnSeat) -> None:
+        write_privately(self._seat, json.dumps({"format": FORMAT, **asdict(seat)}).encode())
+
+    def forget_seat(self) -> None:
+        """The next start deletes the data, and asks for a seat."""
+        self._seat.unlink()

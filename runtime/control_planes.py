@@ -1,0 +1,131 @@
+"""Finds the leader among several control planes.
+
+Wherever the address of a control plane is taken, it may be a list, `a:5450,b:5450,c:5450`, or the absolute path of a file
+with such a list. A request is sent once, to one address: the caller decides whether to repeat it.
+"""
+
+import argparse
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Final
+
+from runtime.addresses import address_argument, host_and_port
+from volume.errors import DeadlineExceeded, NotTrusted, PeerUnavailable, VolumeError
+
+WHO_ANSWERS: Final = "/sixfold.runtime.Streams/WhoAnswers"
+"""Every server answers with its own address. A control plane that stands by passes connections on to the leader."""
+
+_PATIENCE_S: Final = 1.0
+"""While a request waits, the leader must show this often that it lives. Otherwise the others are asked."""
+
+Call = Callable[[str, str, bytes, float], Awaitable[bytes]]
+"""Takes one address, method, request and timeout."""
+
+
+def names_several(control: str) -> bool:
+    return "," in control or control.startswith("/")
+
+
+def addresses_in(control: str) -> list[str]:
+    """Raises PeerUnavailable if the file cannot be read, or has no such list."""
+    try:
+        text = Path(control).read_text() if control.startswith("/") else control
+        found = text.replace(",", " ").split()
+        for each in found or [text]:
+            host_and_port(each)
+    except (OSError, ValueError) as error:
+        raise PeerUnavailable(f"find the control planes in {control}: {error}") from None
+    return found
+
+
+def control_argument(text: str) -> str:
+    """For argparse. A file need not exist yet."""
+    if text.startswith("/"):
+        return text
+    if not (found := text.replace(",", " ").split()):
+        raise argparse.ArgumentTypeError(f"{text!r} is not HOST:PORT")
+    return ",".join(map(address_argument, found))
+
+
+class ControlPlanes:
+    def __init__(self, control: str, call: Call) -> None:
+        self._control = control
+        self._call = call
+        self._leader = ""
+
+    async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
+        addresses = addresses_in(self._control)
+        if len(addresses) == 1:
+            return await self._call(addresses[0], method, request, timeout_s)
+        try:
+            async with asyncio.timeout(timeout_s):
+                if not (self._leader and await self._lives(self._leader, _PATIENCE_S / 2)):
+                    self._leader = await self._find(addresses, timeout_s)
+                return await self._ask_leader(self._leader, method, request, timeout_s)
+        except TimeoutError:
+            raise DeadlineExceeded(f"{method}: no answer in time") from None
+
+    async def _ask_leader(self, leader: str, method: str, request: bytes, timeout_s: float) -> bytes:
+        asking = asyncio.ensure_future(self._call(leader, method, request, timeout_s))
+        watching = asyncio.ensure_future(self._until_replaced(leader))
+        try:
+            await asyncio.wait([asking, watching], return_when=asyncio.FIRST_COMPLETED)
+            if not asking.done():
+                raise PeerUnavailable(f"{method}: the control plane at {leader} does not lead any more")
+            return asking.result()
+        finally:
+            asking.cancel()
+            watching.cancel()
+
+    async def _until_replaced(self, leader: str) -> None:
+        """A stream would notice a host that is cut off only after eight seconds."""
+        while True:
+            await asyncio.sleep(_PATIENCE_S)
+            if await self._lives(leader, _PATIENCE_S):
+                continue
+            try:
+                self._leader = await self._find(addresses_in(self._control), 2 * _PATIENCE_S)
+            except VolumeError:
+                continue
+            if self._leader != leader:
+                return
+
+    async def _lives(self, address: str, timeout_s: float) -> bool:
+        try:
+            await self._who_answers(address, timeout_s)
+        except VolumeError:
+            return False
+        return True
+
+    async def _who_answers(self, address: str, timeout_s: float) -> str:
+        try:
+            return (await self._call(address, WHO_ANSWERS, b"", timeout_s)).decode("ascii", "replace")
+        except (PeerUnavailable, DeadlineExceeded):
+            raise
+        except VolumeError:
+            return address  # an earlier release, or a refusal that the request itself will get, too
+
+    async def _find(self, addresses: list[str], timeout_s: float) -> str:
+        """Ask all at once. Raises PeerUnavailable."""
+
+        async def ask(address: str) -> str | VolumeError:
+            try:
+                answer = await self._who_answers(address, timeout_s)
+            except VolumeError as error:
+                return error
+            return answer if answer in addresses else address
+
+        asking, reasons = [asyncio.create_task(ask(each)) for each in addresses], []
+        try:
+            for answered in asyncio.as_completed(asking):
+                if isinstance(found := await answered, str):
+                    return found
+                reasons.append(found)
+        finally:
+            for task in asking:
+                task.cancel()
+        for each in reasons:
+            if isinstance(each, NotTrusted):
+                raise each
+        raise PeerUnavailable(f"no control plane leads: {'; '.join(sorted(map(str, reasons)))}")

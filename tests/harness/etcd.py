@@ -1,0 +1,50 @@
+"""A real etcd with one member, started as on the first machine of a cluster."""
+
+import asyncio
+import time
+from contextlib import asynccontextmanager, suppress
+
+from control_plane.metadata.etcd_client import EtcdClient
+from control_plane.metadata.etcd_store import EtcdStore
+from launcher.etcd import find_program, start_etcd
+from launcher.etcd_folder import EtcdFolder, OwnSeat
+from runtime import certificates
+from runtime.clock import RealClock
+from tests.harness.ports import free_ports
+from volume.errors import VolumeBusy
+
+LONG_LEASE_S = 60
+"""It outlasts any delay of a busy machine."""
+
+
+def certified(authority, name):
+    """A certificate and its key."""
+    key = certificates.make_key()
+    request = certificates.make_request(key)
+    return certificates.sign(authority, request, name, [name, "127.0.0.1"], time.time()), key
+
+
+@asynccontextmanager
+async def one_etcd(machine, authority=None):
+    authority, port = authority or certificates.make_authority("etcd", time.time()), free_ports(2)
+    certificate, key = certified(authority, "m1.etcd")
+    addresses = f"127.0.0.1:{port}", f"https://127.0.0.1:{port + 1}"
+    seat = OwnSeat(0, "m1.etcd", *addresses, (), True, certificate, authority.certificate, key)
+    (folder := EtcdFolder(machine)).save(seat)
+    etcd = await start_etcd(await find_program(), folder, seat)
+    try:
+        yield seat
+    finally:
+        etcd.kill()
+        await etcd.wait()
+
+
+async def connect(seat, clock=None):
+    """Returns once etcd answers."""
+    store = EtcdStore(EtcdClient(seat), clock or RealClock())
+    async with asyncio.timeout(30):
+        while True:
+            with suppress(VolumeBusy):
+                await store.read()
+                return store
+            await asyncio.sleep(0.02)

@@ -1,0 +1,96 @@
+"""Which machines get a seat. A list stands for etcd's members."""
+
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from control_plane.decisions import council as rules
+from control_plane.decisions.joining import change_machine
+from control_plane.decisions.machine_model import Machine
+from control_plane.decisions.state import State
+
+
+class World:
+    def __init__(self, *zones, crashes=False):
+        """`crashes`: every other new member is not recorded, as if the leader had died at that moment."""
+        self.state, self.silent, self.ids, self.crashes = State(), set(), count(2), crashes
+        for zone in zones:
+            self.join(zone)
+        self.state = rules.moved(rules.founded(change_machine(self.state, "m1", runs_control=True), "", ""))
+        self.members = [rules.EtcdMember(1, self.state.council.seats[0].url, True)]
+
+    def join(self, zone):
+        number = len(self.state.machines) + 1
+        machine = Machine(f"m{number}", f"az{zone}", f"10.0.0.{number}", 5440)
+        self.state = replace(self.state, machines=(*self.state.machines, machine))
+
+    def change(self, name, **fields):
+        self.state = change_machine(self.state, name, **fields)
+
+    def settle(self):
+        """Returns the machines that run a control plane. Checks that a majority answers after every step."""
+        answering = {each.name for each in self.state.machines} - self.silent
+        for _ in range(30):
+            self.state = rules.as_in_etcd(self.state, self.members)
+            voters = [each.machine for each in self.state.council.seats if each.votes]
+            assert 2 * len(answering.intersection(voters)) > len(voters)
+            match rules.next_step(self.state, self.members, answering):
+                case None:
+                    assert rules.is_complete(self.state, answering)
+                    return " ".join(each.name for each in self.state.machines if each.runs_control)
+                case rules.AddMember(machine):
+                    assert all(each.votes for each in self.members) and answering.issuperset(voters)
+                    self.members.append(
+                        rules.EtcdMember(id := next(self.ids), rules.peer_url(machine), False)
+                    )
+                    if not (self.crashes and id % 2 == 0):
+                        self.state = rules.with_seat(self.state, machine, id)
+                case rules.PromoteMember(id):
+                    self.members = [replace(it, votes=it.votes or it.id == id) for it in self.members]
+                case rules.RemoveMember(id):
+                    self.members = [each for each in self.members if each.id != id]
+        raise AssertionError("the steps never end")
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_three_machines_of_different_zones_get_the_seats(crashes):
+    world = World(1, 1, 2, crashes=crashes)
+    assert world.settle() == "m1 m2 m3"
+    world.join(2)
+    assert world.settle() == "m1 m2 m3"
+    world.join(3)
+    assert world.settle() == "m1 m3 m5"
+
+
+def test_etcd_begins_with_the_third_machine():
+    state = World(1, 2, 3).state
+    state = replace(state, council=State().council)
+    assert rules.is_due(state) and not rules.is_due(change_machine(state, "m3", arrived=False))
+
+
+def test_a_silent_machine_keeps_its_seat_until_it_is_removed():
+    world = World(1, 2, 3, 3)
+    world.settle()
+    world.silent.add("m3")
+    assert world.settle() == "m1 m2 m3"
+    world.change("m3", removed=True)
+    assert world.settle() == "m1 m2 m4"
+
+
+def test_a_silent_machine_gets_no_seat():
+    world = World(1, 2, 3, 2)
+    world.silent.add("m3")
+    assert world.settle() == "m1 m2 m4"
+
+
+def test_the_council_shrinks_to_one_machine_and_grows_again():
+    world = World(1, 2, 3)
+    world.settle()
+    world.change("m1", leaving=True)
+    assert world.settle() == "m2 m3"
+    world.change("m2", leaving=True)
+    assert world.settle() == "m3"
+    world.join(1)
+    world.change("m3", leaving=True)
+    assert world.settle() == "m4"

@@ -1,0 +1,176 @@
+"""What only etcd must do: keep a deposed leader out, and take the metadata over from SQLite."""
+
+import asyncio
+import ssl
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from control_plane.decisions.model import Node
+from control_plane.leadership import Leadership
+from control_plane.metadata.etcd_client import EtcdClient
+from control_plane.metadata.etcd_store import EtcdStore
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.store import Conflict
+from control_plane.prolonged_leases import ProlongedLeases
+from launcher.etcd_folder import EtcdFolder
+from proto import etcd_pb2 as pb
+from runtime import certificates
+from runtime.addresses import host_and_port
+from runtime.clock import RealClock
+from runtime.keyring import Keyring
+from runtime.object_access import Access
+from tests.harness.etcd import LONG_LEASE_S, certified, connect, one_etcd
+from tests.harness.ports import free_ports
+from volume.errors import PeerUnavailable, VolumeBusy
+from volume.limits import MIB
+
+AUTHORITY = certificates.make_authority("etcd", time.time())
+
+
+@pytest.fixture
+async def seat(tmp_path, monkeypatch):
+    monkeypatch.setattr("control_plane.leadership.LEADER_LEASE_S", LONG_LEASE_S)
+    async with one_etcd(tmp_path, AUTHORITY) as seat:
+        await (await connect(seat)).close()
+        yield seat
+
+
+async def leader_on(seat, clock=None):
+    store = await connect(seat, clock)
+    return store, await store.lead("one", LONG_LEASE_S)
+
+
+async def depose(store):
+    """The leader does not notice before its next beat."""
+    await store.client.ask("KV/DeleteRange", pb.KeyRange(key=b"leader"), pb.Empty)
+
+
+async def test_a_deposed_leader_writes_nothing(seat):
+    old, _ = await leader_on(seat)
+    revision = await old.write({"a": b"1"}, 0)
+    new = await connect(seat)
+    waiting = asyncio.create_task(new.lead("two", LONG_LEASE_S))
+    while new.leader != "one":
+        await asyncio.sleep(0.01)
+    await depose(old)
+    await waiting
+    assert old.leads()
+    with pytest.raises(Conflict):
+        await old.write({"a": b"2"}, revision)
+    assert await new.read() == ({"a": b"1"}, revision)
+
+
+async def test_a_leader_that_was_paused_answers_nothing_from_memory(seat):
+    class Jumping(RealClock):
+        ahead_s = 0
+
+        def monotonic(self):
+            return super().monotonic() + self.ahead_s
+
+    store, _ = await leader_on(seat, clock := Jumping())
+    await (metadata := Metadata(store)).state()
+    clock.ahead_s = LONG_LEASE_S + 1
+    with pytest.raises(PeerUnavailable, match="does not lead"):
+        await metadata.state()
+
+
+async def test_a_new_leader_waits_only_for_leases_that_were_prolonged(seat):
+    old, _ = await leader_on(seat)
+    metadata = Metadata(old)
+    await metadata.change(lambda state: replace(state, council=replace(state.council, in_etcd=True)))
+    await (leases := ProlongedLeases(metadata, RealClock())).prolong(1)
+    await leases.forget_ended()
+    await depose(old)
+    new = Metadata((await leader_on(seat))[0])
+    with pytest.raises(VolumeBusy):
+        await leases.prolong(1)
+    (inherited := ProlongedLeases(new, RealClock())).inherit(await new.state())
+    assert inherited.left_s(1) > 0 == inherited.left_s(2)
+
+
+async def test_a_write_that_nobody_awaits_cannot_come_after_the_next_read(seat):
+    store, _ = await leader_on(seat)
+    writing = asyncio.create_task(store.write({"a": b"1"}, 0))
+    await asyncio.sleep(0)
+    writing.cancel()
+    _, revision = await store.read()
+    assert revision > 0
+
+
+async def test_old_values_are_compacted(seat):
+    store, _ = await leader_on(seat)
+    revision = first = await store.write({}, 0)
+    for _ in range(5):
+        revision = await store.write({"a": bytes(4 * MIB)}, revision)
+    with pytest.raises(VolumeBusy, match="compacted"):
+        await store.client.ask("KV/Compact", pb.CompactionRequest(revision=first + 1), pb.Empty)
+
+
+async def test_both_ports_demand_a_certificate_of_etcds_authority(seat, tmp_path):
+    of_cluster = certified(certificates.make_authority("cluster", time.time()), seat.name)
+    for certificate, key in of_cluster, certified(AUTHORITY, "m2.etcd"):
+        with pytest.raises(VolumeBusy):
+            await EtcdClient(replace(seat, certificate=certificate, key=key)).members()
+
+    async def peer_port_answers(*identity):
+        context = ssl.create_default_context(cadata=seat.authority)
+        if identity:
+            (tmp_path / "identity").write_text("".join(identity))
+            context.load_cert_chain(tmp_path / "identity")
+        with suppress(OSError):
+            address = host_and_port(seat.url.removeprefix("https://"))
+            reader, writer = await asyncio.open_connection(*address, ssl=context)
+            writer.write(b"GET /version HTTP/1.0\r\n\r\n")
+            return b"200 OK" in await reader.read(100)
+        return False
+
+    assert await peer_port_answers(*certified(AUTHORITY, "m2.etcd"))
+    assert not await peer_port_answers() and not await peer_port_answers(*of_cluster)
+
+
+class Crash(BaseException):
+    pass
+
+
+async def control_plane(machine, name="control"):
+    leadership = Leadership(machine / name, machine, f"127.0.0.1:{free_ports(1)}", RealClock(), lambda: None)
+    store = await leadership.open(asyncio.Event())
+    metadata = Metadata(store, lambda _, new: leadership.files.carry(new))
+    await metadata.state()
+    await leadership.close()
+    return leadership, metadata
+
+
+async def test_a_crash_at_any_step_of_the_move_leaves_one_store_in_charge(seat, tmp_path, monkeypatch):
+    """After each crash the metadata changes, so that a copy that is left in etcd is wrong."""
+    steps = [(EtcdStore, "lead"), (EtcdStore, "read"), (EtcdStore, "write"), (EtcdFolder, "put_in_charge")]
+    leadership, metadata = await control_plane(tmp_path)
+    Keyring(tmp_path / "control/backup").remember(access := Access("s3://bucket", {"key": "secret"}))
+    for number, (owner, method) in enumerate(steps):
+        await metadata.put_nodes([Node(f"s{number}", "az1", f"127.0.0.1:{number + 1}")], [])
+        before, step = await metadata.state(), getattr(owner, method)
+
+        def crash_after(*arguments, step=step):
+            async def later(result):
+                await result
+                raise Crash
+
+            if (result := step(*arguments)) is None:
+                raise Crash
+            return later(result)
+
+        with monkeypatch.context() as patch, pytest.raises(Crash):
+            patch.setattr(owner, method, crash_after)
+            await leadership.move_to_etcd(metadata)
+        await metadata.close()
+        leadership, metadata = await control_plane(tmp_path)
+        after, has_moved = await metadata.state(), method == "put_in_charge"
+        assert replace(after, council=before.council) == before
+        assert after.council.in_etcd == has_moved != (tmp_path / "control/metadata.db").exists()
+    await metadata.close()
+    _, metadata = await control_plane(tmp_path, "next")
+    assert Keyring(tmp_path / "next/backup").access(access.url) == access
+    await metadata.close()
