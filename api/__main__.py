@@ -34,7 +34,7 @@ async def serve(
     from api.web_server import serve_until
 
     transport = SocketTransport(tls)
-    await serve_until(stopping, listener, Plane(transport, control, folder), keys)
+    await serve_until(stopping, listener, Plane(transport, control, folder), keys, tls)
     await transport.close()
     return 0
 

@@ -101,11 +101,11 @@ class TrustEdge:
 
     async def _without_certificate(self, state: State) -> list[str]:
         """Nodes and instances are asked. Other processes have no port: only their connections to this one show them."""
-        tls, processes = self._transport.tls, (*state.nodes, *state.instances)
-        if tls is None:
+        if (tls := self._transport.tls) is None:
             return ["the control plane"]
-        asked = [each for each in processes if not state.profile(getattr(each, "cluster", "")).stopped]
-        lacking = await asyncio.gather(*(self._probe(each.id, each.address) for each in asked))
+        asked = [(str(each.id), each.address) for each in state.nodes]
+        asked += [(it.id, it.address) for it in state.instances if not state.profile(it.cluster).stopped]
+        lacking = await asyncio.gather(*(self._probe(*each) for each in asked))
         if not caller().is_encrypted:
             return [*filter(None, lacking), "this command (set SIXFOLD_TLS to a folder with a certificate)"]
         return [

@@ -94,6 +94,11 @@ class Tls:
     def server_context(self, admits_strangers: bool) -> ssl.SSLContext:
         return self._context(True, ssl.CERT_OPTIONAL if admits_strangers else ssl.CERT_REQUIRED)
 
+    def web_context(self) -> ssl.SSLContext:
+        """For HTTPS: it asks for no certificate."""
+        self.refresh()
+        return self._context(True, ssl.CERT_NONE)
+
     def own_name(self) -> str:
         from runtime.certificates import name_in  # large
 
@@ -112,7 +117,7 @@ class Tls:
             return
         self._seen = seen
         self.policy = read_policy(self.folder)
-        uses = ((False, ssl.CERT_REQUIRED), (True, ssl.CERT_REQUIRED), (True, ssl.CERT_OPTIONAL))
+        uses = [(False, ssl.CERT_REQUIRED), *((True, mode) for mode in ssl.VerifyMode)]
         self._contexts = {each: self._new_context(*each) for each in uses}
 
     def _context(self, is_server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
@@ -121,6 +126,8 @@ class Tls:
     def _new_context(self, is_server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
         context = new_context(self.authority, is_server=is_server)
         context.verify_mode = mode
+        if is_server and mode != ssl.CERT_NONE:
+            context.set_alpn_protocols(["h2"])  # gRPC clients insist on it
         context.load_cert_chain(self.folder / CERTIFICATE_FILE, self.folder / KEY_FILE)
         return context
 
@@ -156,7 +163,6 @@ def new_context(authority: str | None, *, is_server: bool = False) -> ssl.SSLCon
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.hostname_checks_common_name = False
     if is_server:
-        context.set_alpn_protocols(["h2"])  # gRPC clients insist on it
         context.num_tickets = 0  # so each connection shows its certificate
     if authority is None:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

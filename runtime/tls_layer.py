@@ -7,6 +7,7 @@ And it hangs up on a bad certificate without TLS's alert, so the client would ne
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final, cast
 
 from runtime.tls import SHARED_NAME
@@ -153,7 +154,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         )
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if data and self._failure is None:
+        if data and not self._socket.is_closing():
             done = self._tls.write(data)
             while done < len(data):
                 done += self._tls.write(memoryview(data)[done:])
@@ -166,7 +167,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         self._socket.set_write_buffer_limits(high, low)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return self._socket.get_extra_info(name, default)
+        return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)
 
     def pause_reading(self) -> None:
         self._socket.pause_reading()
@@ -178,7 +179,10 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         return self._socket.is_closing()
 
     def close(self) -> None:
-        """Without TLS's own goodbye: streams and gRPC both mark their ends themselves."""
+        if self._on_ready is None and self._failure is None:
+            with suppress(ssl.SSLError):  # the peer's goodbye is not awaited
+                self._tls.unwrap()
+            self._flush()
         self._socket.close()
 
     def abort(self) -> None:

@@ -85,7 +85,12 @@ class BrowserConsole:
             raise ApiError("BadCode", "That link was used before, or is too old. Get a new one:", 401)
         response = JSONResponse({"proof": session.proof})
         response.set_cookie(
-            _cookie_name(request), session.cookie, SESSION_S, httponly=True, samesite="strict"
+            _cookie_name(request),
+            session.cookie,
+            SESSION_S,
+            httponly=True,
+            samesite="strict",
+            secure=request.scope["scheme"] == "https",
         )
         return response
 
@@ -168,7 +173,8 @@ def _check_site(request: Request) -> None:
     found = _HOST.fullmatch(host)
     if found is None or (found["v6"] or found["name"]) not in (*_LOOPBACK, request.scope["server"][0]):
         raise ApiError("ForeignHost", "Open the console by the link that `sixfold console` prints.", 403)
-    if request.headers.get("origin", f"http://{host}") != f"http://{host}":
+    own = f"{request.scope['scheme']}://{host}"
+    if request.headers.get("origin", own) != own:
         raise ApiError("ForeignOrigin", "The console takes no requests from other sites.", 403)
 
 

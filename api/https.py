@@ -1,0 +1,39 @@
+"""HTTPS beside HTTP at one port, with the machine's certificate. A client's first byte tells which one it speaks."""
+
+import asyncio
+from typing import Final, cast
+
+from runtime.tls import Tls
+from runtime.tls_layer import FIRST_BYTE, TlsLayer
+
+_FIRST_BYTE_S: Final = 65.0
+
+
+class HttpOrHttps(asyncio.Protocol):
+    """Waits for the first bytes, and then leaves the connection to `http`."""
+
+    def __init__(self, tls: Tls, http: asyncio.Protocol) -> None:
+        self._tls = tls
+        self._http = http
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._socket = cast(asyncio.Transport, transport)
+        self._timer = asyncio.get_running_loop().call_later(_FIRST_BYTE_S, self._socket.abort)
+
+    def data_received(self, data: bytes) -> None:
+        self._timer.cancel()
+        if data[0] != FIRST_BYTE:
+            self._socket.set_protocol(self._http)
+            self._http.connection_made(self._socket)
+            self._http.data_received(data)
+            return
+        layer = TlsLayer(self._tls.web_context(), self._http, lambda _: None)
+        self._socket.pause_reading()  # uvloop notices only after a pause that the new protocol has a buffer
+        self._socket.set_protocol(layer)
+        self._socket.resume_reading()
+        layer.connection_made(self._socket)
+        self._http.connection_made(layer)
+        layer.feed(data)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._timer.cancel()

@@ -1,0 +1,46 @@
+"""The API's port takes HTTPS with the machine's certificate, and HTTP."""
+
+import asyncio
+import socket
+import ssl
+from http.client import HTTPConnection, HTTPSConnection
+
+import pytest
+
+from api.plane import Plane
+from api.web_server import serve_until
+from runtime.aws_signature import ensure_key_pair, read_key_pair
+from runtime.certificates import found_cluster
+from runtime.socket_transport import SocketTransport
+from runtime.tls import Tls
+
+
+def _pages(connection):
+    """Two on one connection."""
+    try:
+        return [connection.request("GET", "/") or connection.getresponse().read() for _ in range(2)]
+    finally:
+        connection.close()
+
+
+async def test_https_beside_http(tmp_path):
+    found_cluster(tmp_path, "m1", ["127.0.0.1"])
+    ensure_key_pair(tmp_path / "keys")
+    tls, stopping, listener = Tls.load(tmp_path), asyncio.Event(), socket.create_server(("127.0.0.1", 0))
+    address = listener.getsockname()
+    plane = Plane(SocketTransport(tls), f"127.0.0.1:{address[1]}", tmp_path)
+    serving = asyncio.create_task(
+        serve_until(stopping, listener, plane, read_key_pair(tmp_path / "keys"), tls)
+    )
+    checks = ssl.create_default_context(cadata=tls.authority)
+    checks.verify_flags |= ssl.VERIFY_X509_STRICT
+    checks.set_alpn_protocols(["h2", "http/1.1"])
+    try:
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await asyncio.to_thread(_pages, HTTPSConnection(*address, timeout=20))
+        secure = await asyncio.to_thread(_pages, HTTPSConnection(*address, timeout=20, context=checks))
+        assert secure == await asyncio.to_thread(_pages, HTTPConnection(*address, timeout=20))
+        assert b"<title>" in secure[1]
+    finally:
+        stopping.set()
+        await serving
