@@ -52,7 +52,10 @@ class ClusterEdge:
         return Handlers({**others.unary, **CLUSTERS.answered_by(self, *more).unary}, others.stream)
 
     async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
-        return describe_all(await self._metadata.state(), self._observer, self._clusters.directory.targets())
+        found = describe_all(await self._metadata.state(), self._observer, self._clusters.directory.targets())
+        for cluster in found.cluster:
+            cluster.encrypted = self._metadata.key is not None
+        return found
 
     async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
         name, source, state = request.name, request.source, await self._metadata.state()

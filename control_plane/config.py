@@ -9,6 +9,7 @@ from control_plane.decisions.membership import Patience
 from control_plane.decisions.model import Instance, Node, NodeId
 from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
+from runtime.master_key import add_encryption_option
 from runtime.tls import Tls, add_tls_option
 from volume.database import EngineName
 from volume.limits import SEGMENT_SIZE_BYTES
@@ -31,6 +32,7 @@ class Config:
     awaits_restore: bool = False
     engine: EngineName = EngineName.POSTGRES
     """Of the first cluster. A local cluster has it in cluster.json."""
+    encryption: Path | None = None
     tls: Tls | None = None
     machine: Path | None = None
     """The folder of the machine that runs this control plane, in a cluster that listens beyond loopback."""
@@ -94,6 +96,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
         help="while the cluster has no machines: take over the processes of that folder's cluster.json",
     )
     add_tls_option(parser)
+    add_encryption_option(parser)
     config = Config(**vars(parser.parse_args(words)))
     if config.machine and (config.local_cluster or not config.tls):
         parser.error("--machine needs --tls, and excludes --local-cluster")

@@ -281,6 +281,8 @@ class ControlServer:
         status = describe(view)
         status.engine = state.engine_of(cluster)
         status.accepts_plain = is_open_to_all(state, self._own.address)
+        if key := self._metadata.key:
+            status.encrypted, status.master_key = True, key.master_id
         if why := why_idle(state, cluster):
             status.idle, status.trouble = True, why
             status.ClearField("writer")

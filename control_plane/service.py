@@ -57,6 +57,7 @@ from runtime import events, lifecycle
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from runtime.keyring import Keyring
+from runtime.master_key import cluster_key
 from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
 from volume.errors import InvalidRequest, VolumeError
@@ -67,10 +68,13 @@ log = events.get_logger("control")
 async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) -> int:
     clock, dice = RealClock(), random.Random()
     folder = ClusterFolder(config.local_cluster) if config.local_cluster else None
+    key = cluster_key(config.encryption)  # now, so that taking over does not wait for a key service
     leadership = Leadership(config.dir, config.machine, config.listen, clock)
     if (store := await leadership.open(stop)) is None:
         return 0
-    metadata = Metadata(store, lambda old, new: leadership.files.carry(with_events(old, new, clock.now())))
+    metadata = Metadata(
+        store, lambda old, new: leadership.files.carry(with_events(old, new, clock.now())), key
+    )
     fleet = Fleet(metadata, clock, config.listen) if config.machine else None
     machines: Machines = fleet or (
         OwnMachine(folder, clock, dice, nursery=nursery) if folder else JoinedMachines(clock)
@@ -99,7 +103,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     clusters = Clusters(agents, metadata, observer, Forks(metadata, agents, volumes), machines, clock)
     upkeep = Upkeep(metadata, clusters, machines, clock)
     cluster_edge = ClusterEdge(metadata, observer, clusters, upkeep, machines, clock)
-    keyring = Keyring(config.dir / "backup")
+    keyring = Keyring(config.dir / "backup", key=metadata.key)
     backups = Backups(
         metadata, agents, transport, keyring, clock, dice, configured=lambda: _facts(folder, metadata.known)
     )
@@ -127,7 +131,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     )
     machine_edge = MachineEdge(metadata, fleet, config.machine, clock)
     # Keys that may only read must not replace those of a backup to the same place.
-    restore_keys = Keyring(config.dir / "restore")
+    restore_keys = Keyring(config.dir / "restore", key=metadata.key)
     restores = Restores(metadata, agents, observer, restore_keys, clock, dice, clusters.adopt_restored)
     handlers = RestoreEdge(restores).beside(
         meter_edge.beside(cluster_edge.beside(machine_edge.beside(control.handlers()), EndpointEdge(upkeep)))

@@ -18,10 +18,13 @@ from runtime import engine_lock, events
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from runtime.lifecycle import run
+from runtime.master_key import cluster_key
 from runtime.metrics import serve_metrics
 from runtime.processor_time import family_cpu_s
 from runtime.socket_transport import SocketTransport
-from volume_client.local.files import CacheFolder
+from volume.errors import VolumeError
+from volume_client.local.files import CacheFiles, CacheFolder
+from volume_client.local.sealed_files import SealedCacheFiles
 
 _LOOK_S: Final = 0.01
 
@@ -35,7 +38,9 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
             log.info("instance.waits", reason="the engine of a killed predecessor is still ending")
         while engine_lock.is_held(config.dir) and not stopping.is_set():
             await asyncio.sleep(_LOOK_S)
-        cache_files = CacheFolder(config.dir / "cache")
+        cache_files: CacheFiles = CacheFolder(config.dir / "cache")
+        if key := cluster_key(config.encryption):
+            cache_files = SealedCacheFiles(cache_files, key)
         instance = DbInstance(
             config,
             transport,
@@ -53,7 +58,7 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
         finally:
             metrics.close()
             await server.stop()
-    except (OSError, EngineError, CannotMount) as error:
+    except (OSError, VolumeError, EngineError, CannotMount) as error:
         log.error("instance.failed", reason=f"{type(error).__name__}: {error}")
         print(f"db instance {config.id}: {error}", file=sys.stderr)
         status = 1

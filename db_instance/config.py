@@ -8,6 +8,7 @@ from pathlib import Path
 
 from runtime.addresses import address_argument
 from runtime.control_planes import control_argument
+from runtime.master_key import add_encryption_option
 from runtime.tls import Tls, add_tls_option
 from volume.database import EngineName
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
@@ -37,6 +38,7 @@ class InstanceConfig:
     mysql: Path | None = None
     key_file: Path | None = None
     tls: Tls | None = None
+    encryption: Path | None = None
 
 
 def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
@@ -127,6 +129,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--key-file", type=Path, metavar="FILE", help="the key pair that signs IAM tokens")
     add_tls_option(parser)
+    add_encryption_option(parser)
     return parser
 
 

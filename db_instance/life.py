@@ -95,7 +95,13 @@ class Life(ABC):
     def mounted(self, store: PageStore) -> AbstractAsyncContextManager[ServedFiles]:
         around, config = self.around, self.around.config
         return served_files(
-            store, config.dir, around.clock, config.cache_bytes, around.kind.files, around.new_mount
+            store,
+            config.dir,
+            around.clock,
+            config.cache_bytes,
+            around.kind.files,
+            around.new_mount,
+            sealed=config.encryption is not None,
         )
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
@@ -123,6 +129,7 @@ class Life(ABC):
             abort_mount=served.mount.abort,
             key_file=config.key_file,
             people=People(around.transport, config.control),
+            scratch=served.scratch,
         )
 
     async def until_engine_ended(self) -> None:

@@ -15,7 +15,7 @@ from volume_client.view import View
 
 
 class PrivateLayer:
-    def __init__(self, view: View, folder: Path) -> None:
+    def __init__(self, view: View, folder: Path, *, sealed: bool = False) -> None:
         self.size_pages = view.size_pages
         self.lacks_room = False
         self.is_lost = False
@@ -24,7 +24,7 @@ class PrivateLayer:
         self._view = view
         self._places: dict[PageNumber, int] = {}
         """The number of the local page that holds each changed page."""
-        self._local = LocalPages(folder)
+        self._local = LocalPages(folder, sealed=sealed)
 
     @property
     def size_bytes(self) -> int:

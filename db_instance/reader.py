@@ -112,7 +112,7 @@ class Reader(Life):
             stack.push_async_callback(view.close)
             view.use(self.around.local_cache)
             start(stack, view.read(self.start_pages.recall(view.size_pages)))
-            self._layer = layer = PrivateLayer(view, config.dir)
+            self._layer = layer = PrivateLayer(view, config.dir, sealed=config.encryption is not None)
             stack.callback(layer.close)
             stack.push_async_callback(self.until_engine_ended)
             served = await stack.enter_async_context(self.mounted(layer))

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -10,6 +10,7 @@ from db_instance.engines.owner import Owner, engine_user
 from db_instance.files import ROOT
 from db_instance.files.file_names import FileNames
 from db_instance.mount.server import Mount
+from db_instance.scratch import SCRATCH_NAMES, MemoryStore
 from db_instance.volume_files import LocalPages, PageStore, VolumeFiles
 from runtime.clock import Clock
 
@@ -22,25 +23,41 @@ class ServedFiles(NamedTuple):
     flushing: asyncio.Future[Any]
     """Commits what no program syncs. It ends only with an error, and then this life of the instance must end."""
     owner: Owner
+    scratch: Path | None = None
+    """In an encrypted cluster: the folder for the engine's temporary files (scratch.py)."""
 
 
 @asynccontextmanager
 async def served_files(
-    store: PageStore, folder: Path, clock: Clock, cache_bytes: int, file_names: FileNames, new_mount: NewMount
+    store: PageStore,
+    folder: Path,
+    clock: Clock,
+    cache_bytes: int,
+    file_names: FileNames,
+    new_mount: NewMount,
+    *,
+    sealed: bool = False,
 ) -> AsyncIterator[ServedFiles]:
     """Mount the store's files below this folder. Every program that uses them must have ended before the exit."""
-    local = LocalPages(folder)
-    files = VolumeFiles(store, clock, local, file_names)
-    try:
-        await files.open(*engine_user())
-        root = await files.call(files.tree.attributes, ROOT)
-        flushing = asyncio.create_task(files.run())
-        mount = new_mount(folder / "volume", files, clock, cache_bytes)
-        try:
-            yield ServedFiles(mount, files, flushing, engine_user(Owner(root.uid, root.gid)))
-        finally:
-            await mount.close()
-            flushing.cancel()
-            await asyncio.gather(flushing, return_exceptions=True)
-    finally:
-        local.close()
+
+    @asynccontextmanager
+    async def mounted(store: PageStore, names: FileNames, at: str, user: Owner) -> AsyncIterator[ServedFiles]:
+        with closing(LocalPages(folder, sealed=sealed)) as local:
+            files = VolumeFiles(store, clock, local, names)
+            await files.open(*user)
+            root = await files.call(files.tree.attributes, ROOT)
+            mount = new_mount(folder / at, files, clock, cache_bytes)
+            flushing = asyncio.create_task(files.run())
+            try:
+                yield ServedFiles(mount, files, flushing, engine_user(Owner(root.uid, root.gid)))
+            finally:
+                await mount.close()
+                flushing.cancel()
+                await asyncio.gather(flushing, return_exceptions=True)
+
+    async with mounted(store, file_names, "volume", engine_user()) as served:
+        if not sealed:
+            yield served
+            return
+        async with mounted(MemoryStore(), SCRATCH_NAMES, "scratch", served.owner) as scratch:
+            yield served._replace(scratch=scratch.mount.folder)

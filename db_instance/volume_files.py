@@ -10,6 +10,7 @@ VolumeError only when another writer has opened the volume.
 """
 
 import asyncio
+import errno
 import os
 import tempfile
 from collections import deque
@@ -21,6 +22,7 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 from db_instance.files import ROOT, TEMPORARY_FIRST, FileSystem, PagesMissing, Sync, VolumeTooSmall
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
+from runtime.sealed import SEAL_BYTES, Key, Sealer
 from volume.ids import Lsn, PageNumber
 from volume.limits import MIB, PAGE_SIZE_BYTES
 
@@ -47,21 +49,29 @@ def _tree_on_disk(folder: Path) -> list[tuple[Path, os.stat_result, bytes]]:
 
 
 class LocalPages:
-    """Numbered pages in an unnamed file on this machine's disk."""
+    """Numbered pages in an unnamed file on this machine's disk. `sealed`: encrypted with a key that only this object has."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, sealed: bool = False) -> None:
         self._folder = folder
         self._file = -1
+        self._sealer = Sealer(Key.random()) if sealed else None
+        self._slot_bytes = PAGE_SIZE_BYTES + (SEAL_BYTES if sealed else 0)
 
     def get(self, number: int) -> bytes:
-        return os.pread(self._file, PAGE_SIZE_BYTES, number * PAGE_SIZE_BYTES)
+        stored = os.pread(self._file, self._slot_bytes, number * self._slot_bytes)
+        data = self._sealer.open(stored, number.to_bytes(8)) if self._sealer else stored
+        if data is None:
+            raise OSError(errno.EIO, f"a temporary page in {self._folder} is damaged")
+        return data
 
     def put(self, number: int, data: bytes) -> None:
         if self._file < 0:
             # This also works without O_TMPFILE, which overlayfs lacks before Linux 6.10.
             with tempfile.TemporaryFile(dir=self._folder) as file:
                 self._file = os.dup(file.fileno())
-        os.pwrite(self._file, data, number * PAGE_SIZE_BYTES)
+        stored = self._sealer.seal(data, number.to_bytes(8)) if self._sealer else data
+        if os.pwrite(self._file, stored, number * self._slot_bytes) < len(stored):
+            raise OSError(errno.ENOSPC, f"the disk of {self._folder} is full")
 
     def close(self) -> None:
         if self._file >= 0:

@@ -23,6 +23,7 @@ from typing import Any, Final
 from launcher.plan import Wanted
 from runtime.aws_signature import KEY_FILE
 from runtime.installation import module_name
+from runtime.master_key import ENCRYPTION_FILE
 from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
@@ -232,6 +233,14 @@ class ClusterFolder:
     def exists(self) -> bool:
         return self.spec_file.is_file()
 
+    @property
+    def encryption_file(self) -> Path:
+        return self.path / ENCRYPTION_FILE
+
+    @property
+    def is_encrypted(self) -> bool:
+        return os.path.lexists(self.encryption_file)
+
     def data_dir(self, id: str) -> Path:
         return self.path / id
 
@@ -292,6 +301,7 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
     if process.role == "api":
         return [*words, "--listen", process.address, "--control", spec.control.address, *process.options]
     words += ["--listen", process.address, "--metrics", process.metrics]
+    words += ["--encryption", str(folder.encryption_file)] if folder.is_encrypted else []
     match process.role:
         case "storage":
             words += ["--az", process.az]

@@ -174,6 +174,7 @@ class Cluster(_message.Message):
     STOPPING_FIELD_NUMBER: _builtins.int
     DELETING_FIELD_NUMBER: _builtins.int
     CUSTOM_ENDPOINT_FIELD_NUMBER: _builtins.int
+    ENCRYPTED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -197,6 +198,7 @@ class Cluster(_message.Message):
     stopping: _builtins.bool
     """its processes are still ending, for a stop or for another port"""
     deleting: _builtins.bool
+    encrypted: _builtins.bool
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
@@ -225,10 +227,11 @@ class Cluster(_message.Message):
         stopping: _builtins.bool = ...,
         deleting: _builtins.bool = ...,
         custom_endpoint: _abc.Iterable[Global___CustomEndpoint] | None = ...,
+        encrypted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -45,6 +45,8 @@ class ClusterStatus(_message.Message):
     CONTROL_PLANE_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    ENCRYPTED_FIELD_NUMBER: _builtins.int
+    MASTER_KEY_FIELD_NUMBER: _builtins.int
     MACHINES_FIELD_NUMBER: _builtins.int
     ACCEPTS_PLAIN_FIELD_NUMBER: _builtins.int
     METADATA_FIELD_NUMBER: _builtins.int
@@ -63,6 +65,10 @@ class ClusterStatus(_message.Message):
     """"running"; "down" if the command line had to do without it"""
     endpoint: _builtins.str
     """where clients reach the writer"""
+    encrypted: _builtins.bool
+    """at rest"""
+    master_key: _builtins.str
+    """then the id of the master key on the machine that answers"""
     accepts_plain: _builtins.bool
     """it listens beyond loopback, and lets callers in without a certificate or token"""
     @_builtins.property
@@ -126,13 +132,15 @@ class ClusterStatus(_message.Message):
         control_plane: _builtins.str = ...,
         endpoint: _builtins.str = ...,
         backup: _archive_pb2.BackupStatus | None = ...,
+        encrypted: _builtins.bool = ...,
+        master_key: _builtins.str = ...,
         machines: _abc.Iterable[Global___Machine] | None = ...,
         accepts_plain: _builtins.bool = ...,
         metadata: Global___MetadataStatus | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "idle", b"idle", "instances", b"instances", "machines", b"machines", "metadata", b"metadata", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

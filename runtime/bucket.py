@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any, Final
 
-from runtime.object_access import MACHINE_ROLE, Access
+from runtime.object_access import ARCHIVE_KEY, MACHINE_ROLE, Access
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 
 _CLIENT: Final = {"timeout": "120s", "connect_timeout": "5s"}
@@ -24,7 +24,9 @@ class Bucket:
         self._access = access
         self._errors = exceptions
         options: dict[str, Any] = {
-            "config": {name: value for name, value in access.keys.items() if name != MACHINE_ROLE},
+            "config": {
+                name: value for name, value in access.keys.items() if name not in (MACHINE_ROLE, ARCHIVE_KEY)
+            },
             "client_options": {**_CLIENT, "allow_http": access.keys.get("endpoint", "").startswith("http:")},
             "retry_config": _RETRIES,
         }

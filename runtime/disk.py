@@ -66,6 +66,14 @@ class File(Readable, Protocol):
 
     def truncate(self, size: int) -> None: ...
 
+    def is_blank_from(self, offset: int) -> bool:
+        """Does the disk have only zeros from here to the file's end, such as those that were written ahead?"""
+        ...
+
+    def forget(self, offset: int, size: int) -> None:
+        """Drop this part of the file from the kernel's page cache, except data that is not on the disk yet."""
+        ...
+
 
 class Disk(Protocol):
     def open(self, path: str, *, create: bool = False) -> File:
@@ -210,8 +218,10 @@ class RealFile:
         os.ftruncate(self._fd, size)
         self.size = self._zeros_end = size
 
+    def is_blank_from(self, offset: int) -> bool:
+        return not self.read(offset, self.size - offset).strip(b"\0")
+
     def forget(self, offset: int, size: int) -> None:
-        """Drop this part of the file from the kernel's page cache, except data that is not on the disk yet."""
         os.posix_fadvise(self._fd, offset, size, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:
@@ -232,17 +242,16 @@ class UncachedFile:
     It drops only one window of the file at a time from the page cache, so that other readers lose little.
     """
 
-    def __init__(self, file: Readable) -> None:
+    def __init__(self, file: File) -> None:
         self.size, self.number = file.size, file.number
         self._file = file
         self._read_anew: set[int] = set()
 
     def read(self, offset: int, size: int) -> bytes:
-        if isinstance(self._file, RealFile):  # others have no cache
-            for window in range(offset // _WINDOW_BYTES, (offset + size - 1) // _WINDOW_BYTES + 1):
-                if window not in self._read_anew:
-                    self._read_anew.add(window)
-                    self._file.forget(window * _WINDOW_BYTES, _WINDOW_BYTES)
+        for window in range(offset // _WINDOW_BYTES, (offset + size - 1) // _WINDOW_BYTES + 1):
+            if window not in self._read_anew:
+                self._read_anew.add(window)
+                self._file.forget(window * _WINDOW_BYTES, _WINDOW_BYTES)
         return self._file.read(offset, size)
 
     def close(self) -> None:

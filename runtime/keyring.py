@@ -5,17 +5,21 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
-from runtime.object_access import Access
+from runtime.object_access import ARCHIVE_KEY, Access
 from runtime.objects import Objects, open_objects, write_privately
-from volume.errors import StoreUnavailable
+from runtime.sealed import Key, Sealer
+from volume.errors import InvalidRequest, StoreUnavailable
 
 KEYS_FILE: Final = "object-keys.json"
 _FORMAT: Final = 1
 
 
 class Keyring:
-    def __init__(self, folder: Path | None, connect: Callable[[Access], Objects] = open_objects) -> None:
-        """`folder`: the service's own; None keeps the keys in memory only."""
+    def __init__(
+        self, folder: Path | None, connect: Callable[[Access], Objects] = open_objects, key: Key | None = None
+    ) -> None:
+        """`folder`: the service's own; None keeps the keys in memory only. `key`: that of an encrypted cluster."""
+        self._sealer = key and Sealer(key.derive(b"keyring"))
         self.connect: Final = connect
         """Opens a store without remembering its keys."""
         self._path = folder / KEYS_FILE if folder else None
@@ -23,6 +27,10 @@ class Keyring:
         self._open: dict[str, Objects] = {}
 
     def remember(self, access: Access) -> None:
+        if ARCHIVE_KEY in access.keys and self._sealer is None:
+            raise InvalidRequest(
+                f"the backup at {access.url} is encrypted, and this cluster is not: restore it into a new --dir"
+            )
         if self._keys.get(access.url) != access.keys:
             self._save({**self._keys, access.url: dict(access.keys)})
             self._open.pop(access.url, None)
@@ -44,7 +52,8 @@ class Keyring:
     def _load(self) -> dict[str, dict[str, str]]:
         """A damaged file must not stop the service. `open` then asks for the keys."""
         try:
-            stored = json.loads(self._path.read_bytes()) if self._path else {}
+            data = self._path.read_bytes() if self._path else b""
+            stored = json.loads((self._sealer.open(data) or b"") if self._sealer else data)
             return dict(stored["keys"]) if stored["format"] == _FORMAT else {}
         except (OSError, ValueError, KeyError, TypeError):
             return {}
@@ -52,7 +61,8 @@ class Keyring:
     def _save(self, keys: dict[str, dict[str, str]]) -> None:
         try:
             if self._path:
-                write_privately(self._path, json.dumps({"format": _FORMAT, "keys": keys}).encode())
+                data = json.dumps({"format": _FORMAT, "keys": keys}).encode()
+                write_privately(self._path, self._sealer.seal(data) if self._sealer else data)
         except OSError as error:
             raise StoreUnavailable(f"write {self._path}: {error.strerror}") from None
         self._keys = keys

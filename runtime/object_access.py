@@ -17,6 +17,9 @@ from volume.errors import InvalidRequest
 MACHINE_ROLE: Final = "machine_role"
 """Instead of keys: each machine asks its cloud for those of its role."""
 
+ARCHIVE_KEY: Final = "archive_key"
+"""Among the keys of an encrypted backup: the key of its objects, in hex."""
+
 _VARIABLES: Final = {
     "s3": {
         "access_key_id": "AWS_ACCESS_KEY_ID",
@@ -56,6 +59,8 @@ class Access:
 
     def check(self) -> None:
         """Raises InvalidRequest. A wrong URL is not repeated: it may contain a secret."""
+        if not re.fullmatch("([0-9a-f]{64})?", self.keys.get(ARCHIVE_KEY, "")):
+            raise InvalidRequest("the key of the backup's objects is malformed")
         if self.is_folder:
             return
         if not _BUCKET_URL.fullmatch(self.url):
@@ -70,7 +75,7 @@ class Access:
                 f"there are no keys for {self.url}: set {variables}, "
                 "or SIXFOLD_MACHINE_ROLE=1 to use the machine's role, and repeat the command"
             )
-        if self.keys.keys() - {*_VARIABLES[scheme], MACHINE_ROLE}:
+        if self.keys.keys() - {*_VARIABLES[scheme], MACHINE_ROLE, ARCHIVE_KEY}:
             raise InvalidRequest(f"open {self.url}: an option is unknown")
         endpoint = self.keys.get("endpoint")
         if endpoint is not None and not re.fullmatch(r"https?://[\w.:/\[\]-]+", endpoint, re.ASCII):

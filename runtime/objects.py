@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
 from runtime.bucket import Bucket
-from runtime.object_access import Access
+from runtime.object_access import ARCHIVE_KEY, Access
+from runtime.sealed import Key
+from runtime.sealed_objects import SealedObjects
 from volume.errors import ObjectExists, ObjectMissing, StoreUnavailable
 
 T = TypeVar("T")
@@ -46,7 +48,10 @@ class Objects(Protocol):
 
 def open_objects(access: Access) -> Objects:
     """Sends no request. Raises InvalidRequest."""
-    return ObjectFolder(Path(access.url)) if access.is_folder else Bucket(access)
+    access.check()
+    objects = ObjectFolder(Path(access.url)) if access.is_folder else Bucket(access)
+    key = access.keys.get(ARCHIVE_KEY)
+    return SealedObjects(objects, Key(bytes.fromhex(key))) if key else objects
 
 
 class ObjectFolder:

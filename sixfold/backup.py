@@ -11,14 +11,17 @@ import typer
 
 from archive.store import Archive
 from clients.as_json import json_object
+from launcher.local_cluster import ClusterFolder
 from proto import archive_pb2 as pb
-from runtime.object_access import access_from_environment
+from runtime.master_key import KeySource
+from runtime.object_access import ARCHIVE_KEY, access_from_environment
 from runtime.objects import open_objects
 from sixfold.backup_snapshots import delete_snapshot, list_snapshots
 from sixfold.backup_verify import verify
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.layout import parse_size
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, source_of
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.status import backup_line
@@ -86,20 +89,26 @@ def backup(
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
 ) -> None:
     """Back a cluster up continuously, or show how far its backup is.
 
     Keys come from the environment, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. `off` deletes nothing.
 
-    `verify` reads a backup back, and restores it once into a temporary folder. `snapshots` lists the snapshots that it keeps, and `delete-snapshot` deletes one. With a URL, these three need no cluster.
+    `verify` reads a backup back, and restores it once into a temporary folder. `snapshots` lists the snapshots that it keeps, and `delete-snapshot` deletes one. With a URL, these three need no cluster, but the master key of an encrypted backup.
     """
     if (rate or keep) and where in (None, "off", *_ACTIONS):
         raise typer.BadParameter("name the backup's URL, too", param_hint="--rate" if rate else "--keep")
     if (words and where not in _ACTIONS) or (no_restore and where != "verify"):
         raise typer.BadParameter(_USAGE)
+    key = key_source(master_key_file, master_key_command)
     if where in _ACTIONS:
-        _act(where, words or [], lambda: _url_of(cluster, dir, control), not no_restore, as_json)
+        key = key or source_of(ClusterFolder(dir))
+        _act(where, words or [], lambda: _url_of(cluster, dir, control), key, not no_restore, as_json)
         return
+    if key is not None:
+        raise typer.BadParameter("leave out the master key: a backup is encrypted exactly if its cluster is")
     with ControlClient(control_address(dir, control)) as client:
         before = client.status(cluster)
         if not before.HasField("volume"):
@@ -129,13 +138,21 @@ def backup(
         console.print(backup_line(found), soft_wrap=True)
 
 
-def _act(action: str, words: list[str], own_url: Callable[[], str], restores: bool, as_json: bool) -> None:
+def _act(
+    action: str,
+    words: list[str],
+    own_url: Callable[[], str],
+    key: KeySource | None,
+    restores: bool,
+    as_json: bool,
+) -> None:
     urls = len(words) - (action == "delete-snapshot")
     if urls not in (0, 1):
         raise typer.BadParameter(_USAGE)
-    archive = Archive(open_objects(access_from_environment(words[0] if urls else own_url())))
+    access = backup_access(words[0] if urls else own_url(), key)
+    archive = Archive(open_objects(access))
     if action == "verify":
-        verify(archive, restores=restores, as_json=as_json)
+        verify(archive, key if ARCHIVE_KEY in access.keys else None, restores=restores, as_json=as_json)
     elif action == "snapshots":
         asyncio.run(list_snapshots(archive, as_json=as_json))
     else:

@@ -15,11 +15,14 @@ from archive.checking import ArchiveCheck, ArchiveFindings
 from archive.holds import RENEW_S, hold, release
 from archive.recipes import recipe_at
 from archive.store import Archive
+from launcher.local_cluster import ClusterFolder
 from proto.status_pb2 import ClusterStatus
+from runtime.master_key import KeySource
 from sixfold.clusters import to_millisecond
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
+from sixfold.master_key import use_master_key
 from sixfold.options import control_address
 from sixfold.output import console, counted
 from sixfold.ready import look
@@ -33,8 +36,8 @@ _STUCK_S: Final = 180.0
 _RELEASE_S: Final = 10.0
 
 
-def verify(archive: Archive, *, restores: bool, as_json: bool) -> None:
-    """Raises CommandFailed if the backup is damaged."""
+def verify(archive: Archive, key: KeySource | None, *, restores: bool, as_json: bool) -> None:
+    """Raises CommandFailed if the backup is damaged. With a `key`, the trial restore is encrypted, too."""
     tell: Callable[[str], None] = (lambda _: None) if as_json else console.out
     found = asyncio.run(_read_back(archive))
     kinds = f"{counted(found.bases, 'base')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'piece')} of log"
@@ -45,7 +48,7 @@ def verify(archive: Archive, *, restores: bool, as_json: bool) -> None:
         if restores:
             size = sum(each.size_bytes for group in recipe.base.layers for each in group)
             size += sum(each.size_bytes for each in recipe.pieces)
-            time_us = _restore_once(archive, size, recipe.facts.engine)
+            time_us = _restore_once(archive, key, size, recipe.facts.engine)
             restored_s = time_us / 1e6
             tell(
                 f"A trial restore as of {to_millisecond(time_us)} has answered a query. It is removed again."
@@ -77,7 +80,7 @@ async def _read_back(archive: Archive) -> ArchiveFindings:
         await release(archive, holder)
 
 
-def _restore_once(archive: Archive, size_bytes: int, engine: EngineName) -> int:
+def _restore_once(archive: Archive, key: KeySource | None, size_bytes: int, engine: EngineName) -> int:
     """Returns the time of the last restored commit."""
     others = _holders(archive)
     with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
@@ -86,6 +89,8 @@ def _restore_once(archive: Archive, size_bytes: int, engine: EngineName) -> int:
                 f"a trial restore needs {size_text(COPIES * size_bytes)} in {commands.folder.parent}; "
                 "set TMPDIR to a larger place, or add --no-restore"
             )
+        if key is not None:
+            use_master_key(ClusterFolder(commands.folder), key)
         commands.run("restore", "--from", archive.url, "--base-port", str(port), "main")
         commands.run("sql", stdin=f"{CLIENTS[engine].CATALOG_QUERY};")
         with ControlClient(control_address(commands.folder, None)) as client:

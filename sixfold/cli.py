@@ -37,6 +37,7 @@ COMMANDS: Final = {
         "restore": ["restore"],
     },
     "Backup": {"backup": ["backup"]},
+    "Encryption": {"change_key": ["change-key"]},
     "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote", "leave"]},
     "Certificates": {"secure": ["certificate", "secure", "region-token"]},
     "Storage nodes": {

@@ -14,11 +14,12 @@ from archive.store import Archive
 from clients.regions import FIRST_STANDING
 from launcher.local_cluster import ClusterFolder
 from proto import regions_pb2 as pb
-from runtime.object_access import access_from_environment
+from runtime.object_access import Access
 from runtime.objects import open_objects
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir
 from sixfold.output import console
 from sixfold.region_urls import parse_region
@@ -55,6 +56,8 @@ def follow(
     set: Set = None,
     postgres: Postgres = None,
     mysql: MySql = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
 ) -> None:
     """Start another region in an empty folder: a cluster that follows the primary.
 
@@ -65,15 +68,18 @@ def follow(
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
     if folder.exists():
         raise CommandFailed(f"{folder.path} has a cluster already: choose an empty --dir for the new region")
+    key = key_source(master_key_file, master_key_command)
+    access = backup_access(backup, key)
     with console.status(
         "waiting for the backup's first copy"
     ):  # refuse a wrong backup before anything changes
-        engine = asyncio.run(_until_backed_up(backup, 0.0)).facts.engine
+        engine = asyncio.run(_until_backed_up(access, 0.0)).facts.engine
     spec = new_spec(engine, settings)
     own = parse_region(name, own_url or spec.endpoint)
     check_ports(spec, ())
     check_engines(folder, replace(settings, engine=engine))
-    standing = _join(primary, own, backup)
+    use_master_key(folder, key)
+    standing = _join(primary, own, access)
     file = folder.data_dir(spec.control.id) / FIRST_STANDING
     try:
         _save(standing, file)
@@ -91,7 +97,7 @@ def follow(
     console.out(f"  {command('regions', dir=dir)}")
 
 
-def _join(primary: Region, own: Region, backup: str) -> Standing:
+def _join(primary: Region, own: Region, backup: Access) -> Standing:
     """The primary keeps its log from now on, so the backup must reach this moment."""
     joined_s = time.time()
     try:
@@ -107,10 +113,10 @@ def _join(primary: Region, own: Region, backup: str) -> Standing:
     return standing
 
 
-async def _until_backed_up(url: str, time_s: float) -> Recipe:
+async def _until_backed_up(access: Access, time_s: float) -> Recipe:
     """After a while an older backup is accepted: the primary may have been idle since."""
     give_up_at = time.monotonic() + _BACKUP_S
-    archive = Archive(open_objects(access_from_environment(url)))
+    archive = Archive(open_objects(access))
     while True:
         index, is_late = await archive.index(), time.monotonic() > give_up_at
         if is_late or any(span.bases for span in index.spans):

@@ -18,13 +18,22 @@ from archive.store import Archive
 from control_plane.decisions.rules import check_name
 from launcher.local_cluster import AWAITS_RESTORE, ClusterFolder, ClusterSpec
 from proto.status_pb2 import ClusterStatus
-from runtime.object_access import Access, access_from_environment
+from runtime.master_key import KeySource
+from runtime.object_access import Access
 from runtime.objects import open_objects
 from sixfold.clusters import At, clone, moment_us, to_millisecond
 from sixfold.control_client import ControlClient
 from sixfold.engines import fetch_for, how_to_reach, login_of
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
+from sixfold.master_key import (
+    MasterKeyCommand,
+    MasterKeyFile,
+    backup_access,
+    key_source,
+    source_of,
+    use_master_key,
+)
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.ready import look, problem_of
@@ -60,6 +69,8 @@ def restore(
     set: Set = None,
     postgres: Postgres = None,
     mysql: MySql = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
 ) -> None:
     """Start a new cluster from a snapshot or a backup. Both stay as they are.
 
@@ -69,17 +80,19 @@ def restore(
     """
     names = names or []
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port)
-    if len(names) > 2 or (url is None and (len(names) != 2 or at or settings != _NO_SETTINGS)):
+    key = key_source(master_key_file, master_key_command)
+    if len(names) > 2 or (url is None and (len(names) != 2 or at or key or settings != _NO_SETTINGS)):
         raise typer.BadParameter("write `restore SNAPSHOT NEW`, or `restore --from URL [--at TIME] NEW`")
     if at and len(names) == 2:
         raise typer.BadParameter("a snapshot has only one moment: leave out --at, or the snapshot")
     if url is None:
         clone(names[1], dir=dir, cluster=names[0], control=control)
     elif not names:
-        asyncio.run(_look_into(access_from_environment(url), moment_us(at) if at else None, ""))
+        access = backup_access(url, key or source_of(ClusterFolder(dir)))
+        asyncio.run(_look_into(access, moment_us(at) if at else None, ""))
     else:
         began_s = time.monotonic()
-        found = restore_from(url, names[-1], dir, settings, control, at, "".join(names[:-1]))
+        found = restore_from(url, names[-1], dir, settings, control, at, "".join(names[:-1]), key)
         _tell_result(names[-1], found, time.monotonic() - began_s, dir, control)
 
 
@@ -91,10 +104,14 @@ def restore_from(
     control: str | None = None,
     at: str | None = None,
     snapshot: str = "",
+    key: KeySource | None = None,
 ) -> ClusterStatus:
-    """Return once the new cluster answers."""
+    """Return once the new cluster answers. `key` opens the backup, and encrypts a new folder."""
     check_name(new, "restore")
-    access, folder, cluster = access_from_environment(url), ClusterFolder(dir), new
+    folder, cluster = ClusterFolder(dir), new
+    if key and control is None and folder.exists() and not folder.is_encrypted:
+        raise CommandFailed(f"the cluster in {folder.path} is not encrypted: restore into a new --dir")
+    access = backup_access(url, key or source_of(folder))
     time_us = moment_us(at) if at else None
     if time_us is not None and time_us > 1e6 * time.time():
         raise CommandFailed(
@@ -102,6 +119,7 @@ def restore_from(
         )
     if control is None:
         recipe = asyncio.run(_look_into(access, time_us, snapshot))
+        use_master_key(folder, None if folder.exists() and folder.is_encrypted else key)
         cluster = _start(folder, new, recipe.facts, settings)
     elif settings != _NO_SETTINGS:
         raise CommandFailed("--base-port, --set, --postgres and --mysql are for a cluster on this machine")

@@ -84,7 +84,7 @@ def status_of(
     alive = pids.search_all(folder, [process.id for process in spec.processes])
     processes = [_process(process, alive.get(process.id)) for process in spec.processes]
     found = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")
-    found.engine = spec.engine_of(cluster)
+    found.engine, found.encrypted = spec.engine_of(cluster), folder.is_encrypted
     writers = [each for each in ask_instances(folder, cluster) if each.report.role == "writer"]
     if spec.is_group and cluster == MAIN_VOLUME:
         found.writer_group.members.extend(spec.group_addresses)
@@ -128,6 +128,7 @@ def draw(found: pb.ClusterStatus) -> None:
         who_writes(found),
     ]
     parts += [f"epoch {found.epoch}", f"vdl {found.vdl}"] if found.HasField("epoch") else []
+    parts += [_encrypted(found.master_key)] if found.encrypted else []
     console.print("   ".join(parts))
     if not any(process.pid for process in found.processes):
         console.print("nothing runs: `sixfold up` starts it")
@@ -158,10 +159,14 @@ def size_of(volume: pb.VolumeSize) -> str:
     return f"{size_text(volume.used_bytes)} used   high-water mark {size_text(volume.used_up_to)}   {disks}"
 
 
+def _encrypted(master_id: str) -> str:
+    return f"encrypted (master key {master_id})" if master_id else "encrypted"
+
+
 def backup_line(backup: BackupStatus) -> Text:
     if not backup.url:
         return Text("no backup, and six copies are none: `sixfold backup URL` begins one", style="yellow")
-    parts = [f"backup {backup.url}"]
+    parts = [f"backup {backup.url}", *([_encrypted(backup.master_key)] if backup.master_key else [])]
     if backup.restorable:
         gaps = f", with {counted(backup.gaps, 'gap')}" if backup.gaps else ""
         parts.append(f"restorable from {datetime.fromtimestamp(math.ceil(backup.earliest_s))}{gaps}")

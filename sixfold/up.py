@@ -24,6 +24,7 @@ from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.layout import BASE_PORT_MAX, BASE_PORTS, parse_size
 from sixfold.locales import parse_locale
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir
 from sixfold.output import console
 from sixfold.ready import did_not_start, problem_of, until_others_serve
@@ -152,6 +153,8 @@ def up(
             " It is remembered; by default on loopback, 17 above the base port.",
         ),
     ] = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
 ) -> None:
     """Start a local cluster: six storage nodes in three zones, a control plane and a writer.
 
@@ -170,6 +173,7 @@ def up(
         local_cache_mib=local_cache,
         api=api,
     )
+    use_master_key(folder, key_source(master_key_file, master_key_command))
     started = start(folder, settings)
     spec = folder.load()
     console.out("Sixfold runs." if started else f"Sixfold runs already, in {folder.path}.")

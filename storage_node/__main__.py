@@ -15,11 +15,13 @@ from runtime.clock import RealClock
 from runtime.disk import RealDisk, held
 from runtime.keyring import Keyring
 from runtime.lifecycle import run
+from runtime.master_key import add_encryption_option, cluster_key
 from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
 from runtime.tls import add_tls_option
 from storage_node.metrics import registry_of
 from storage_node.node import StorageNode
+from storage_node.sealing import disk_for
 from storage_node.server import StorageService
 from volume.errors import VolumeError
 
@@ -37,6 +39,7 @@ def parse_arguments() -> argparse.Namespace:
         "--metrics", required=True, type=address_argument, metavar="HOST:PORT", help="HTTP /metrics"
     )
     add_tls_option(parser)
+    add_encryption_option(parser)
     return parser.parse_args()
 
 
@@ -46,7 +49,8 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
         try:
             # Lock first: opening removes unfinished files, and a node that still runs may be writing them.
             until_stopped.enter_context(held(arguments.dir))
-            disk = RealDisk(arguments.dir)
+            key = cluster_key(arguments.encryption)
+            disk = disk_for(RealDisk(arguments.dir), key)
             node = StorageNode(
                 arguments.id,
                 arguments.az,
@@ -54,7 +58,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
                 transport,
                 RealClock(),
                 random.Random(),
-                Keyring(arguments.dir),
+                Keyring(arguments.dir, key=key),
             )
             await node.open()
             server = await transport.serve(arguments.listen, StorageService(node).handlers())

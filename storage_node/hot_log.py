@@ -129,7 +129,7 @@ class HotLog:
             elif until == len(data) and is_last:
                 events.info("hot_log.torn_tail_cut", file=name, offset=offset, bytes=len(frame))
                 log.file.truncate(offset)
-            elif until == len(data) and not frame.strip(b"\0"):
+            elif until == len(data) and log.file.is_blank_from(offset):
                 log.file.truncate(offset)  # the node crashed before it had removed the zeros ahead
             else:
                 events.error("hot_log.damaged", file=name, offset=offset, until=until, reason=problem)

@@ -93,7 +93,12 @@ def cluster_fields(estate: Estate, cluster: pb.Cluster) -> Fields:
         "LatestRestorableTime": time.time() if cluster.readable_since_s else None,
         "DBClusterMembers": [_member(each) for each in cluster.instance],
     }
-    return _DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real
+    return _DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real | encryption_of(cluster)
+
+
+def encryption_of(cluster: pb.Cluster) -> Fields:
+    """A plain cluster repeats what was asked for: otherwise Terraform would replace it at every run."""
+    return {"StorageEncrypted": True} if cluster.encrypted else {}
 
 
 def instance_fields(estate: Estate, cluster: pb.Cluster, instance: pb.Instance) -> Fields:

@@ -5,7 +5,7 @@ from typing import Final
 from api.arns import arn, name_in, new_name
 from api.errors import ApiError, invalid
 from api.plane import Plane
-from api.rds.descriptions import cluster_fields
+from api.rds.descriptions import cluster_fields, encryption_of
 from api.rds.engines import ENGINES, engine_version
 from api.rds.estate import Estate, look
 from api.rds.listing import filtered, paged
@@ -145,6 +145,7 @@ def _fields(estate: Estate, snapshot: pb.Cluster) -> Fields:
     return (
         usual
         | record
+        | encryption_of(snapshot)
         | {
             "DBClusterSnapshotIdentifier": snapshot.name,
             "DBClusterSnapshotArn": arn(_KIND, snapshot.name),

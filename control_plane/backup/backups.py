@@ -8,12 +8,14 @@ from dataclasses import replace
 from typing import Final
 
 from archive.contents import Facts
+from archive.sealing import stored_key
 from archive.store import Archive
 from control_plane.agents import Agents
 from control_plane.backup.keeper import Keeper
 from control_plane.backup.log_chain import BackupParts
 from control_plane.backup.marks import Marks
 from control_plane.backup.nodes import BackupNodes
+from control_plane.backup.sealing import BackupSealing
 from control_plane.backup.uploader import Uploader
 from control_plane.decisions.backups import Pace, backup_of, check_place, put_backup
 from control_plane.decisions.model import Backup
@@ -23,8 +25,9 @@ from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from runtime.keyring import Keyring
 from runtime.object_access import Access
+from runtime.objects import Objects
 from runtime.transport import Transport
-from volume.errors import StoreUnavailable, VolumeError
+from volume.errors import ArchiveDamaged, InvalidRequest, StoreUnavailable, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 
 events = get_logger("control.backup")
@@ -54,6 +57,7 @@ class Backups:
         self.uploaders: Final[dict[str, Uploader]] = {}
         self.unopened: Final[dict[str, str]] = {}
         """By cluster: why it has no uploader."""
+        self.sealing: Final = BackupSealing(metadata.key) if metadata.key else None
         self._metadata = metadata
         self._keyring = keyring
         self._dice = dice
@@ -74,13 +78,13 @@ class Backups:
         """Begin or continue a backup, or give it new keys. If the place is refused, the present backup goes on."""
         async with self._turn:
             state = await self._metadata.state()
-            volume, archive = state.volume(cluster).id, Archive(self._keyring.connect(access))
+            volume, objects = state.volume(cluster).id, self._keyring.connect(access)
             check_place(state, cluster, access.url)
             old = backup_of(state, cluster) or Backup(cluster, f"{self._dice.getrandbits(128):032x}")
             await self._put(old)  # before the claim: after a crash, the archive must still be ours
             try:
                 async with asyncio.timeout(_CLAIM_S):
-                    await archive.claim(old.identity, cluster)
+                    await self._claim(objects, old.identity, cluster)
             except TimeoutError:
                 raise StoreUnavailable(f"{access.url} does not answer") from None
             self._keyring.remember(access)
@@ -90,6 +94,19 @@ class Backups:
             await self._end(cluster)
             await self._follow()
         events.info("backup.on", cluster=cluster, url=access.url)
+
+    async def _claim(self, objects: Objects, identity: str, cluster: str) -> None:
+        if self.sealing:
+            await self.sealing.claim(objects, identity, cluster)
+            return
+        try:
+            await Archive(objects).claim(identity, cluster)
+        except ArchiveDamaged as error:
+            if await stored_key(objects) is None:
+                raise
+            raise InvalidRequest(
+                f"{objects.url} holds the backup of another cluster; choose an empty place"
+            ) from error
 
     async def turn_off(self, cluster: str) -> None:
         """The archive stays."""
@@ -130,15 +147,18 @@ class Backups:
         self.unopened.clear()
         for cluster in sorted(wanted.keys() - self._tasks.keys()):
             try:
-                archive = Archive(self._keyring.open(wanted[cluster].url))
+                objects = self._keyring.open(wanted[cluster].url)
             except VolumeError as error:
                 self.unopened[cluster] = str(error)
                 continue
+            archive = self.sealing.archive(objects) if self.sealing else Archive(objects)
             self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.parts)
-            self._tasks[cluster] = asyncio.create_task(self._run(self.uploaders[cluster]))
+            self._tasks[cluster] = asyncio.create_task(self._run(self.uploaders[cluster], objects))
 
-    async def _run(self, uploader: Uploader) -> None:
+    async def _run(self, uploader: Uploader, objects: Objects) -> None:
         async with asyncio.TaskGroup() as tasks:
+            if self.sealing:
+                tasks.create_task(self.sealing.keep_current(objects, uploader, self.parts.clock))
             tasks.create_task(Keeper(uploader, self.parts).run())
             await uploader.run()
 

@@ -44,6 +44,8 @@ class BackupEdge:
             return None
         status = self._describe(cluster)
         status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
+        if self.backups.sealing:
+            status.master_key = self.backups.sealing.master_ids.get(backup.url, "")
         return status
 
     def _describe(self, cluster: str) -> pb.BackupStatus:

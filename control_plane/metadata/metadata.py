@@ -11,7 +11,9 @@ from control_plane.decisions import rules
 from control_plane.decisions.model import Instance, Node
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.metadata.sealing import ValueSealing
 from control_plane.metadata.store import Conflict, Store
+from runtime.master_key import ClusterKey
 from volume.database import Database
 from volume.endpoint import Endpoint
 from volume.errors import PeerUnavailable, VolumeBusy
@@ -45,8 +47,16 @@ def _changes_and_reads(
 
 
 class Metadata:
-    def __init__(self, store: Store, annotate: Callable[[State, State], State] = lambda _, new: new) -> None:
+    def __init__(
+        self,
+        store: Store,
+        annotate: Callable[[State, State], State] = lambda _, new: new,
+        key: ClusterKey | None = None,
+    ) -> None:
         """`annotate`: gets the state before and after each change, and returns what is stored."""
+        self.key = key
+        """Of an encrypted cluster."""
+        self._sealing = ValueSealing(key)
         self._annotate = annotate
         self._store = store
         self._state: State | None = None
@@ -70,11 +80,11 @@ class Metadata:
             self.check_leading()
             if self._state is None:
                 stored, self._revision = await self._store.read()
-                self._state = decode(stored)
+                self._state = decode(self._sealing.open(stored))
             state = self._annotate(self._state, rule(self._state))
             try:
                 if (changed := encode_changes(self._state, state)) or always_write:
-                    self._revision = await self._store.write(changed, self._revision)
+                    self._revision = await self._store.write(self._sealing.seal(changed), self._revision)
             except BaseException as error:
                 self._state = None  # only the store knows what it holds now
                 if isinstance(error, Conflict):
@@ -87,8 +97,8 @@ class Metadata:
         """Let another store hold exactly what ours does, changed by the rule. Once `commit` has returned, it is ours."""
         async with self._turn:
             (stored, _), (remains, revision) = await self._store.read(), await store.read()
-            state = rule(before := decode(stored))
-            changed = encode_changes(before, state)
+            state = rule(before := decode(self._sealing.open(stored)))
+            changed = self._sealing.seal(encode_changes(before, state))
             revision = await store.write({**dict.fromkeys(remains), **stored, **changed}, revision)
             commit()
             old, self._store, self._state, self._revision = self._store, store, state, revision

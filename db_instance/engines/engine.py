@@ -139,6 +139,8 @@ class Place:
     """Their key pairs sign IAM tokens, too."""
     identity: Identity | None = None
     """Without it, the engine signs its certificate itself."""
+    scratch: Path | None = None
+    """An encrypted folder for all temporary files, instead of one in `local`. The instance must not look into it."""
 
 
 def buffer_mib(memory_bytes: int) -> int:

@@ -7,6 +7,8 @@ be checked: each LSN up to its commit is on four disks, and wherever it is, it i
 
 from collections.abc import Callable, Iterator, Mapping
 
+from runtime.sealed import Key
+from runtime.sealed_disk import SealedDisk
 from storage_node.layers.layer_file import KIND_DELTA, LayerReader
 from tests.simulation.sim_disk import SimDisk
 from volume.errors import VolumeError
@@ -18,7 +20,8 @@ from volume.redo_record import COMMIT_STAMP, FLAG_WHOLE_PAGE, RedoRecord, encode
 
 
 class DiskWatch:
-    def __init__(self) -> None:
+    def __init__(self, key: Key | None = None) -> None:
+        self._key = key
         self._disks: dict[str, SimDisk] = {}
         self._holders: dict[Lsn, set[str]] = {}
         """The nodes on whose disk each LSN is or has been durable."""
@@ -38,7 +41,7 @@ class DiskWatch:
         disk.on_durable = on_durable
         durable = disk.durable_copy()
         for path in durable.paths():
-            on_durable(path, durable.read_all(path))
+            on_durable(path, durable.content(durable.read_all(path)))
 
     def _note_frame(self, node: str, group: GroupId, frame: bytes) -> None:
         known = self._frames.get(frame)
@@ -113,12 +116,13 @@ class DiskWatch:
         return found
 
     def _read_layers(self, node: str, disk: SimDisk) -> None:
+        files = SealedDisk(disk, self._key) if self._key else disk
         for path in disk.paths():
             if not path.endswith(".layer"):
                 continue
             group = GroupId(int(path.split("/")[1].partition("-")[2]))
             try:
-                self._read_layer(node, group, LayerReader(disk.open(path), path))
+                self._read_layer(node, group, LayerReader(files.open(path), path))
             except VolumeError:
                 continue  # one that is still being written
 

@@ -50,7 +50,9 @@ import volume_client.writing.node_client
 import volume_client.writing.redo
 import volume_client.writing.send_queue
 from runtime.keyring import Keyring
+from runtime.sealed import Key
 from storage_node.node import StorageNode
+from storage_node.sealing import disk_for
 from storage_node.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
@@ -165,12 +167,13 @@ async def start_node(
     clock: SimClock,
     dice: random.Random,
     keyring: Keyring | None = None,
+    key: Key | None = None,
 ) -> StorageNode:
     """As storage_node/__main__.py does it."""
     disk.faults.quick = dice.choice((0.0, 0.0, 0.5))
 
     async def serve() -> StorageNode:
-        node = StorageNode(name, az, disk, host, clock, dice, keyring)
+        node = StorageNode(name, az, disk_for(disk, key), host, clock, dice, keyring)
         await node.open()
         await host.serve(f"{name}:1", StorageService(node).handlers())
         node.start()

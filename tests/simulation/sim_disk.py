@@ -16,8 +16,12 @@ from typing import Final, Literal
 
 from runtime.disk import File, tell_end
 from runtime.kernel_sync import OnSynced
+from runtime.sealed import Key
+from runtime.sealed_disk import HEAD_BYTES, SealedDisk
 
 SECTOR_BYTES: Final = 512
+KEY: Final = Key(bytes(range(32)))
+"""Of the nodes in an encrypted world. The judge of the disks has it, too."""
 
 
 @dataclass(slots=True)
@@ -100,6 +104,12 @@ class SimFile:
         assert size <= self.size, "the services only ever cut"
         self._inode.truncate(size)
         self.size = size
+
+    def is_blank_from(self, offset: int) -> bool:
+        return not self.read(offset, self.size).strip(b"\0")
+
+    def forget(self, offset: int, size: int) -> None:
+        pass
 
     def close(self) -> None:
         pass
@@ -225,7 +235,14 @@ class SimDisk:
         if inode.cuts == cuts:
             inode.before_cut = None
         if inode.synced > before:
-            self.on_durable(path, bytes(inode.data[before : inode.synced]))
+            self.on_durable(path, self.content(inode.data, before, inode.synced))
+
+    def content(self, stored: bytes | bytearray, start: int = 0, end: int | None = None) -> bytes:
+        """These bytes of a file, decrypted if the file is encrypted."""
+        if (cipher := SealedDisk(self, KEY).cipher_of(bytes(stored[:HEAD_BYTES]))) is None:
+            return bytes(stored[start:end])
+        start = max(start, HEAD_BYTES)
+        return cipher.apply(start - HEAD_BYTES, bytes(stored[start:end]))
 
     async def _wait_for_sync(self, path: str) -> None:
         self.check(path, writes=True)

@@ -21,6 +21,7 @@ import volume_client.opening
 import volume_client.writing.durable_frontier
 from tests.simulation import archives, failovers
 from tests.simulation.simulation import Outcome, simulate
+from tests.simulation.world import is_encrypted
 
 pytestmark = pytest.mark.timeout(600)
 """They wait for worker processes, which have limits of their own."""
@@ -76,6 +77,13 @@ def test_promises_are_kept_in_every_kind_of_trouble(worker: ProcessPoolExecutor)
         if not missing:
             return
     pytest.fail(f"no seed met {sorted(missing)}")
+
+
+@pytest.mark.parametrize("seeds", [1, pytest.param(16, marks=pytest.mark.long)])
+def test_encrypted_disks_keep_the_same_promises(worker: ProcessPoolExecutor, seeds: int) -> None:
+    chosen = list(filter(is_encrypted, range(1000, 1100)))[:seeds]
+    met = sum(map(_trouble, worker.map(simulate, chosen)), Counter())
+    assert seeds == 1 or (met["bits_flipped"] and met["reopened"])
 
 
 @pytest.mark.long

@@ -23,7 +23,7 @@ from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
 from tests.simulation.sim_cache import LeftCaches
 from tests.simulation.sim_clock import SimClock
-from tests.simulation.sim_disk import SimDisk
+from tests.simulation.sim_disk import KEY, SimDisk
 from tests.simulation.sim_transport import Network
 from tests.simulation.trace import Trace
 from volume.errors import VolumeError
@@ -99,6 +99,11 @@ class Writer:
     """Its life: done when it was fenced, or met what it cannot live with."""
 
 
+def is_encrypted(seed: int) -> bool:
+    """Every third seed from 1000 on. The lower seeds are chosen for what they meet, and other file sizes would change that."""
+    return seed >= 1000 and seed % 3 == 0
+
+
 class World:
     newest: "World | None" = None
     """The hunter of deliberate bugs looks into this world while it runs."""
@@ -107,7 +112,8 @@ class World:
         self.dice = random.Random(seed)
         self.trace = trace
         self.network = Network(self.dice)
-        self.watch = DiskWatch()
+        self.key = KEY if is_encrypted(seed) else None
+        self.watch = DiskWatch(self.key)
         self.ledger = Ledger()
         self.bank = Bank(self.dice, self.ledger, padding_max=self.dice.choice([0, 3_000, 20_000]))
         self.histories = Histories(self.dice)
@@ -250,7 +256,15 @@ class World:
         process = node.process
         try:
             node.service = await start_node(
-                name, self.zones[name], node.disk, host, process, node.clock, self.dice, node.keyring
+                name,
+                self.zones[name],
+                node.disk,
+                host,
+                process,
+                node.clock,
+                self.dice,
+                node.keyring,
+                self.key,
             )
         except (OSError, VolumeError, asyncio.CancelledError) as error:
             faults = node.disk.faults

@@ -90,7 +90,9 @@ class Mysqld:
         script = (
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
         )
-        self._process = await self._sandbox.launch(script, {})
+        self._process = await self._sandbox.launch(
+            script, {f"{LOCAL}/tmp": place.scratch} if place.scratch else {}
+        )
         self.meanwhile(self._sandbox.limit_log(self._clock))
         if identity is not None:
             self.meanwhile(identity.keep_written(folder.write, self._reload_certificate))

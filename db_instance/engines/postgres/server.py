@@ -243,7 +243,10 @@ class Postgres:
         if await self._has_new_icu():
             self._precautions.enter_context(folder.clients_refused())
         server = shlex.join([self._binaries.program("postgres"), "-D", DATA, *options])
-        folders = {f"{DATA}/base/pgsql_tmp": folder.temporary, **self._options.trusted_extensions()}
+        folders = {
+            f"{DATA}/base/pgsql_tmp": place.scratch or folder.temporary,
+            **self._options.trusted_extensions(),
+        }
         if self._new_owner:
             folders |= self._hold_back_subscriptions()
         self._process = await self._sandbox.launch(f"exec {server}", folders)

@@ -1,0 +1,63 @@
+"""Encrypts the backups of an encrypted cluster, and keeps the wrapped key in each of them current."""
+
+from contextlib import suppress
+from typing import Final
+
+from archive.sealing import archive_key, store_key, stored_key
+from archive.store import Archive
+from control_plane.backup.uploader import Uploader
+from runtime.clock import Clock, until_tick
+from runtime.master_key import ClusterKey, WrappedKey
+from runtime.objects import Objects
+from runtime.sealed_objects import SealedObjects
+from volume.errors import ArchiveDamaged, InvalidRequest, VolumeError
+
+_LOOK_S: Final = 2.0
+
+
+class BackupSealing:
+    def __init__(self, key: ClusterKey) -> None:
+        self._key = key
+        self.master_ids: Final[dict[str, str]] = {}
+        """By URL: the id of the master key that opens the backup."""
+
+    def archive(self, objects: Objects) -> Archive:
+        return Archive(SealedObjects(objects, archive_key(self._key)))
+
+    async def claim(self, objects: Objects, identity: str, cluster: str) -> None:
+        """As Archive.claim. The key is stored only when the place is ours."""
+        try:
+            await self.archive(objects).claim(identity, cluster)
+        except ArchiveDamaged as error:
+            found = await stored_key(objects)
+            if found is not None and found.key_id == self._key.id:
+                raise
+            raise InvalidRequest(
+                f"{objects.url} holds the backup of another cluster; choose an empty place"
+            ) from error
+        await self._renew(objects, self._key.wrapped())
+
+    async def keep_current(self, objects: Objects, uploader: Uploader, clock: Clock) -> None:
+        """Until cancelled. The store is asked only at the start, and after a change of the master key."""
+        renewed = None
+        while True:
+            try:
+                if (own := self._key.wrapped()) != renewed:
+                    await uploader.archive.index()  # the archive is still there, and has our key
+                    await self._renew(objects, own)
+                    renewed = own
+                uploader.troubles.pop("key", None)
+            except VolumeError as error:
+                uploader.troubles["key"] = str(error)
+            await clock.sleep(until_tick(_LOOK_S))
+
+    async def _renew(self, objects: Objects, own: WrappedKey) -> None:
+        """A newer key stays: another machine has changed its master key already."""
+        found = None
+        with suppress(InvalidRequest):  # a damaged key is replaced
+            found = await stored_key(objects)
+        if found is None or found.changed_us <= own.changed_us:
+            if found != own:
+                await store_key(objects, own)
+            found = own
+        self.master_ids[objects.url] = found.master_id

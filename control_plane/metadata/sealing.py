@@ -1,0 +1,34 @@
+"""Encrypts the values of the metadata, whichever store has them. Keys, such as `volume/3`, stay readable."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from runtime.sealed import Key, Sealer
+from volume.errors import InvalidRequest
+
+_SEALED: Final = b"\1"
+"""Begins an encrypted value, and is its format. No JSON begins so."""
+
+
+class ValueSealing:
+    def __init__(self, key: Key | None) -> None:
+        self._sealer = key and Sealer(key.derive(b"metadata"))
+
+    def seal(self, changed: dict[str, bytes | None]) -> dict[str, bytes | None]:
+        if (sealer := self._sealer) is None:
+            return changed
+        return {
+            name: value and _SEALED + sealer.seal(value, name.encode()) for name, value in changed.items()
+        }
+
+    def open(self, stored: Mapping[str, bytes]) -> dict[str, bytes]:
+        return {name: self._open(name, value) for name, value in stored.items()}
+
+    def _open(self, name: str, value: bytes) -> bytes:
+        if not value.startswith(_SEALED):
+            return value
+        if self._sealer is None:
+            raise InvalidRequest("the metadata is encrypted: put the cluster's encryption.json back")
+        if (plain := self._sealer.open(value[1:], name.encode())) is None:
+            raise InvalidRequest("the metadata is damaged, or encryption.json belongs to another cluster")
+        return plain

@@ -1,0 +1,61 @@
+"""An encrypted folder for the engine's temporary files and relay logs: a second mount, which never touches the volume.
+
+Names and attributes stay in memory. All content goes to LocalPages, under a key that ends with the mount.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from db_instance.files.file_names import FileNames
+from volume.ids import Lsn, PageNumber
+from volume.limits import PAGE_SIZE_BYTES
+from volume.page import ZERO_PAGE
+
+SCRATCH_NAMES: Final = FileNames(PAGE_SIZE_BYTES, lambda parent, name: parent, is_temporary=lambda name: True)
+
+
+class MemoryStore:
+    """A PageStore for the few pages of names and attributes."""
+
+    lacks_room = is_lost = False
+
+    def __init__(self) -> None:
+        self.size_pages = 0
+        self.vdl = Lsn(0)
+        self._pages: dict[int, bytes] = {}
+
+    def get(self, page: int) -> bytes:
+        return self._pages.get(page, ZERO_PAGE)
+
+    async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
+        return [self.get(page) for page in pages]
+
+    @property
+    def runs(self) -> "MemoryStore":
+        return self
+
+    def get_run(self, run: range) -> bytes:
+        return b"".join(map(self.get, run))
+
+    async def read_run(self, run: range) -> bytes:
+        return self.get_run(run)
+
+    def prefetch(self, run: range, *, keep: bool) -> None:
+        """Everything is in memory."""
+
+    def commit(self, pages: Mapping[PageNumber, bytes]) -> Lsn:
+        self._pages.update(pages.items())
+        self.vdl = Lsn(self.vdl + 1)
+        return self.vdl
+
+    async def room(self) -> None:
+        """There is always room."""
+
+    async def durable(self, lsn: Lsn) -> None:
+        """Nothing here outlives the mount."""
+
+    def when_durable(self, lsn: Lsn, call: Callable[[], None]) -> None:
+        call()
+
+    async def grow(self, pages: int) -> None:
+        self.size_pages = max(self.size_pages, pages)

@@ -1,0 +1,187 @@
+"""The user's master key, and the cluster's key, which is stored only wrapped by it.
+
+All data is encrypted with keys that derive from the cluster's key. So a new master key replaces one small file,
+FOLDER/encryption.json, in one step. That file also says where this machine finds the master key.
+Every error is an InvalidRequest that says what to do, and none contains a key.
+"""
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from runtime.objects import write_privately
+from runtime.sealed import KEY_BYTES, Key, Sealer
+from volume.errors import InvalidRequest, UnknownFormat, VolumeError
+from volume.typed_json import MALFORMED, as_json, typed
+
+ENCRYPTION_FILE: Final = "encryption.json"
+KEY_FORMAT: Final = 1
+_COMMAND_S: Final = 30.0
+_KEY_BYTES_MAX: Final = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class KeySource:
+    """Where a master key comes from: a file, or a shell command that prints it."""
+
+    file: str = ""
+    command: str = ""
+    runs_in: str = "/"
+
+    def __str__(self) -> str:
+        """Without the command, which may contain a secret."""
+        return self.file or "the key command"
+
+    def read(self) -> Key:
+        found = self._of_file() if self.file else self._of_command()
+        found = found.strip() if found.isascii() else found
+        if not KEY_BYTES <= len(found) <= _KEY_BYTES_MAX:
+            raise InvalidRequest(
+                f"{self} gives no master key: a key has {KEY_BYTES} to {_KEY_BYTES_MAX} random bytes,"
+                " as `openssl rand -hex 32` prints them"
+            )
+        return Key(found).derive(b"master key")
+
+    def _of_file(self) -> bytes:
+        try:
+            with open(self.file, "rb") as file:
+                return file.read(2 * _KEY_BYTES_MAX)
+        except OSError as error:
+            raise InvalidRequest(
+                f"read the master key in {self.file}: {error.strerror}. Put the file back, or name its new place with --master-key-file"
+            ) from None
+
+    def _of_command(self) -> bytes:
+        with subprocess.Popen(
+            ["/bin/sh"],  # it reads the command from its input, which no process list shows
+            cwd=self.runs_in if os.path.isdir(self.runs_in) else "/",
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        ) as shell:
+            try:
+                printed, _ = shell.communicate(os.fsencode(f"{{ {self.command}\n}} </dev/null"), _COMMAND_S)
+            except subprocess.TimeoutExpired:
+                with suppress(ProcessLookupError):
+                    os.killpg(shell.pid, signal.SIGKILL)
+                raise InvalidRequest(
+                    f"the key command has printed no master key in {_COMMAND_S:.0f} s"
+                ) from None
+        if shell.returncode:
+            raise InvalidRequest(
+                f"the key command has failed with status {shell.returncode}: run it by hand to see why"
+            )
+        return printed
+
+
+@dataclass(frozen=True, slots=True)
+class WrappedKey:
+    """A cluster's key under a master key. It is no secret: backups and joining machines get it."""
+
+    key_id: str
+    master_id: str
+    wrapped: str
+    changed_us: int
+    """When the master key was chosen. A backup keeps the newest."""
+    format: int = KEY_FORMAT
+
+    @classmethod
+    def of(cls, key: Key, master: Key, after_us: int = 0) -> "WrappedKey":
+        wrapped = Sealer(master.derive(b"wrap")).seal(key.secret).hex()
+        return cls(key.id, master.id, wrapped, max(after_us + 1, time.time_ns() // 1000))
+
+    @classmethod
+    def decode(cls, data: bytes, name: str) -> "WrappedKey":
+        try:
+            return _checked(typed(cls, json.loads(data)), name)
+        except MALFORMED:
+            raise InvalidRequest(f"{name} is damaged") from None
+
+    def unwrap(self, source: KeySource, what: str) -> Key:
+        """`what`: what is encrypted, for the error."""
+        master = source.read()
+        with suppress(ValueError):
+            if secret := Sealer(master.derive(b"wrap")).open(bytes.fromhex(self.wrapped)):
+                return Key(secret)
+        if master.id == self.master_id:
+            raise InvalidRequest(f"the master key is right, but the stored key of {what} is damaged")
+        raise InvalidRequest(
+            f"wrong master key: {what} needs the key with the id {self.master_id}, and {source} gives {master.id}."
+            " Nothing was changed"
+        )
+
+    def rewrapped(self, old: KeySource, new: KeySource, what: str) -> "WrappedKey":
+        """Unchanged if the new master key wraps it already, so that an interrupted change can be repeated."""
+        if (master := new.read()).id == self.master_id:
+            return self
+        return self.of(self.unwrap(old, what), master, self.changed_us)
+
+
+def _checked(key: WrappedKey, name: str) -> WrappedKey:
+    if key.format != KEY_FORMAT:
+        raise UnknownFormat(f"read {name}: format {key.format}, this release knows {KEY_FORMAT}")
+    return key
+
+
+@dataclass(frozen=True, slots=True)
+class Encryption:
+    """The content of encryption.json."""
+
+    source: KeySource
+    key: WrappedKey
+
+    @classmethod
+    def load(cls, path: Path) -> "Encryption":
+        try:
+            found: Encryption = typed(cls, json.loads(path.read_bytes()))
+        except OSError as error:
+            raise InvalidRequest(f"read {path}: {error.strerror}") from None
+        except MALFORMED:
+            raise InvalidRequest(f"{path} is damaged: put a copy back, or restore a backup") from None
+        _checked(found.key, str(path))
+        return found
+
+    def save(self, path: Path) -> None:
+        write_privately(path, as_json(self) + b"\n", hand_over=True)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterKey(Key):
+    file: Path
+
+    def wrapped(self) -> WrappedKey:
+        """As it is stored now: `sixfold change-key` may replace the file at any time."""
+        found = Encryption.load(self.file).key
+        if found.key_id != self.id:
+            raise InvalidRequest(f"{self.file} belongs to another cluster: put this cluster's file back")
+        return found
+
+    @property
+    def master_id(self) -> str:
+        """Empty if the file cannot be read."""
+        try:
+            return self.wrapped().master_id
+        except VolumeError:
+            return ""
+
+
+def cluster_key(path: Path | None) -> ClusterKey | None:
+    """The key for a process with `--encryption PATH`; None without that option."""
+    if path is None:
+        return None
+    found = Encryption.load(path)
+    return ClusterKey(found.key.unwrap(found.source, "this cluster").secret, path)
+
+
+def add_encryption_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--encryption", type=Path, metavar="FILE", help=f"the {ENCRYPTION_FILE} of an encrypted cluster"
+    )

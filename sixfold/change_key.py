@@ -1,0 +1,120 @@
+"""`sixfold change-key`: wraps the cluster's key with a new master key. No data is rewritten, and nothing restarts.
+
+The folder and each backup change in one step each. After an interruption, each of them opens with the old key or the new
+one, and the same command finishes the rest.
+"""
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from archive.sealing import store_key, stored_key
+from launcher.local_cluster import ClusterFolder
+from runtime.master_key import Encryption, KeySource
+from runtime.object_access import access_from_environment
+from runtime.objects import open_objects
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.master_key import check_outside, key_source, make_if_missing, not_encrypted
+from sixfold.options import DEFAULT_DIR, Dir, control_address
+from sixfold.output import console
+from volume.errors import VolumeError
+
+_BACKUPS_S: Final = 15.0
+_LOOK_S: Final = 0.25
+
+
+def change_key(
+    master_key_file: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="The new master key. A missing file is made.")
+    ] = None,
+    master_key_command: Annotated[
+        str | None, typer.Option(metavar="COMMAND", help="A shell command that prints the new master key.")
+    ] = None,
+    old_key_file: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="The old master key, if it is not where the folder remembers it."),
+    ] = None,
+    old_key_command: Annotated[
+        str | None, typer.Option(metavar="COMMAND", help="A shell command that prints the old master key.")
+    ] = None,
+    backup: Annotated[
+        str | None,
+        typer.Option(metavar="URL", help="Change only this backup, which no running cluster writes."),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+) -> None:
+    """Give an encrypted cluster and its backups a new master key, while it runs.
+
+    With several machines, run this on each of them, with the same new key.
+    """
+    new, old = key_source(master_key_file, master_key_command), key_source(old_key_file, old_key_command)
+    if new is None:
+        raise typer.BadParameter("name the new key with --master-key-file or --master-key-command")
+    if backup is not None:
+        asyncio.run(_change_backup(backup, old, new))
+        return
+    master_id = _change_folder(ClusterFolder(dir), old, new)
+    console.out(f"{dir} opens with the master key {master_id} now.")
+    _tell_what_is_left(dir, master_id)
+
+
+def _change_folder(folder: ClusterFolder, old: KeySource | None, new: KeySource) -> str:
+    if not folder.is_encrypted:
+        folder.load()  # raises if there is no cluster
+        raise not_encrypted(folder)
+    check_outside(folder, new)
+    with folder.lock("encryption.lock"):
+        found, what = Encryption.load(folder.encryption_file), f"the cluster in {folder.path}"
+        if new.file and not Path(new.file).exists():
+            found.key.unwrap(old or found.source, what)  # a refused change makes no file
+            make_if_missing(new)
+        key = found.key.rewrapped(old or found.source, new, what)
+        Encryption(new, key).save(folder.encryption_file)
+    return key.master_id
+
+
+async def _change_backup(url: str, old: KeySource | None, new: KeySource) -> None:
+    if old is None:
+        raise typer.BadParameter("name the backup's present key with --old-key-file or --old-key-command")
+    objects = open_objects(access_from_environment(url))
+    if (found := await stored_key(objects)) is None:
+        raise CommandFailed(f"there is no encrypted backup at {objects.url}")
+    make_if_missing(new)
+    key = found.rewrapped(old, new, f"the backup at {objects.url}")
+    await store_key(objects, key)
+    console.out(f"The backup at {objects.url} opens with the master key {key.master_id} now.")
+
+
+def _tell_what_is_left(dir: Path, master_id: str) -> None:
+    """The leading control plane changes the backups that are on."""
+    give_up_at = time.monotonic() + _BACKUPS_S
+    try:
+        with ControlClient(control_address(dir, None)) as client:
+            leader_has_it = client.status().master_key == master_id
+            while (backups := _backups(client)) and leader_has_it and time.monotonic() < give_up_at:
+                if set(backups.values()) == {master_id}:
+                    break
+                time.sleep(_LOOK_S)
+    except VolumeError:
+        console.out("The cluster does not answer. Its backups need the old key until it runs again.")
+        return
+    for url, id in backups.items():
+        has = (
+            "the new key"
+            if id == master_id
+            else "the OLD key still; `sixfold backup` shows when it has changed"
+        )
+        console.out(f"The backup at {url} needs {has}.")
+    console.out(
+        "Keep the old key for other machines, ended backups and copies of the folder that still have it."
+    )
+
+
+def _backups(client: ControlClient) -> dict[str, str]:
+    """By URL: the id of the backup's master key."""
+    found = (client.status(each.name).backup for each in client.clusters())
+    return {each.url: each.master_key for each in found if each.url}

@@ -1,0 +1,106 @@
+"""The options that name a master key, and what commands do with it: encrypt a new folder, and open a backup."""
+
+import asyncio
+import os
+import secrets
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from archive.sealing import archive_key, stored_key
+from launcher.local_cluster import ClusterFolder
+from runtime.master_key import Encryption, KeySource, WrappedKey
+from runtime.object_access import ARCHIVE_KEY, Access, access_from_environment
+from runtime.objects import open_objects, write_privately
+from runtime.sealed import KEY_BYTES, Key
+from sixfold.errors import CommandFailed
+
+MasterKeyFile = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        help="The master key of an encrypted cluster or backup. A new cluster is then encrypted, and a missing file is made.",
+    ),
+]
+MasterKeyCommand = Annotated[
+    str | None,
+    typer.Option(metavar="COMMAND", help="Instead of a file: a shell command that prints the master key."),
+]
+
+
+def key_source(file: Path | None, command: str | None) -> KeySource | None:
+    if file is not None and command is not None:
+        raise typer.BadParameter("name a file or a command for the master key, not both")
+    if command is not None and not command.strip():
+        raise typer.BadParameter("the command for the master key is empty")
+    if file is not None:
+        return KeySource(file=os.path.abspath(file.expanduser()))
+    return KeySource(command=command, runs_in=os.getcwd()) if command else None
+
+
+def source_of(folder: ClusterFolder) -> KeySource | None:
+    """Where the folder's master key comes from; None if the folder is not encrypted."""
+    return Encryption.load(folder.encryption_file).source if folder.is_encrypted else None
+
+
+def use_master_key(folder: ClusterFolder, source: KeySource | None) -> None:
+    """Before a start: encrypt a new folder, or check an encrypted folder's key. The folder remembers the source."""
+    if source is None and not folder.is_encrypted:
+        return
+    check_outside(folder, source)
+    with folder.lock("encryption.lock"):
+        if source is not None and not _has_data(folder):
+            make_if_missing(source)
+            Encryption(source, WrappedKey.of(Key.random(), source.read())).save(folder.encryption_file)
+            return
+        if not folder.is_encrypted:
+            raise not_encrypted(folder)
+        found = Encryption.load(folder.encryption_file)
+        found.key.unwrap(source or found.source, f"the cluster in {folder.path}")
+        if source not in (None, found.source):
+            replace(found, source=source).save(folder.encryption_file)
+
+
+def _has_data(folder: ClusterFolder) -> bool:
+    return folder.exists() or any(
+        any(folder.path.glob(pattern)) for pattern in ("*/metadata.db", "*/node", "*/segments")
+    )
+
+
+def not_encrypted(folder: ClusterFolder) -> CommandFailed:
+    return CommandFailed(
+        f"{folder.path} has no {folder.encryption_file.name}. If that file was lost, put it back. A plain cluster stays plain;"
+        " make an encrypted copy with `sixfold backup URL --wait`, and then"
+        " `sixfold restore --from URL --dir NEW --master-key-file FILE main`"
+    )
+
+
+def check_outside(folder: ClusterFolder, source: KeySource | None) -> None:
+    if source is not None and source.file and Path(source.file).resolve().is_relative_to(folder.path):
+        raise CommandFailed(f"a key beside its data protects nothing: choose a file outside {folder.path}")
+
+
+def make_if_missing(source: KeySource) -> None:
+    if source.file and not os.path.lexists(source.file):
+        write_privately(Path(source.file), f"{secrets.token_hex(KEY_BYTES)}\n".encode(), replace=False)
+        typer.echo(
+            f"Made a master key in {source.file}. Keep a copy in a safe place:"
+            " without it, nobody can read the cluster or its backups.",
+            err=True,
+        )
+
+
+def backup_access(url: str, source: KeySource | None) -> Access:
+    """The store that a user means, with the archive's key if the backup is encrypted."""
+    access = access_from_environment(url)
+    if (wrapped := asyncio.run(stored_key(open_objects(access)))) is None:
+        return access
+    if source is None:
+        raise CommandFailed(
+            f"the backup at {access.url} is encrypted: name its master key (id {wrapped.master_id})"
+            " with --master-key-file or --master-key-command"
+        )
+    key = archive_key(wrapped.unwrap(source, f"the backup at {access.url}"))
+    return Access(access.url, {**access.keys, ARCHIVE_KEY: key.secret.hex()})

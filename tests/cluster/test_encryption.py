@@ -1,0 +1,179 @@
+"""No folder of an encrypted cluster has the text of a table, and the same search finds it in a plain cluster."""
+
+import json
+import os
+import secrets
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from runtime.sealed_disk import HEAD_BYTES
+from tests.cluster.real_cluster import Cluster
+from volume.database import EngineName
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+
+MARK = secrets.token_hex(10)
+"""Random, so that compression keeps its first occurrence in each page."""
+ROWS = 2**13
+PLACES = {"storage", "cache", "unnamed", "tmp", "backup"}
+
+
+def _place(path: Path) -> str:
+    named = {"hot": "storage", "segments": "storage", "cache": "cache", "tmp": "tmp", "backup": "backup"}
+    return next((named[part] for part in path.parts if part in named), str(path))
+
+
+def _has_mark(path: Path) -> bool:
+    with suppress(FileNotFoundError):
+        return path.is_file() and MARK.encode() in path.read_bytes()
+    return False
+
+
+def places_with_mark(root: Path, cluster: Cluster | None = None) -> set[str]:
+    """Every file below the root, server logs included, and the files without a name that the cluster's processes hold."""
+    files = (Path(folder, name) for folder, _, names in os.walk(root) for name in names)
+    found = {_place(path.relative_to(root)) for path in files if _has_mark(path)}
+    for pid in cluster.pids().values() if cluster else ():
+        for link in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(FileNotFoundError):
+                target = os.readlink(link)
+                if target.startswith(str(root)) and target.endswith("(deleted)") and _has_mark(link):
+                    found.add("unnamed")
+    return found
+
+
+def _fill(connection) -> None:
+    connection.execute("CREATE TABLE secret (id int PRIMARY KEY, note varchar(500))")
+    connection.execute("INSERT INTO secret VALUES (0, %s)", [MARK + secrets.token_hex(200)])
+    for step in range(ROWS.bit_length() - 1):
+        connection.execute(f"INSERT INTO secret SELECT id + {2**step}, note FROM secret")
+
+
+def _count(connect) -> int:
+    with closing(connect()) as connection:
+        return connection.execute("SELECT count(*) FROM secret WHERE note LIKE %s", [f"{MARK}%"]).fetchone()[
+            0
+        ]
+
+
+def _spill(cluster: Cluster, connection) -> None:
+    """Leave temporary files open, with rows in them."""
+    if cluster.engine is EngineName.MYSQL:
+        connection.execute("SET sort_buffer_size = 32768")
+        connection.execute("CREATE TEMPORARY TABLE sorted SELECT * FROM secret ORDER BY note, -id")
+        assert int(connection.execute("SHOW STATUS LIKE 'Sort_merge_passes'").fetchone()[1]) > 0
+        assert connection.execute("SELECT count(*) FROM sorted").fetchone()[0] == ROWS
+        return
+    connection.execute("SET work_mem = '64kB'; SET temp_buffers = '800kB'")
+    connection.execute("CREATE TEMPORARY TABLE copied AS SELECT * FROM secret")
+    connection.execute("BEGIN; DECLARE sorted CURSOR FOR SELECT * FROM copied ORDER BY note, -id")
+    assert connection.execute("FETCH 1 FROM sorted").fetchone()[0] == ROWS - 1
+    assert connection.execute("SELECT sum(size) FROM pg_ls_tmpdir()").fetchone()[0] > 0
+
+
+@pytest.fixture
+def clusters(tmp_path: Path, engine: EngineName) -> Iterator[tuple[Cluster, Cluster]]:
+    """The second one is for a restore."""
+    made = []
+    for name in ("first", "second"):
+        (tmp_path / name).mkdir()
+        made.append(Cluster(tmp_path / name, engine=engine))
+    yield made[0], made[1]
+    for each in made:
+        each.run("down")
+
+
+@pytest.mark.parametrize("encrypted", [True, False], ids=["encrypted", "plain"])
+@pytest.mark.parametrize("engine", list(EngineName))
+def test_text_of_a_table_is_only_in_plain_folders(tmp_path, clusters, engine, encrypted) -> None:
+    (cluster, restored), backup = clusters, str(tmp_path / "backup")
+    key = ["--master-key-file", str(tmp_path / "master.key")] if encrypted else []
+    cluster.must(
+        "up", "--detach", "--engine", engine, "--base-port", str(cluster.port), "--readers", "1", *key
+    )
+    assert cluster.status()["encrypted"] is encrypted
+    cluster.must("backup", backup)
+    with closing(cluster.connect()) as connection:
+        _fill(connection)
+        assert not cluster.unequal_readers()
+        _spill(cluster, connection)
+        cluster.must("clone", "copy")
+        assert _count(cluster.writer_of("copy")) == ROWS
+        cluster.must("backup", "--wait")
+        found = places_with_mark(tmp_path, cluster)
+        cluster.must("delete", "copy")
+        cluster.kill_everything()
+    found |= places_with_mark(tmp_path)
+
+    cluster.must("up", "--detach")
+    assert _count(cluster.connect) == ROWS
+    cluster.must("down")
+    cluster.must("up", "--detach")  # after a clean stop the rows come from storage, and go to the local cache
+    assert _count(cluster.connect) == ROWS
+    cluster.must("down")
+
+    restored.must("restore", "--from", backup, "--base-port", str(restored.port), "main", *key)
+    assert _count(restored.connect) == ROWS
+    assert restored.status()["encrypted"] is encrypted
+    found |= places_with_mark(tmp_path, restored)
+    assert found == (set() if encrypted else PLACES)
+
+
+def _refused(cluster: Cluster, *words: str) -> str:
+    done = cluster.run(*words)
+    assert done.returncode == 1, done.stdout + done.stderr
+    return done.stderr
+
+
+def _files(folder: Path) -> dict[Path, bytes]:
+    return {
+        path: path.read_bytes()
+        for path in folder.glob("s?/**/*")
+        if path.is_file() and "log" not in path.parts
+    }
+
+
+@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
+def test_keys_are_changed_and_checked_and_damage_is_mended(tmp_path, clusters) -> None:
+    (cluster, other), backup = clusters, str(tmp_path / "backup")
+    old, new = (["--master-key-file", str(tmp_path / "old.key")], ["--master-key-command", "cat ../new.key"])
+    (tmp_path / "new.key").write_text(secrets.token_hex(32))
+    cluster.must("up", "--detach", "--base-port", str(cluster.port), *old)
+    with closing(cluster.connect()) as connection:
+        _fill(connection)
+    cluster.must("backup", backup, "--wait")
+
+    before = cluster.status()["master_key"]
+    assert "needs the new key" in cluster.must("change-key", *new)
+    assert before != cluster.status()["master_key"] == cluster.status()["backup"]["master_key"]
+    assert "is encrypted: name its master key" in _refused(other, "restore", "--from", backup, "main")
+    assert "wrong master key" in _refused(other, "backup", "verify", backup, *old)
+    follow = ("follow", f"postgresql://127.0.0.1:{cluster.port}", "--from", backup)
+    assert "wrong master key" in _refused(other, *follow, *old)
+    assert not other.folder.path.exists()
+    other.must(*follow, "--base-port", str(other.port), *new)
+    assert other.status()["encrypted"]
+    other.must("down")
+    cluster.must("down")
+    assert json.loads(other.must("backup", "verify", backup, "--json", *new))["restored_s"]
+
+    stored, file = _files(cluster.folder.path), cluster.folder.encryption_file
+    assert "wrong master key" in _refused(cluster, "up", "--detach", *old)
+    file.rename(tmp_path / "kept.json")
+    assert "encryption.json" in _refused(cluster, "up", "--detach")
+    assert "put it back" in _refused(cluster, "up", "--detach", *new)
+    assert _files(cluster.folder.path) == stored
+    (tmp_path / "kept.json").rename(file)
+
+    cluster.must("up", "--detach")
+    for node, offset in (("s1", 20), ("s3", HEAD_BYTES + 5000)):
+        layer = max(cluster.folder.data_dir(node).glob("segments/*/*.layer"), key=lambda p: p.stat().st_size)
+        with layer.open("r+b") as damaged:
+            os.pwrite(damaged.fileno(), bytes([os.pread(damaged.fileno(), 1, offset)[0] ^ 1]), offset)
+    told = cluster.run("scrub").stdout
+    assert told.count("replaced by a peer's layers") == 2, told
+    assert _count(cluster.connect) == ROWS
+    assert not places_with_mark(tmp_path, cluster)

@@ -1,0 +1,111 @@
+"""Master keys: where they come from, what a wrong one does, and how one replaces another."""
+
+import asyncio
+
+import pytest
+
+from archive.sealing import stored_key
+from control_plane.backup.sealing import BackupSealing
+from control_plane.decisions.model import Node, NodeId
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from launcher.local_cluster import ClusterFolder
+from runtime.master_key import KeySource, cluster_key
+from runtime.objects import ObjectFolder
+from sixfold.change_key import _change_folder, change_key
+from sixfold.errors import CommandFailed
+from sixfold.layout import cluster_spec
+from sixfold.master_key import backup_access, use_master_key
+from volume.errors import InvalidRequest
+
+
+@pytest.fixture
+def old(tmp_path) -> KeySource:
+    return KeySource(str(tmp_path / "old.key"))
+
+
+@pytest.fixture
+def folder(tmp_path, old) -> ClusterFolder:
+    made = ClusterFolder(tmp_path / "cluster")
+    use_master_key(made, old)
+    made.save(cluster_spec())
+    return made
+
+
+def test_a_file_and_a_command_give_the_same_key(tmp_path, folder, old) -> None:
+    assert (tmp_path / "old.key").stat().st_mode & 0o777 == 0o600
+    assert KeySource(command="printf %s $(cat old.key) # mine", runs_in=str(tmp_path)).read() == old.read()
+
+
+@pytest.mark.parametrize(
+    ("command", "told"),
+    [
+        ("echo hunter2", "gives no master key"),
+        ("echo hunter2; exit 3", "status 3"),
+        ("seq 99 # hunter2", "wrong"),
+    ],
+)
+def test_a_bad_key_changes_nothing_and_is_not_repeated(folder, command, told) -> None:
+    before = folder.encryption_file.read_bytes()
+    with pytest.raises(InvalidRequest, match=told) as error:
+        use_master_key(folder, KeySource(command=command))
+    assert "hunter2" not in str(error.value)
+    assert folder.encryption_file.read_bytes() == before
+
+
+def test_a_lost_key_file_is_not_made_again(tmp_path, folder, old) -> None:
+    (tmp_path / "old.key").unlink()
+    with pytest.raises(InvalidRequest, match="Put the file back"):
+        use_master_key(folder, old)
+    assert not (tmp_path / "old.key").exists()
+
+
+def test_a_plain_cluster_and_a_key_beside_the_data_are_refused(folder, old) -> None:
+    with pytest.raises(CommandFailed, match="outside"):
+        use_master_key(folder, KeySource(str(folder.path / "key")))
+    folder.encryption_file.unlink()
+    with pytest.raises(CommandFailed, match="restore --from"):
+        use_master_key(folder, old)
+
+
+def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, old) -> None:
+    key, new = cluster_key(folder.encryption_file), KeySource(str(tmp_path / "new.key"))
+    assert _change_folder(folder, None, new) == _change_folder(folder, old, new) == key.master_id
+    (tmp_path / "old.key").unlink()
+    assert cluster_key(folder.encryption_file) == key
+
+
+def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
+    objects, new = ObjectFolder(tmp_path / "backup"), KeySource(str(tmp_path / "new.key"))
+    sealing = BackupSealing(cluster_key(folder.encryption_file))
+    asyncio.run(sealing.claim(objects, "identity", "main"))
+    access = backup_access(objects.url, old)
+    change_key(tmp_path / "new.key", old_key_file=tmp_path / "old.key", backup=objects.url)
+    asyncio.run(sealing.claim(objects, "identity", "main"))  # as a machine with the old key does
+    assert backup_access(objects.url, new) == access
+    with pytest.raises(InvalidRequest, match="wrong master key"):
+        backup_access(objects.url, old)
+
+
+async def test_another_cluster_does_not_replace_the_key_of_a_backup(tmp_path, folder, old) -> None:
+    objects, other = ObjectFolder(tmp_path / "backup"), ClusterFolder(tmp_path / "other")
+    await BackupSealing(key := cluster_key(folder.encryption_file)).claim(objects, "one", "main")
+    use_master_key(other, old)
+    with pytest.raises(InvalidRequest, match="another cluster"):
+        await BackupSealing(cluster_key(other.encryption_file)).claim(objects, "two", "main")
+    assert await stored_key(objects) == key.wrapped()
+
+
+async def test_the_metadata_opens_only_with_the_key(tmp_path, folder) -> None:
+    path, key, node = (
+        tmp_path / "m.db",
+        cluster_key(folder.encryption_file),
+        Node(NodeId("hidden"), "az1", "h:1"),
+    )
+    await (metadata := Metadata(SqliteStore(path), key=key)).put_nodes([node], [])
+    await metadata.close()
+    assert b"hidden" not in path.read_bytes()
+    with pytest.raises(InvalidRequest, match="encrypted"):
+        await Metadata(store := SqliteStore(path)).state()
+    assert await Metadata(store, key=key).nodes() == (node,)
+    await store.close()

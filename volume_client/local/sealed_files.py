@@ -1,0 +1,37 @@
+"""Encrypts the files of the local cache. Each write of a slot has a new nonce, which is stored with the page.
+
+A page that is torn, lost or of another key reads as zeros, and the index's hash refuses it.
+"""
+
+from collections.abc import Sequence
+
+from runtime.sealed import Key, Sealer
+from volume.limits import PAGE_SIZE_BYTES
+from volume_client.local.files import CacheFiles, Piece
+
+
+class SealedCacheFiles:
+    def __init__(self, files: CacheFiles, key: Key) -> None:
+        self._files = files
+        self._pages = Sealer(key.derive(b"cached pages"), PAGE_SIZE_BYTES)
+        self._index = Sealer(key.derive(b"cache index"))
+        self.open, self.erase, self.free_bytes = files.open, files.erase, files.free_bytes
+
+    def read_now(self, offset: int, size: int) -> bytes | None:
+        stored = self._files.read_now(*self._pages.stored_range(offset, size))
+        return None if stored is None else self._pages.open_pieces(stored, offset)
+
+    async def read(self, offset: int, size: int) -> bytes:
+        return self._pages.open_pieces(
+            await self._files.read(*self._pages.stored_range(offset, size)), offset
+        )
+
+    async def write(self, pieces: Sequence[Piece]) -> None:
+        seal, place = self._pages.seal_pieces, self._pages.stored_range
+        await self._files.write([(place(at, 0)[0], [seal(b"".join(pages), at)]) for at, pages in pieces])
+
+    async def load_index(self) -> bytes:
+        return self._index.open(await self._files.load_index()) or b""
+
+    async def save_index(self, parts: Sequence[bytes]) -> None:
+        await self._files.save_index([self._index.seal(b"".join(parts))])
