@@ -39,6 +39,7 @@ class InstanceConfig:
     key_file: Path | None = None
     tls: Tls | None = None
     encryption: Path | None = None
+    keeps_password: bool = False
 
 
 def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
@@ -126,6 +127,12 @@ def _parser() -> argparse.ArgumentParser:
         default="",
         metavar="FILE",
         help="file with the first password of the user `sixfold`; clients and instances on other machines need it",
+    )
+    parser.add_argument(
+        "--keep-password",
+        dest="keeps_password",
+        action="store_true",
+        help="a writer gives that password to the user at each start, also in a database that had none or another one",
     )
     parser.add_argument("--key-file", type=Path, metavar="FILE", help="the key pair that signs IAM tokens")
     add_tls_option(parser)

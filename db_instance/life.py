@@ -123,6 +123,7 @@ class Life(ABC):
             port=host_and_port(config.sql)[1],
             owner=served.owner,
             password=config.password,
+            keeps_password=config.keeps_password,
             locale=config.locale,
             identity=around.identity,
             device=served.mount.device,

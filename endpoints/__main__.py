@@ -6,6 +6,7 @@ import random
 import sys
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -15,14 +16,14 @@ from clients.trust import with_upkeep
 from endpoints.choice import in_order
 from endpoints.relay import RegionRelay, Relay
 from runtime import events
-from runtime.addresses import address_argument, host_and_port
+from runtime.addresses import address_argument, address_at, host_and_port
 from runtime.clock import RealClock
 from runtime.control_planes import control_argument
 from runtime.lifecycle import run
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls, add_tls_option
 from runtime.transport import Transport
-from volume.endpoint import PRIMARY_REGION, Endpoint, Target
+from volume.endpoint import PRIMARY_REGION, Endpoint, Spread, Target
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -31,15 +32,21 @@ log = events.get_logger("endpoints")
 _AGAIN_S: Final = (0.2, 2.0)
 """The first and the longest pause between two tries to ask the control plane."""
 
+_MACHINES_WAIT_S: Final = 1.0
+"""On several machines the control plane may vanish together with the writer, and only a late answer shows that."""
+
 _TRIES: Final = 5
 
 
 class Endpoints:
-    def __init__(self, transport: Transport, control: str) -> None:
+    def __init__(self, transport: Transport, control: str, host: str = "") -> None:
+        """`host`: on one of several machines, its address. Each endpoint's port is then opened there and on loopback."""
+        self._host = host
         self._transport = transport
         self._control = control
         self._relays: dict[Endpoint, Relay] = {}
         self._targets: list[Target] = []
+        self._not_open: set[Endpoint] = set()
 
     def named(self) -> list[Target]:
         """Instances that have DNS names. Those of clones have none."""
@@ -48,22 +55,42 @@ class Endpoints:
     async def run(self) -> None:
         """Listen at the endpoints that the control plane knows, until cancelled."""
         version, delay = 0, _AGAIN_S[0]
+        ask = partial(endpoints_after, wait_s=_MACHINES_WAIT_S) if self._host else endpoints_after
         try:
             while True:
                 try:
-                    found = await endpoints_after(self._transport, self._control, version)
+                    found = await ask(self._transport, self._control, version)
                 except VolumeError:
                     await RealClock().sleep(delay * random.uniform(0.5, 1.0))
-                    delay = min(2 * delay, _AGAIN_S[1])
+                    version = 0  # the next control plane counts anew
+                    delay = delay if self._host else min(2 * delay, _AGAIN_S[1])
                     continue
                 version, delay = found.version, _AGAIN_S[0]
                 self._targets = found.targets
-                await self._listen(found.endpoints)
+                await self._listen(self._here(found.endpoints))
+                self._leave_old_writers()
         finally:
             await self._listen([])
 
+    def _here(self, endpoints: list[Endpoint]) -> list[Endpoint]:
+        if not self._host:
+            return endpoints
+        return [
+            replace(each, address=address_at(host, host_and_port(each.address)[1]))
+            for each in endpoints
+            for host in (self._host, "127.0.0.1")
+        ]
+
+    def _leave_old_writers(self) -> None:
+        """Behind a relay, a client cannot notice that its writer's machine is cut off."""
+        for endpoint, relay in self._relays.items():
+            writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
+            if endpoint.spread is Spread.WRITER and writers:
+                relay.keep_only(writers)
+
     async def _listen(self, endpoints: list[Endpoint]) -> None:
         """Listen at these endpoints, and no longer at others. Existing connections stay."""
+        self._not_open &= set(endpoints)
         for gone in self._relays.keys() - set(endpoints):
             await self._relays.pop(gone).close()
         for endpoint in endpoints:
@@ -74,7 +101,9 @@ class Endpoints:
             try:
                 await (_start_when_free(relay) if kind is RegionRelay else relay.start())
             except OSError as error:
-                log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
+                if endpoint not in self._not_open:
+                    log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
+                self._not_open.add(endpoint)
                 continue
             self._relays[endpoint] = relay
             log.info("endpoint.open", endpoint=endpoint.name, address=endpoint.address)
@@ -92,10 +121,12 @@ async def _start_when_free(relay: Relay) -> None:
     await relay.start()
 
 
-async def serve(control: str, names: str, stopping: asyncio.Event, tls: Tls | None = None) -> int:
+async def serve(
+    control: str, names: str, stopping: asyncio.Event, tls: Tls | None = None, host: str = ""
+) -> int:
     """`names`: the address where DNS requests are answered; empty if there is none."""
     transport = SocketTransport(tls)
-    endpoints = Endpoints(transport, control)
+    endpoints = Endpoints(transport, control, host)
     if names:
         from endpoints.names import NameServer  # large, and only needed in containers
 
@@ -120,11 +151,15 @@ def main() -> int:
     parser.add_argument(
         "--names", type=address_argument, metavar="HOST:PORT", help="answer DNS there, for *.sixfold"
     )
+    parser.add_argument("--host", default="", help="on one of several machines: its IP address")
     add_tls_option(parser)
     found = parser.parse_args()
     events.configure(found.dir / "log" / f"{found.id}.log")
     return run(
-        with_upkeep(lambda stopping: serve(found.control, found.names or "", stopping, found.tls), found.tls)
+        with_upkeep(
+            lambda stopping: serve(found.control, found.names or "", stopping, found.tls, found.host),
+            found.tls,
+        )
     )
 
 

@@ -1,14 +1,15 @@
 """Listens at an endpoint, and passes bytes on between each client and an instance."""
 
 import asyncio
+import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
 from endpoints.cancelling import Opening, Session, awaited_first
-from runtime.addresses import host_and_port
+from runtime.addresses import host_and_port, is_loopback
 from runtime.events import get_logger
 from volume.endpoint import Target
 from volume.limits import CALL_TIMEOUT_S
@@ -21,6 +22,8 @@ _PATIENCE_S: Final = 10.0
 
 _AGAIN_S: Final = 0.2
 _LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
+_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 5}
+"""A client's own probes end at the relay, so the relay must notice when an instance's machine is gone."""
 
 
 class _Half(asyncio.Protocol):
@@ -137,6 +140,13 @@ async def _send_cancel_request(address: str, request: bytes) -> None:
                 await reader.read(1)
 
 
+def _keep_probing(connection: socket.socket) -> None:
+    with suppress(OSError):  # it has ended already
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in _KEEPALIVE.items():
+            connection.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
 class Relay:
     """`choose`: gets the number of connections by instance, and returns the instances to try, best first."""
 
@@ -162,6 +172,12 @@ class Relay:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def keep_only(self, instances: Collection[str]) -> None:
+        """End the connections to all other instances."""
+        for client in [each for clients in self._clients.values() for each in clients]:
+            if client.target is not None and client.target.id not in instances:
+                client.transport.abort()
 
     def on_client(self, client: _Client) -> None:
         self._clients.setdefault(client.host, set()).add(client)
@@ -207,7 +223,10 @@ class Relay:
             for each in self._clients[client.host]
             if each.opening.hides_cancelling and each.target
         ]
-        return awaited_first(self._choose(self.connections), sessions)
+        targets = self._choose(self.connections)
+        if not is_loopback(client.host):  # an engine asks for no password on loopback
+            targets = [each for each in targets if not is_loopback(host_and_port(each.sql)[0])]
+        return awaited_first(targets, sessions)
 
     async def _connect(self, client: _Client) -> None:
         loop = asyncio.get_running_loop()
@@ -234,6 +253,8 @@ class Relay:
         if client.transport.is_closing():
             server.transport.close()
         else:
+            if not is_loopback(host):
+                _keep_probing(server.transport.get_extra_info("socket"))
             client.join(server)
         return True
 

@@ -7,6 +7,12 @@
 
 cluster.json alone says what is wanted. The command line and the control plane both change it: they replace the whole file
 while they hold a lock.
+
+In a cluster of several machines, cluster.json is a copy of what the control plane wants here, and there is more:
+
+    control-planes    their addresses
+    password          of the engines' user `sixfold`
+    tls/              the machine's key and certificate, and the certificate of the cluster's authority
 """
 
 import fcntl
@@ -14,13 +20,15 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
 from launcher.plan import Wanted
+from runtime.addresses import address_at
 from runtime.aws_signature import KEY_FILE
 from runtime.installation import module_name
 from runtime.master_key import ENCRYPTION_FILE
@@ -28,11 +36,17 @@ from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
-FORMAT: Final = 5
-"""Format 4 has no api process and no stopped clusters. Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
+FORMAT: Final = 6
+"""Format 5 knows only loopback. Format 4 has no api process and no stopped clusters. Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
 
 AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: the first cluster comes from a backup."""
+
+MACHINE: Final = "machine"
+"""The process that runs all others on one of several machines."""
+
+CONTROL_PORTS: Final = (10, 30)
+"""Counted from the base port: the control plane's ports for the cluster and for metrics."""
 
 MODULES: Final = {
     "control": "control_plane",
@@ -71,6 +85,30 @@ class ProcessSpec:
     """Instances only: that of the instance's cluster."""
 
 
+class Stage(StrEnum):
+    FOUNDING = "founding"
+    """The first machine, before its first orders: the addresses are still those of loopback, and only the control plane runs."""
+    MEMBER = "member"
+    LEFT = "left"
+
+
+@dataclass(frozen=True, slots=True)
+class MachineSpec:
+    """This machine, in a cluster that listens beyond loopback."""
+
+    name: str
+    az: str
+    host: str
+    """An IP address."""
+    stage: Stage = Stage.MEMBER
+    is_first: bool = False
+    has_new_settings: bool = False
+    """`sixfold up` has changed settings, and the control plane does not know them yet."""
+
+    def at(self, port: int) -> str:
+        return address_at(self.host, port)
+
+
 @dataclass(frozen=True, slots=True)
 class ClusterSpec:
     name: str
@@ -93,6 +131,13 @@ class ClusterSpec:
     """The folder of MySQL's binaries; empty: those that Sixfold fetches."""
     is_group: bool = False
     """All instances of the first cluster write."""
+    machine: MachineSpec | None = None
+    """None on loopback. Otherwise `processes` are only those of this machine, perhaps without a control plane."""
+
+    @property
+    def ids(self) -> list[str]:
+        """Of all processes. The first one runs the others."""
+        return [*([MACHINE] if self.machine else []), *(process.id for process in self.processes)]
 
     def process(self, id: str) -> ProcessSpec:
         return next(process for process in self.processes if process.id == id)
@@ -114,7 +159,7 @@ class ClusterSpec:
 
     @property
     def awaits_restore(self) -> bool:
-        return AWAITS_RESTORE in self.control.options
+        return any(AWAITS_RESTORE in each.options for each in self.of_role("control"))
 
     @property
     def group_addresses(self) -> dict[str, str]:
@@ -149,6 +194,10 @@ class ClusterSpec:
     def matching(self, target: str) -> tuple[ProcessSpec, ...]:
         """The process of this name, or all processes of this zone. Empty if there is neither."""
         return tuple(process for process in self.processes if target and target in (process.id, process.az))
+
+    def with_machine(self, **changes: Any) -> "ClusterSpec":
+        assert self.machine is not None
+        return replace(self, machine=replace(self.machine, **changes))
 
     def with_wanted(self, ids: set[str], wanted: Wanted) -> "ClusterSpec":
         changed = (replace(each, wanted=wanted) if each.id in ids else each for each in self.processes)
@@ -185,13 +234,14 @@ class ClusterSpec:
         """Raises LocalClusterError unless the text is what `to_json` writes."""
         try:
             found = json.loads(text)
-            if found["format"] not in (2, 3, 4, FORMAT):
+            if found["format"] not in (2, 3, 4, 5, FORMAT):
                 raise LocalClusterError(
                     f"this cluster was made by another release (format {found['format']}, known is {FORMAT}):"
                     " choose another folder with --dir"
                 )
             processes = tuple(_process_from(each) for each in found["processes"])
-            if [each.role for each in processes].count("control") != 1:
+            machine = found.get("machine")
+            if not machine and [each.role for each in processes].count("control") != 1:
                 raise ValueError("it names no control plane, or several")
             return cls(
                 str(found["name"]),
@@ -206,6 +256,7 @@ class ClusterSpec:
                 EngineName(found.get("engine", EngineName.POSTGRES)),
                 str(found.get("mysql", "")),
                 bool(found.get("is_group", False)),
+                MachineSpec(**{**machine, "stage": Stage(machine["stage"])}) if machine else None,
             )
         except (KeyError, TypeError, ValueError) as error:
             raise LocalClusterError(f"cluster.json is damaged: {type(error).__name__}: {error}") from error
@@ -229,6 +280,18 @@ class ClusterFolder:
     @property
     def spec_file(self) -> Path:
         return self.path / "cluster.json"
+
+    @property
+    def tls_dir(self) -> Path:
+        return self.path / "tls"
+
+    @property
+    def password_file(self) -> Path:
+        return self.path / "password"
+
+    @property
+    def control_planes_file(self) -> Path:
+        return self.path / "control-planes"
 
     def exists(self) -> bool:
         return self.spec_file.is_file()
@@ -268,12 +331,12 @@ class ClusterFolder:
         return ClusterSpec.from_json(text)
 
     def save(self, spec: ClusterSpec) -> None:
-        temporary = self.spec_file.with_suffix(".new")
-        with temporary.open("w") as file:
-            file.write(spec.to_json())
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(self.spec_file)
+        _replace(self.spec_file, spec.to_json())
+
+    def save_control_planes(self, addresses: Sequence[str]) -> None:
+        file, text = self.control_planes_file, ",".join(addresses) + "\n"
+        if addresses and not (file.exists() and file.read_text() == text):
+            _replace(file, text)
 
     def change(self, edit: Callable[[ClusterSpec], ClusterSpec]) -> ClusterSpec:
         """Load, edit and save as one step, even if other processes do the same."""
@@ -291,32 +354,61 @@ class ClusterFolder:
             yield
 
 
+def _replace(path: Path, text: str) -> None:
+    temporary = path.with_suffix(".new")
+    with temporary.open("w") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
+
+
+def machine_command_line(folder: ClusterFolder) -> list[str]:
+    return _first_words(folder, "launcher.machine", MACHINE)
+
+
+def _first_words(folder: ClusterFolder, module: str, id: str) -> list[str]:
+    # -P: do not import from the current folder.
+    return [sys.executable, "-P", "-m", module_name(module), "--id", id, "--dir", str(folder.data_dir(id))]
+
+
 def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
     """The command line that starts a process. It contains the process's name and folder, by which pids.py recognises it."""
-    # -P: do not import from the current folder.
-    words = [sys.executable, "-P", "-m", module_name(MODULES[process.role]), "--id", process.id]
-    words += ["--dir", str(folder.data_dir(process.id))]
-    if process.role == "endpoints":
-        return [*words, "--control", spec.control.address, *process.options]
-    if process.role == "api":
-        return [*words, "--listen", process.address, "--control", spec.control.address, *process.options]
-    words += ["--listen", process.address, "--metrics", process.metrics]
-    words += ["--encryption", str(folder.encryption_file)] if folder.is_encrypted else []
+    words, machine = _first_words(folder, MODULES[process.role], process.id), spec.machine
+    control = ["--control", str(folder.control_planes_file) if machine else spec.control.address]
+    listening = ["--listen", process.address, "--metrics", process.metrics]
+    if folder.is_encrypted and process.role in ("control", "storage", "instance"):
+        words += ["--encryption", str(folder.encryption_file)]
     match process.role:
+        case "endpoints":
+            words += [*control, *(["--host", machine.host] if machine else [])]
+        case "api":
+            words += ["--listen", process.address, *control]
+        case "etcd":
+            words += control
         case "storage":
-            words += ["--az", process.az]
+            words += [*listening, "--az", process.az]
         case "instance":
-            words += ["--az", process.az, "--control", spec.control.address]
-            words += ["--key-file", str(folder.data_dir("api") / KEY_FILE)]
-            words += ["--sql", process.sql]
-            words += ["--endpoint", endpoint] if (endpoint := spec.endpoint_of(process.cluster)) else []
-            words += ["--volume", process.cluster]
-            if spec.local_cache_mib is not None:
-                words += ["--local-cache-mib", str(spec.local_cache_mib)]
-            words += _engine_words(spec, process.engine)
+            words += [*listening, "--az", process.az, *control, *_instance_words(folder, spec, process)]
+        case "control" if machine:
+            address, metrics = (machine.at(spec.base_port + offset) for offset in CONTROL_PORTS)
+            words += ["--listen", address, "--metrics", metrics, "--machine", str(folder.path)]
+            words += ["--first-machine", f"{machine.name},{machine.az}"] if machine.is_first else []
         case "control":
-            words += ["--local-cluster", str(folder.path)]
-    return [*words, *process.options]
+            words += [*listening, "--local-cluster", str(folder.path)]
+    return [*words, *(["--tls", str(folder.tls_dir)] if machine else []), *process.options]
+
+
+def _instance_words(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
+    words = ["--key-file", str(folder.data_dir("api") / KEY_FILE), "--sql", process.sql]
+    if spec.machine:
+        words += ["--password-file", str(folder.password_file), "--keep-password"]
+    elif endpoint := spec.endpoint_of(process.cluster):
+        words += ["--endpoint", endpoint]
+    words += ["--volume", process.cluster]
+    if spec.local_cache_mib is not None:
+        words += ["--local-cache-mib", str(spec.local_cache_mib)]
+    return [*words, *_engine_words(spec, process.engine)]
 
 
 def _engine_words(spec: ClusterSpec, engine: EngineName) -> list[str]:

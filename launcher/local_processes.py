@@ -163,10 +163,13 @@ class LocalProcesses:
             raise VolumeBusy(f"{', '.join(sorted(ids))}: the cluster is being stopped")
         self._change(lambda spec: spec.with_wanted(ids, wanted))
         for id in ids:
-            self._watch(id).crashes = 0
-            self._watch(id).start_at = 0.0
+            self._forget_crashes(id)
         self.step()
         await self._until(lambda: not plan_processes(self._facts_of(ids)), SETTLE_S_MAX)
+
+    def _forget_crashes(self, id: str) -> None:
+        self._watch(id).crashes = 0
+        self._watch(id).start_at = 0.0
 
     async def stop(self, ids: Collection[str]) -> None:
         """End these processes cleanly, and do not start them again. Raises VolumeBusy if one does not end."""

@@ -1,6 +1,7 @@
 """HOST:PORT, as it is written on the command line and in cluster.json."""
 
 import argparse
+from ipaddress import ip_address
 from typing import Final
 
 PORT_MAX: Final = 65_535
@@ -12,6 +13,19 @@ def host_and_port(address: str) -> tuple[str, int]:
     if not host or not port.isdecimal() or int(port) > PORT_MAX:
         raise ValueError(f"{address!r} is not HOST:PORT")
     return host.removeprefix("[").removesuffix("]"), int(port)
+
+
+def address_at(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_loopback(host: str) -> bool:
+    """Of names, only `localhost` counts."""
+    try:
+        found = ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return (getattr(found, "ipv4_mapped", None) or found).is_loopback
 
 
 def address_argument(text: str) -> str:

@@ -36,9 +36,10 @@ COMMANDS: Final = {
         "stopping": ["stop-cluster", "start-cluster"],
         "restore": ["restore"],
     },
+    "Machines": {"join": ["invite", "join"], "leave": ["leave"]},
     "Backup": {"backup": ["backup"]},
     "Encryption": {"change_key": ["change-key"]},
-    "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote", "leave"]},
+    "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote"]},
     "Certificates": {"secure": ["certificate", "secure", "region-token"]},
     "Storage nodes": {
         "nodes": ["add-node", "drain", "remove-node"],

@@ -1,11 +1,11 @@
 """A synchronous client of the control plane. While the control plane is down, it can ask instances for their status."""
 
 import asyncio
-import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
 from types import TracebackType
-from typing import Final, Self, TypeVar
+from typing import Final, NamedTuple, Self, TypeVar
 
 from google.protobuf.message import Message
 
@@ -13,6 +13,7 @@ from clients.backup import BACKUP
 from clients.clusters import CLUSTERS
 from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
+from clients.machines import MACHINES
 from clients.meter import METER
 from clients.regions import REGIONS, standing_from
 from clients.restores import RESTORES
@@ -20,7 +21,7 @@ from clients.service import Reply, Service
 from control_plane.decisions.model import Appointment, Instance, InstanceReport
 from launcher.plan import Wanted
 from proto import control_pb2 as pb
-from proto import instance_pb2, regions_pb2
+from proto import instance_pb2, machines_pb2, regions_pb2
 from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest
 from proto.clusters_pb2 import (
     ChangeClusterRequest,
@@ -41,7 +42,7 @@ from runtime.transport import Transport
 from sixfold.errors import OlderCluster
 from volume.database import EngineName
 from volume.endpoint import Endpoint
-from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeError
+from volume.errors import DeadlineExceeded, NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.regions import Standing
 
@@ -61,11 +62,24 @@ AWAY_S: Final = 0.1
 _RESTART: Final = "the cluster still runs an older Sixfold: restart it with `sixfold down` and `sixfold up`"
 
 
+class ControlPlane(NamedTuple):
+    """Where a control plane is, and what this command shows there."""
+
+    address: str
+    """Or several, or a file that lists them."""
+    tls: Path | None = None
+    """A folder with a certificate."""
+    token: str = ""
+    silence: str = "the control plane does not answer (`sixfold up` starts it)"
+    """What to say if it does not answer."""
+
+
 class ControlClient:
     """One connection. Every call has a deadline and raises VolumeError, with a message for the user."""
 
-    def __init__(self, address: str) -> None:
-        self._address = address
+    def __init__(self, where: ControlPlane | str) -> None:
+        self._where = ControlPlane(where) if isinstance(where, str) else where
+        self._address = self._where.address
         self._runner = asyncio.Runner()
         self._transport: Transport | None = None
         self._left_s = 0.0
@@ -94,8 +108,28 @@ class ControlClient:
         """Start, pause, resume or kill a process or a zone. Returns the processes."""
         return list(self._call(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply).process)
 
-    def add_node(self, node: str, az: str, address: str) -> None:
-        self._call(pb.AddNodeRequest(node=node, az=az, address=address), pb.AddNodeReply)
+    def add_node(self, node: str, az: str, address: str) -> pb.AddNodeReply:
+        """On several machines, the control plane starts a node that has no name and no address."""
+        return self._call(pb.AddNodeRequest(node=node, az=az, address=address), pb.AddNodeReply)
+
+    def make_join_token(self) -> str:
+        request, reply = machines_pb2.MakeJoinTokenRequest(), machines_pb2.MakeJoinTokenReply
+        return self._run(lambda it: MACHINES.ask(it, self._address, request, reply, CHANGE_S_MAX)).token
+
+    def meet(self) -> None:
+        """Check that the other end belongs to the token's cluster. The token's secret is not sent."""
+        from runtime.tls_by_token import TlsByToken
+
+        self._run(lambda _: TlsByToken(self._where.token).client_context(self._address))
+
+    def join(self, request: machines_pb2.JoinRequest) -> machines_pb2.JoinReply:
+        return self._run(
+            lambda it: MACHINES.ask(it, self._address, request, machines_pb2.JoinReply, SLOW_S_MAX)
+        )
+
+    def leave(self, request: machines_pb2.LeaveRequest) -> machines_pb2.LeaveReply:
+        reply = machines_pb2.LeaveReply
+        return self._run(lambda it: MACHINES.ask(it, self._address, request, reply, CHANGE_S_MAX))
 
     def add_instance(self, instance: Instance) -> None:
         request = pb.AddInstanceRequest(
@@ -267,13 +301,15 @@ class ControlClient:
         # The transport takes long to import. `sixfold --help` does without it; `sixfold up` starts processes meanwhile.
         from runtime.socket_stream import PING_S
         from runtime.socket_transport import SocketTransport
+        from runtime.tls import Tls
 
         async def run() -> T:
             if self._transport is not None and time.monotonic() - self._left_s > PING_S:
                 # The event loop has not answered pings since then, so the other end may have closed the connection.
                 await self._transport.close()
                 self._transport = None
-            self._transport = self._transport or SocketTransport(token=os.environ.get("SIXFOLD_TOKEN", ""))
+            tls, token = self._where.tls, self._where.token
+            self._transport = self._transport or SocketTransport(Tls.load(tls) if tls else None, token)
             try:
                 return await ask(self._transport)
             finally:
@@ -281,5 +317,7 @@ class ControlClient:
 
         try:
             return self._runner.run(run())
+        except NotTrusted:
+            raise
         except (PeerUnavailable, DeadlineExceeded) as error:
-            raise PeerUnavailable("the control plane does not answer (`sixfold up` starts it)") from error
+            raise PeerUnavailable(self._where.silence) from error

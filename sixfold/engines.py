@@ -1,5 +1,6 @@
 """The engines, as the command line knows them: their names, their programs, and how users connect."""
 
+import os
 import re
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from clients.instance import login_from
 from db_instance.engines import programs
 from launcher.local_cluster import ClusterFolder
 from proto import status_pb2 as pb
+from runtime.addresses import address_at, host_and_port
 from sixfold.errors import CommandFailed
 from sixfold.mysql import client as mysql
 from sixfold.postgres import client as postgres
@@ -38,6 +40,9 @@ class EngineClient(Protocol):
 
     def typed_command(self, address: str, login: Login, bindir: str) -> str:
         """Opens a prompt."""
+
+    def lines_for_machines(self, addresses: list[str], login: Login, bindir: str) -> list[str]:
+        """A command and a URL, where each of these addresses leads to the writer."""
 
     def preload(self) -> None:
         """Import what `answers` needs."""
@@ -123,6 +128,35 @@ def how_to_connect(engine: EngineName, address: str, login: Login, folder: Clust
     ]
 
 
+def _how_to_reach_machines(found: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
+    """The endpoint's port leads to the writer on every machine. So a client needs only one machine that answers."""
+    engine, login, port = (
+        engine_called(found.engine),
+        login_of(found.instances),
+        host_and_port(found.endpoint)[1],
+    )
+    addresses = [
+        address_at(each.host, port) for each in found.machines if each.state not in ("leaving", "lost")
+    ]
+    lines = CLIENTS[engine].lines_for_machines(addresses, login, bindir_of(folder, engine))
+    where = (
+        folder.password_file
+        if folder.password_file.exists()
+        else "the file `password` of each machine's folder"
+    )
+    return [*lines, f"  The password is in {where}"]
+
+
+def use_password(folder: ClusterFolder) -> None:
+    """On one of several machines: let the clients that this command starts log in. Other users cannot read its environment."""
+    if folder.exists() and folder.load().machine:
+        password = folder.password_file.read_text().strip()
+        os.environ.update(PGPASSWORD=password, MYSQL_PWD=password)
+        os.environ.setdefault("PGSSLMODE", "require")
+
+
 def how_to_reach(found: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
     """How to connect to the writer of this cluster."""
+    if found.machines and found.endpoint:
+        return _how_to_reach_machines(found, folder)
     return how_to_connect(engine_called(found.engine), found.endpoint, login_of(found.instances), folder)

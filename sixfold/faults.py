@@ -13,18 +13,18 @@ from typing import Annotated, Final
 import typer
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder, ProcessSpec, command_line
+from launcher.local_cluster import MACHINE, ClusterFolder, ProcessSpec, command_line
 from launcher.plan import Action, ProcessFacts, Wanted, plan_processes
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Control, Dir
-from volume.errors import PeerUnavailable
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from volume.errors import NotTrusted, PeerUnavailable
 
 SETTLE_S_MAX: Final = 3.0
 LOOK_EVERY_S: Final = 0.01
 
 Target = Annotated[
-    str, typer.Argument(metavar="NODE_OR_AZ", help="A process such as s3, or a zone such as az2.")
+    str, typer.Argument(metavar="NODE_OR_AZ", help="A process such as s3, a zone such as az2, or a machine.")
 ]
 
 
@@ -52,7 +52,7 @@ def _want(dir: Path, control: str | None, target: str, wanted: Wanted, done: str
     if control is None:
         changed = _want_here(ClusterFolder(dir), target, wanted)
     else:
-        with ControlClient(control) as client:
+        with ControlClient(control_address(dir, control)) as client:
             changed = client.set_wanted(target, wanted)
     for id in changed:
         typer.echo(f"{id} {done}")
@@ -60,6 +60,8 @@ def _want(dir: Path, control: str | None, target: str, wanted: Wanted, done: str
 
 def _want_here(folder: ClusterFolder, target: str, wanted: Wanted) -> list[str]:
     spec = folder.load()
+    if spec.machine:
+        return _want_on_machines(folder, spec.machine.name, target, wanted)
     processes = spec.for_faults(target)
     if not processes:
         names = [*(process.id for process in spec.processes), *spec.zones]
@@ -74,6 +76,23 @@ def _want_here(folder: ClusterFolder, target: str, wanted: Wanted) -> list[str]:
         return _directly(folder, processes, wanted)
 
 
+def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Wanted) -> list[str]:
+    """`control`, `endpoints` and `api` are those of this machine. Without a control plane, only this machine obeys."""
+    spec, target = folder.load(), target.removesuffix(f"@{own}")
+    here = [each for each in spec.processes if each.id == target]
+    if here and here[0].role == "control":
+        return _directly(folder, here, wanted)
+    is_on_each = bool(here) and here[0].role not in ("storage", "instance")
+    try:
+        with ControlClient(control_address(folder.path)) as control:
+            return control.set_wanted(f"{target}@{own}" if is_on_each else target, wanted)
+    except PeerUnavailable as error:
+        if isinstance(error, NotTrusted) or not (processes := spec.for_faults(target)):
+            raise
+        typer.echo("no control plane answers: done on this machine, until one does", err=True)
+        return _directly(folder, processes, wanted)
+
+
 def _directly(folder: ClusterFolder, processes: Sequence[ProcessSpec], wanted: Wanted) -> list[str]:
     """Do it without the control plane. Returns the processes."""
     ids = [process.id for process in processes]
@@ -83,7 +102,8 @@ def _directly(folder: ClusterFolder, processes: Sequence[ProcessSpec], wanted: W
     changed = [spec.process(id) for id in ids]
     for id, action in _left_to_do(folder, changed).items():
         if action is Action.START:
-            pids.start(folder, id, command_line(folder, spec, spec.process(id)))
+            if not (spec.machine and pids.find(folder, MACHINE)):  # else that process does it
+                pids.start(folder, id, command_line(folder, spec, spec.process(id)))
         elif (alive := pids.find(folder, id)) is not None:
             pids.send(alive.pid, pids.SIGNALS[action])
     give_up_at = time.monotonic() + SETTLE_S_MAX

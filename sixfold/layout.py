@@ -115,10 +115,17 @@ def moved(spec: ClusterSpec, base_port: int) -> ClusterSpec:
     return replace(spec, base_port=base_port, endpoint=shifted(spec.endpoint), processes=tuple(processes))
 
 
+def machine_ports(base_port: int) -> list[int]:
+    """Those that each of several machines may need from the start. Further ones are the lowest from base + 41 on."""
+    return [base_port + offset for offset in (0, 1, *range(10, 17), *range(30, 37), *range(41, 48))]
+
+
 def listeners(spec: ClusterSpec) -> list[tuple[str, str, str]]:
     """Every address that the cluster listens on: (address, process, purpose)."""
     first = {process.cluster: process.id for process in reversed(spec.instances)}
     found = [(spec.endpoint_of(cluster), id, "cluster endpoint") for cluster, id in first.items()]
+    if spec.machine:
+        found = [(spec.endpoint, "endpoints", "cluster endpoint")]
     if spec.is_group:
         found[list(first).index(MAIN_VOLUME)] = (spec.endpoint, "endpoints", "endpoint of all writers")
         found += [(address, id, "writer group") for id, address in spec.group_addresses.items()]

@@ -9,7 +9,7 @@ from rich.status import Status
 from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
-from sixfold.control_client import ControlClient
+from sixfold.control_client import ControlClient, ControlPlane
 from sixfold.errors import CommandFailed
 from sixfold.layout import HOST, next_storage
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
@@ -36,22 +36,33 @@ def add_node(
 ) -> None:
     """Add a storage node.
 
-    In a local cluster this starts one, with the next name and on free ports.
+    This starts one, with the next name and on free ports.
     It gets segments when the volume grows, when another node fails or is
     drained, and when a node in its zone holds at least two more than it does.
 
-    In a cluster on other machines, start the node yourself. Then add it with
+    Where each process is started by hand, start the node yourself. Then add it with
     --id, --az, --address and --control.
     """
-    if (id, address, control) == (None, None, None):
-        added = _start_node(ClusterFolder(dir), az)
+    folder = ClusterFolder(dir)
+    if (id, address, control) == (None, None, None) and not folder.load().machine:
+        added = _start_node(folder, az)
         console.out(f"{added.id} runs in {added.az} at {added.address}: segments may be placed on it.")
+    elif (id, address) == (None, None) and _has_machines(control_address(dir, control)):
+        with ControlClient(control_address(dir, control)) as client:
+            placed = client.add_node("", az or "", "")
+            wait_until_ready(folder, placed.node, client)
+        console.out(f"{placed.node} runs in {placed.az} at {placed.address}: segments may be placed on it.")
     elif id and az and address and control:
-        with ControlClient(control) as client:
+        with ControlClient(control_address(dir, control)) as client:
             client.add_node(id, az, address)
         console.out(f"{id} has joined in {az}: segments may be placed on it.")
     else:
         raise typer.BadParameter("a node of another machine needs --id, --az, --address and --control")
+
+
+def _has_machines(where: ControlPlane) -> bool:
+    with ControlClient(where) as client:
+        return bool(client.status().machines)
 
 
 def _start_node(folder: ClusterFolder, az: str | None) -> ProcessSpec:

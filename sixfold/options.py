@@ -7,7 +7,12 @@ from typing import Annotated, Final
 
 import typer
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import CONTROL_PORTS, ClusterFolder, ClusterSpec, Stage
+from runtime.addresses import address_at
+from sixfold.control_client import ControlPlane
+from sixfold.errors import CommandFailed
+from sixfold.hosts import parse_address
+from sixfold.layout import BASE_PORT
 from volume.ids import MAIN_VOLUME
 
 DEFAULT_DIR: Final = Path(".sixfold")
@@ -32,7 +37,7 @@ Control = Annotated[
         metavar="HOST:PORT",
         envvar="SIXFOLD_CONTROL",
         callback=_unless_dir_is_typed,
-        help="The control plane of a cluster on other machines.",
+        help="The control plane of a cluster on other machines; SIXFOLD_TOKEN says who asks.",
     ),
 ]
 
@@ -58,6 +63,31 @@ Cluster = Annotated[
 ]
 
 
-def control_address(dir: Path, control: str | None = None) -> str:
-    """The address of the control plane: from --control, else from the local cluster."""
-    return control or ClusterFolder(dir).load().control.address
+def control_address(dir: Path, control: str | None = None) -> ControlPlane:
+    """The control plane of --control, with the token or certificate of the environment; else that of the folder."""
+    if control:
+        tls, silence = os.environ.get("SIXFOLD_TLS"), f"the control plane does not answer at {control}"
+        addresses = ",".join(_with_port(each) for each in control.split(","))
+        return ControlPlane(
+            addresses, Path(tls) if tls else None, os.environ.get("SIXFOLD_TOKEN", ""), silence
+        )
+    folder = ClusterFolder(dir)
+    spec = folder.load()
+    if spec.machine is None:
+        return ControlPlane(spec.control.address)
+    check_has_not_left(spec)
+    known = folder.control_planes_file.read_text().strip().replace(",", ", ")
+    silence = f"no control plane answers at {known} (`sixfold up` on those machines starts them)"
+    return ControlPlane(str(folder.control_planes_file), folder.tls_dir, silence=silence)
+
+
+def check_has_not_left(spec: ClusterSpec) -> None:
+    if spec.machine and spec.machine.stage is Stage.LEFT:
+        raise CommandFailed(
+            f"{spec.machine.name} has left its cluster: delete this folder, or choose another --dir"
+        )
+
+
+def _with_port(text: str) -> str:
+    written = parse_address(text)
+    return address_at(written.host, written.port or BASE_PORT + CONTROL_PORTS[0])

@@ -13,7 +13,7 @@ from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.output import console
 from sixfold.region_status import is_halted
-from volume.errors import VolumeError
+from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 
 READY_S_MAX: Final = 60.0
@@ -34,6 +34,8 @@ def look(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.ClusterStatus
     while True:
         try:
             return control.status(cluster)
+        except (NotTrusted, NotAllowed):
+            raise
         except VolumeError:
             if time.monotonic() > give_up_at:
                 raise CommandFailed("the control plane does not answer any more") from None
@@ -116,7 +118,7 @@ def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
 
 def did_not_start(folder: ClusterFolder, id: str, why: str) -> CommandFailed:
     """Show the last lines that the process has written. Returns the error to raise."""
-    for line in last_lines(folder, id):
+    for line in last_lines(folder, id.partition("@")[0]):
         console.out(f"  {line}")
     return CommandFailed(f"{id} did not start: {why}")
 

@@ -102,17 +102,9 @@ def promote(
         console.out("The limit of the lag is off now, because no follower is left.")
 
 
-def leave(
-    region: Annotated[
-        str | None,
-        typer.Argument(metavar="[REGION]", help="Remove this follower instead: one that is gone for good."),
-    ] = None,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
-) -> None:
-    """Stop following, for good. This cluster keeps its data, and accepts writes of its own."""
-    with ControlClient(control_address(dir, control)) as client:
-        last = client.ask_region(pb.LeaveRequest(region=region or ""))
+def leave_region(client: ControlClient, region: str | None) -> None:
+    """Stop following, for good; or remove the follower of this name."""
+    last = client.ask_region(pb.LeaveRequest(region=region or ""))
     if region and region != last.own:
         console.out(
             f"{region} is removed. If it still runs, it answers reads with old data until `sixfold leave` there."

@@ -2,8 +2,10 @@
 
 import time
 
+from launcher.local_cluster import ClusterFolder
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
+from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
@@ -26,6 +28,8 @@ def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = 
     writer = next((each for each in reports if (each.role, each.state) == ("writer", "ok")), None)
     if writer is None:
         raise CommandFailed("no writer answers clients; `sixfold status` says why")
+    if control is None:
+        use_password(ClusterFolder(dir))
     stale = [StaleIndex(each.database, each.schema, each.name) for each in writer.stale_indexes]
     failed = sum(not _rebuild(writer.sql_address, writer.login.user, index) for index in stale)
     if failed:

@@ -168,7 +168,7 @@ def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) ->
     if folder.exists():
         start_processes(folder, settings)
         spec = folder.load()
-        with ControlClient(spec.control.address) as client:
+        with ControlClient(control_address(folder.path)) as client:
             found = look(client)
         if not spec.awaits_restore or found.HasField("volume") or found.restore.state == "preparing":
             fetch_for(folder, engine)

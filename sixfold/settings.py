@@ -41,6 +41,9 @@ class Settings:
     writers: int | None = None
     api: str | None = None
     """Where the api process listens."""
+    listen: str | None = None
+    """This machine's IP address, in a cluster of several."""
+    az: str | None = None
 
     def bindir(self, engine: EngineName) -> str | None:
         return self.mysql if engine is EngineName.MYSQL else self.postgres
@@ -122,11 +125,12 @@ def changes(spec: ClusterSpec, settings: Settings) -> bool:
 def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
     """The same processes, all of them wanted but those of stopped clusters, with the new settings."""
     writers = settings.writers or writers_of(before)
-    here = with_readers(
-        moved(before, settings.base_port or before.base_port), max(settings.readers, writers - 1)
-    )
+    here = before
+    if not before.machine:  # else the control plane places instances
+        here = moved(before, settings.base_port or before.base_port)
+        here = with_readers(here, max(settings.readers, writers - 1))
     here = with_api(here, settings.api)
-    return replace(
+    here = replace(
         here,
         is_group=writers > 1,
         processes=tuple(
@@ -140,6 +144,8 @@ def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
         else settings.local_cache_mib,
         settings=_merged(before.engine, before.settings, settings.engine_settings),
     )
+    is_same = (here.settings, here.local_cache_mib) == (before.settings, before.local_cache_mib)
+    return here if is_same or not here.machine else here.with_machine(has_new_settings=True)
 
 
 def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -> tuple[str, ...]:
@@ -152,11 +158,10 @@ def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -
 
 def check_ports(spec: ClusterSpec, alive: Collection[str]) -> None:
     """Raise CommandFailed if another program uses an address that the database needs."""
+    advice = "end that program" if spec.machine else "choose other ports with --base-port"
     for address, id, what in listeners(spec):
         if id not in alive and what != "api" and is_taken(address):
-            raise CommandFailed(
-                f"{address} ({what} of {id}) is in use by another program; choose other ports with --base-port"
-            )
+            raise CommandFailed(f"{address} ({what} of {id}) is in use by another program; {advice}")
 
 
 def check_api(folder: ClusterFolder, settings: Settings) -> None:

@@ -7,7 +7,7 @@ import typer
 from launcher import pids
 from launcher.local_cluster import ClusterFolder
 from proto.status_pb2 import ClusterStatus
-from sixfold.engines import CLIENTS, bindir_of, login_of
+from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
 from sixfold.errors import CommandFailed, OlderCluster
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from sixfold.status import ask_instances, status_of
@@ -30,6 +30,8 @@ def sql(
     that cannot work here are changed or left out, and a line says so.
     """
     folder = ClusterFolder(dir)
+    if control is None:
+        use_password(folder)
 
     def run(name: str) -> bool:
         engine, address, login = _server(folder, control, name, instance, reader=reader)
@@ -52,8 +54,10 @@ def _server(
     folder: ClusterFolder, control: str | None, cluster: str, instance: str | None, *, reader: bool
 ) -> tuple[EngineName, str, Login]:
     """The address of the cluster's writer, of one of its readers, or of the instance of this name."""
-    if control is not None:
+    if control is not None or folder.load().machine:
         found = _served(status_of(folder, cluster, control))
+        if found.control_plane == "down":
+            _add_own_machine(found, folder)
         if not found.endpoint:
             raise CommandFailed(f"no cluster called {cluster!r} has a writer; `sixfold clusters` lists them")
         instances, endpoint, engine = list(found.instances), found.endpoint, engine_called(found.engine)
@@ -82,6 +86,18 @@ def _server(
     if instance not in addresses:
         raise CommandFailed(f"no instance is called {instance!r}; there are {', '.join(addresses)}")
     return engine, addresses[instance], login
+
+
+def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:
+    """Without a control plane, this machine's endpoint still leads to the last writer that it has heard of."""
+    spec = folder.load()
+    if not any(each.pid for each in found.processes):
+        raise CommandFailed(
+            "nothing runs on this machine, and no control plane answers: `sixfold up` starts it"
+        )
+    found.instances.extend(ask_instances(folder, found.cluster))
+    writers = [each.report.sql_address for each in found.instances if each.report.role == "writer"]
+    found.endpoint = next(iter(writers), spec.endpoint if found.cluster == MAIN_VOLUME else "")
 
 
 def _served(found: ClusterStatus) -> ClusterStatus:

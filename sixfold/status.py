@@ -4,7 +4,6 @@ import json
 import math
 import shlex
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import datetime
 from typing import Annotated, Any, Final
 
@@ -21,12 +20,13 @@ from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from proto.archive_pb2 import BackupStatus
 from sixfold.control_client import ControlClient
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.machine_status import machine_notes, machines_table
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console, counted
 from sixfold.region_status import region_notes, regions_table
 from sixfold.writers import members_table, who_writes
 from volume.database import EngineName, engine_called
-from volume.errors import VolumeError
+from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES
 from volume.segment_state import SegmentState
@@ -52,7 +52,7 @@ def status(
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     control: Control = None,
 ) -> None:
-    """Show processes, zones, segments, epoch and VDL."""
+    """Show machines, processes, zones, segments, epoch and VDL."""
     found = status_of(ClusterFolder(dir), cluster, control)
     if as_json:
         typer.echo(json.dumps(status_object(found)))
@@ -75,12 +75,17 @@ def status_of(
 ) -> pb.ClusterStatus:
     """If `control_plane` is "down", the status comes from pid files and from the instances. `address`: --control."""
     if address is not None:
-        with ControlClient(address) as control:
+        with ControlClient(control_address(folder.path, address)) as control:
             return control.status(cluster)
     spec = folder.load()
-    if _runs(folder, spec.control):
-        with ControlClient(spec.control.address) as control, suppress(VolumeError):
-            return control.status(cluster)
+    if spec.machine or _runs(folder, spec.control):
+        try:
+            with ControlClient(control_address(folder.path)) as control:
+                return control.status(cluster)
+        except (NotTrusted, NotAllowed):
+            raise
+        except VolumeError:
+            pass
     alive = pids.search_all(folder, [process.id for process in spec.processes])
     processes = [_process(process, alive.get(process.id)) for process in spec.processes]
     found = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")
@@ -97,7 +102,7 @@ def status_of(
 def ask_instances(folder: ClusterFolder, cluster: str) -> list[pb.Instance]:
     """The names and reports of the instances that run, without the control plane."""
     spec = folder.load()
-    with ControlClient(spec.control.address) as client:
+    with ControlClient(control_address(folder.path)) as client:
         return [
             pb.Instance(id=each.id, report=client.instance_status(each.address, INSTANCE_S_MAX))
             for each in spec.instances_of(cluster)
@@ -139,6 +144,8 @@ def draw(found: pb.ClusterStatus) -> None:
         console.print(backup_line(found.backup), soft_wrap=True)
     for warning in warnings(found):
         console.print(warning, soft_wrap=True)
+    if found.machines:
+        console.print(machines_table(found.machines))
     console.print(processes_table(found.processes, found.nodes))
     if found.instances and found.HasField("writer_group"):
         console.print(members_table(found.instances))
@@ -202,6 +209,7 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
             " (`sixfold certificate`), then run `sixfold secure`."
         )
         texts.append(Text(line, style="yellow"))
+    texts += machine_notes(found.machines)
     texts += region_notes(found.regions)
     texts += _restore_lines(found.restore)
     for each in found.instances:
@@ -262,13 +270,15 @@ def without_read_quorum(group: pb.LostGroup) -> str:
 
 def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -> Table:
     table = Table("process", "role", "az", "pid", "state", "health", "address", "", box=box.SIMPLE_HEAD)
+    if on_machines := any(process.machine for process in processes):
+        table.columns[2].header = "az, machine"
     node_of = {node.id: node for node in nodes}
     for process in processes:
         node = node_of.get(process.id, pb.Node())
         table.add_row(
             process.id,
             process.role,
-            process.az,
+            f"{process.az:3} {process.machine}" if on_machines else process.az,
             str(process.pid or ""),
             Text(process.state, style=COLOURS.get(process.state, "red")),
             Text(node.health, style=COLOURS.get(node.health, "red")),

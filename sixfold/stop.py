@@ -6,15 +6,17 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 from signal import SIGKILL
-from typing import Final
+from typing import Annotated, Final
+
+import typer
 
 from launcher import pids
 from launcher.local_cluster import ClusterFolder, ClusterSpec
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
-from volume.errors import VolumeError
+from volume.errors import NotAllowed, VolumeError
 
 END_S_MAX: Final = 10.0
 """How long processes may take to end after SIGTERM before SIGKILL."""
@@ -23,37 +25,57 @@ KILL_S_MAX: Final = 3.0
 LOOK_EVERY_S: Final = 0.02
 
 
-def down(dir: Dir = DEFAULT_DIR) -> None:
-    """Stop the local cluster. The data stays."""
+def down(
+    dir: Dir = DEFAULT_DIR,
+    everywhere: Annotated[
+        bool, typer.Option("--all", help="Stop the cluster's other machines, too.")
+    ] = False,
+) -> None:
+    """Stop the local cluster, or this machine of a cluster of several. The data stays."""
     folder = ClusterFolder(dir)
     if not folder.exists():
         console.out(f"There is no cluster in {folder.path}, so nothing was stopped.")
         return
     spec = folder.load()
-    if alive := running(folder, spec):
+    alive = running(folder, spec)
+    if spec.machine and everywhere:
+        _stop_all_machines(folder)
+    if alive:
         stop(folder, spec)
         console.out(f"Stopped {', '.join(alive)}.")
     else:
         console.out(f"The cluster in {folder.path} is not running.")
 
 
+def _stop_all_machines(folder: ClusterFolder) -> None:
+    with ControlClient(control_address(folder.path)) as client:
+        machines = client.status().machines
+        client.shutdown()
+    for each in machines:
+        told = "does not answer: if it runs, stop it there" if each.state == "silent" else "stops"
+        console.out(f"{each.name} {told}.")
+
+
 def running(folder: ClusterFolder, spec: ClusterSpec) -> list[str]:
     """The processes that are alive, in the order of cluster.json."""
-    return list(pids.search_all(folder, [process.id for process in spec.processes]))
+    return list(pids.search_all(folder, spec.ids))
 
 
 def stop(folder: ClusterFolder, spec: ClusterSpec) -> None:
     """Return when every process has ended. Raises CommandFailed if one does not end."""
     kill_moved(folder, spec)
-    control = pids.search(folder, spec.control.id)
-    if control is not None and not control.paused:
+    control = pids.search(folder, spec.ids[0])
+    if control is not None and not control.paused and not spec.machine:
         try:
             with ControlClient(spec.control.address) as client:
                 client.shutdown()
+        except NotAllowed:
+            raise
         except VolumeError:
             pass  # the control plane hangs, or is ending already
-    # End all processes that still run. The control plane comes first, because it would restart the others.
-    _end(folder, [spec.control.id])
+    # End all processes that still run. The first one would restart the others; a machine's process ends them in order.
+    _end(folder, spec.ids[:1], 3 * END_S_MAX if spec.machine else END_S_MAX)
+    spec = folder.load() if spec.machine else spec
     _end(folder, [process.id for process in spec.instances])
     _end(folder, [process.id for process in spec.processes])
     left = running(folder, spec)
@@ -65,7 +87,7 @@ def stop(folder: ClusterFolder, spec: ClusterSpec) -> None:
 
 def kill_moved(folder: ClusterFolder, spec: ClusterSpec) -> None:
     """Kill the processes that began before the folder was moved. Without their files, they cannot end in order."""
-    alive = pids.search_all(folder, [process.id for process in spec.processes])
+    alive = pids.search_all(folder, spec.ids)
     moved = [id for id, each in alive.items() if pids.has_moved(folder, id, each.pid)]
     for id in moved:
         pids.send(alive[id].pid, SIGKILL)
@@ -81,11 +103,11 @@ def _unmount(instance: Path) -> None:
             subprocess.run([*command, str(where)], check=False)
 
 
-def _end(folder: ClusterFolder, ids: Sequence[str]) -> None:
+def _end(folder: ClusterFolder, ids: Sequence[str], within_s: float | None = None) -> None:
     """Send SIGTERM to the processes, and SIGKILL to those that do not end in time."""
     for alive in _alive_after(0.0, folder, ids):
         pids.ask_to_end(alive)
-    for alive in _alive_after(END_S_MAX, folder, ids):
+    for alive in _alive_after(within_s or END_S_MAX, folder, ids):
         pids.send(alive.pid, SIGKILL)
     _alive_after(KILL_S_MAX, folder, ids)
 

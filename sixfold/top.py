@@ -10,6 +10,7 @@ from rich.text import Text
 
 from launcher.local_cluster import ClusterFolder
 from proto import status_pb2 as pb
+from sixfold.machine_status import machines_table
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from sixfold.output import console
 from sixfold.status import instances_table, processes_table, size_text, status_of, warnings
@@ -46,6 +47,7 @@ def picture(found: pb.ClusterStatus, changes_per_s: float) -> Group:
     if free:
         parts.append(f"{size_text(min(free))} free on the fullest disk")
     tables = (
+        *([machines_table(found.machines)] if found.machines else []),
         processes_table(found.processes, found.nodes),
         instances_table(found.instances, engine_called(found.engine)),
     )

@@ -6,35 +6,47 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder, ClusterSpec, command_line
+from launcher.local_cluster import ClusterFolder, ClusterSpec, Stage, command_line, machine_command_line
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from runtime.aws_signature import KEY_FILE, ensure_key_pair
+from sixfold import machine_up
 from sixfold.api_access import lines_to_paste, parse_api
 from sixfold.client_programs import how_to_type
 from sixfold.control_client import ControlClient
-from sixfold.engines import CLIENTS, EngineOption, how_to_connect, login_of
+from sixfold.engines import CLIENTS, EngineOption, how_to_connect, how_to_reach, login_of
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
+from sixfold.hosts import own_address, parse_address, parse_zone
 from sixfold.layout import BASE_PORT_MAX, BASE_PORTS, parse_size
 from sixfold.locales import parse_locale
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
-from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
 from sixfold.ready import did_not_start, problem_of, until_others_serve
 from sixfold.region_status import follows
-from sixfold.settings import Settings, changes, check_api, check_engines, check_ports, engine_for, prepare
+from sixfold.settings import (
+    Settings,
+    changes,
+    check_api,
+    check_engines,
+    check_ports,
+    engine_for,
+    new_spec,
+    prepare,
+)
 from sixfold.status import status_of, warnings
 from sixfold.stop import kill_moved, running, stop
 from sixfold.writers import writers_of
 from volume.database import EngineName, Login
-from volume.errors import VolumeError
+from volume.errors import NotAllowed, VolumeError
 from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
 from volume.writer_group import MEMBERS_MAX
 
@@ -90,6 +102,16 @@ BasePort = Annotated[
         f" {BASE_PORTS[EngineName.MYSQL]} for MySQL.",
     ),
 ]
+Detach = Annotated[bool, typer.Option("--detach", help="Return once the cluster runs.")]
+Api = Annotated[
+    str | None,
+    typer.Option(
+        parser=parse_api,
+        metavar="ADDRESS",
+        help="Where AWS's tools and the console are served: a port, or HOST:PORT."
+        " It is remembered; by default on loopback, 17 above the base port.",
+    ),
+]
 
 
 def engine_options(set: list[str] | None, postgres: str | None, mysql: str | None) -> Settings:
@@ -117,7 +139,7 @@ def up(
             help="MySQL only: let 3 or more instances write, each on a volume of its own. It is remembered.",
         ),
     ] = None,
-    detach: Annotated[bool, typer.Option("--detach", help="Return once the cluster runs.")] = False,
+    detach: Detach = False,
     segment_size: Annotated[
         int | None,
         typer.Option(
@@ -144,13 +166,18 @@ def up(
         ),
     ] = None,
     base_port: BasePort = None,
-    api: Annotated[
+    api: Api = None,
+    listen: Annotated[
         str | None,
         typer.Option(
-            parser=parse_api,
             metavar="ADDRESS",
-            help="Where AWS's tools and the console are served: a port, or HOST:PORT."
-            " It is remembered; by default on loopback, 17 above the base port.",
+            help="This machine's address or name, so that others can join. It is remembered.",
+        ),
+    ] = None,
+    az: Annotated[
+        str | None,
+        typer.Option(
+            "--az", parser=parse_zone, metavar="AZ", help="With --listen: its zone; az1 by default."
         ),
     ] = None,
     master_key_file: MasterKeyFile = None,
@@ -158,10 +185,14 @@ def up(
 ) -> None:
     """Start a local cluster: six storage nodes in three zones, a control plane and a writer.
 
-    The folder remembers its engine, which is fetched at the first use.
+    The folder remembers its engine, which is fetched at the first use. With
+    --listen, other machines can join. On one of those, it starts that machine.
     """
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
-    folder = ClusterFolder(dir)
+    written = None if listen is None else parse_address(listen)
+    if written and written.port:
+        if base_port not in (None, written.port) or not 1024 <= written.port <= BASE_PORT_MAX:
+            raise typer.BadParameter(f"the port of --listen is the base port, from 1024 to {BASE_PORT_MAX}")
+        base_port = written.port
     settings = replace(
         engine_options(set, postgres, mysql),
         engine=engine,
@@ -172,8 +203,17 @@ def up(
         locale=locale and parse_locale(locale),
         local_cache_mib=local_cache,
         api=api,
+        listen=own_address(written.host) if written else None,
+        az=az,
     )
-    use_master_key(folder, key_source(master_key_file, master_key_command))
+    use_master_key(ClusterFolder(dir), key_source(master_key_file, master_key_command))
+    run(dir, settings, detach=detach)
+
+
+def run(dir: Path, settings: Settings, *, detach: bool) -> None:
+    """Start the folder's processes, say what to type next, and stay unless `detach`."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
+    folder = ClusterFolder(dir)
     started = start(folder, settings)
     spec = folder.load()
     console.out("Sixfold runs." if started else f"Sixfold runs already, in {folder.path}.")
@@ -183,7 +223,9 @@ def up(
     found = status_of(folder)
     for warning in warnings(found):
         console.print(warning, soft_wrap=True)
-    for line in what_next(spec, folder, login_of(found.instances)):
+    for line in what_next(spec, folder, login_of(found.instances), found):
+        console.out(line)
+    for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
         console.out(line)
     if started and not detach:
         _stay(folder, spec)
@@ -216,9 +258,15 @@ def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool
 
 def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
     engine_for(folder, settings)  # `sixfold down` would not help with another engine
-    if _already_runs(folder):
-        writers = settings.writers and writers_of(folder.load())
-        if settings != Settings(readers=settings.readers, engine=settings.engine, writers=writers):
+    before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
+    machine_up.check_machine(before, settings)
+    founds = settings.listen is not None and not before.machine
+    if founds or before.machine:
+        wait = partial(machine_up.wait_for_machine, readers=settings.readers)
+    if _already_runs(folder) and not founds:
+        writers = settings.writers and writers_of(before)
+        same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
+        if changes(before, replace(settings, readers=0)) if before.machine else settings != same:
             raise CommandFailed(
                 "the cluster runs already: `sixfold down` first, then `up` with other settings"
             )
@@ -226,11 +274,17 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
         return False
     check_engines(folder, settings)
     check_api(folder, settings)
+    if founds:
+        machine_up.make_way(folder, before, settings)
     spec = prepare(folder, settings)
     ensure_key_pair(folder.data_dir("api") / KEY_FILE)
     ran_before = running(folder, spec)
-    check_ports(spec, ran_before)
-    control = pids.start(folder, spec.control.id, command_line(folder, spec, spec.control))
+    if founds:
+        spec = machine_up.found(folder, settings)
+    elif not (spec.machine and spec.machine.stage is Stage.FOUNDING):
+        check_ports(spec, ran_before)
+    words = machine_command_line(folder) if spec.machine else command_line(folder, spec, spec.control)
+    control = pids.start(folder, spec.ids[0], words)
     try:
         wait(folder, control)
     except CommandFailed:
@@ -247,8 +301,8 @@ def _already_runs(folder: ClusterFolder) -> bool:
     if not folder.exists():
         return False
     kill_moved(folder, folder.load())
-    alive = pids.search(folder, folder.load().control.id)
-    if alive is not None and alive.paused:
+    alive = pids.search(folder, folder.load().ids[0])
+    if alive is not None and alive.paused and not folder.load().machine:
         raise CommandFailed("the control plane is paused: go on with `sixfold resume control`")
     return alive is not None
 
@@ -314,6 +368,8 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
 def _status(client: ControlClient) -> pb.ClusterStatus | None:
     try:
         return client.status()
+    except NotAllowed:
+        raise
     except VolumeError:
         return None
 
@@ -324,11 +380,17 @@ def _sql_problem(spec: ClusterSpec) -> str:
     return "" if answers else f"does not answer at {spec.endpoint}"
 
 
-def what_next(spec: ClusterSpec, folder: ClusterFolder, login: Login) -> list[str]:
+def what_next(
+    spec: ClusterSpec, folder: ClusterFolder, login: Login, found: pb.ClusterStatus | None = None
+) -> list[str]:
     """What to type now, ready to copy."""
     where = "" if folder.path == DEFAULT_DIR.resolve() else f" --dir {shlex.quote(str(folder.path))}"
     return [
-        *how_to_connect(spec.engine, spec.endpoint, login, folder),
+        *(
+            how_to_reach(found, folder)
+            if found and found.machines
+            else how_to_connect(spec.engine, spec.endpoint, login, folder)
+        ),
         f'  {how_to_type(Path(sys.argv[0]))} sql{where} "SELECT 1"',
         f"  {how_to_type(Path(sys.argv[0]))} status{where}",
         f"  {how_to_type(Path(sys.argv[0]))} down{where}",
@@ -344,13 +406,16 @@ def _stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
     except KeyboardInterrupt:
         console.out("Stopping.")
         stop(folder, folder.load())
+    if spec.machine and running(folder, folder.load()):
+        stop(folder, folder.load())  # a container's runtime starts it again
+        raise did_not_start(folder, spec.ids[0], "it has crashed, so all other processes were stopped")
     console.out("Stopped.")
 
 
 def _watch(folder: ClusterFolder, spec: ClusterSpec) -> None:
     shown: dict[str, str] = {}
-    with ControlClient(spec.control.address) as client, console.status("running") as spinner:
-        while any(pids.find(folder, process.id) is not None for process in spec.processes):
+    with ControlClient(control_address(folder.path)) as client, console.status("running") as spinner:
+        while any(pids.find(folder, id) is not None for id in (spec.ids[:1] if spec.machine else spec.ids)):
             found = _status(client)
             states = {each.id: each.state for each in found.processes} if found else {"control": "down"}
             for id, state in states.items():

@@ -141,6 +141,8 @@ class Place:
     """Without it, the engine signs its certificate itself."""
     scratch: Path | None = None
     """An encrypted folder for all temporary files, instead of one in `local`. The instance must not look into it."""
+    keeps_password: bool = False
+    """A writer gives `password` to the user at each start. The database may come from loopback, or from a backup."""
 
 
 def buffer_mib(memory_bytes: int) -> int:

@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 from typing import Final
+from urllib.parse import quote
 
 from db_instance.engines.programs import MYSQL
 from runtime.addresses import host_and_port
@@ -36,6 +37,14 @@ def typed_command(address: str, login: Login, bindir: str) -> str:
     if sys.flags.utf8_mode:  # the shell has no working locale, and mysql would take latin1 or three-byte utf8
         words.append(_FULL_UNICODE)
     return f"{typed_program(MYSQL, 'mysql', bindir)} {shlex.join(words)}"
+
+
+def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
+    """Most of MySQL's clients take only one address."""
+    user, database = (quote(each, safe="") for each in login)
+    others = [f"  The same works with {' and '.join(addresses[1:])}"] if addresses[1:] else []
+    command = f"  {typed_command(addresses[0], login, bindir)} --ssl-mode=REQUIRED -p"
+    return [command, f"  {URL_SCHEME}://{user}@{addresses[0]}/{database}", *others]
 
 
 def _where(address: str, login: Login) -> list[str]:

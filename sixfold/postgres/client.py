@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable
 from importlib import import_module
 from typing import Final
+from urllib.parse import quote
 
 from db_instance.engines.programs import POSTGRES
 from runtime.addresses import host_and_port
@@ -21,6 +22,10 @@ OTHER_LOCALE: Final = (
     "--locale is for new clusters. Here, make another database:"
     " CREATE DATABASE name TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"
 )
+_FINDS_WRITER: Final = (
+    "target_session_attrs=read-write&sslmode=require&connect_timeout=2&tcp_user_timeout=2000"
+)
+"""Without the last one, a client may wait for minutes for a machine that is cut off."""
 
 
 def setting_name(written: str) -> str:
@@ -30,6 +35,12 @@ def setting_name(written: str) -> str:
 def typed_command(address: str, login: Login, bindir: str) -> str:
     host, port = host_and_port(address)
     return f"{typed_program(POSTGRES, 'psql', bindir)} -h {host} -p {port} -U {shlex.join(login)}"
+
+
+def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
+    user, database = (quote(each, safe="") for each in login)
+    url = f"{URL_SCHEME}://{user}@{','.join(addresses)}/{database}?{_FINDS_WRITER}"
+    return [f"  {typed_program(POSTGRES, 'psql', bindir)} {shlex.quote(url)}"]
 
 
 def preload() -> None:

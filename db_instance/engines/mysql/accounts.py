@@ -57,6 +57,16 @@ def first_statements(password: str, replica_password: str) -> list[str]:
     return statements
 
 
+def password_statements(password: str) -> list[str]:
+    """Let the administrator in from other machines, with this password. They may run again."""
+    account, proof = f"{Login().user}@'%'", f"IDENTIFIED BY {escape_str(password)} REQUIRE SSL"
+    return [
+        f"CREATE USER IF NOT EXISTS {account} {proof}",
+        f"ALTER USER {account} {proof}",
+        *_rights(account),
+    ]
+
+
 def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
     """They may run again after an interruption. volume/options.py has checked the names."""
     account, proof = (

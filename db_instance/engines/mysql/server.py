@@ -17,7 +17,7 @@ from db_instance.engines.engine import (
     Wishes,
 )
 from db_instance.engines.identity import AUTHORITY
-from db_instance.engines.mysql.accounts import REPLICA, ROOT
+from db_instance.engines.mysql.accounts import REPLICA, ROOT, password_statements
 from db_instance.engines.mysql.applying import MysqlOptions
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.creating import create_database
@@ -108,7 +108,11 @@ class Mysql:
         await self.shipping.forget_final_position()
         await self._server.start(self._settings, self.shipping.leading)
         await alone()
-        await self._server.open([FORGET_SOURCE])
+        # While commits wait for a follower, these statements would keep the server from admitting that follower.
+        renews = self._place.keeps_password and self.shipping.leading["rpl_semi_sync_source_enabled"] == "OFF"
+        await self._server.open(
+            [FORGET_SOURCE, *(password_statements(self._place.password) if renews else ())]
+        )
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
         self._is_reader = True

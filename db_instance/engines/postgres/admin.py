@@ -55,6 +55,19 @@ async def make_accounts(session: AsyncConnection, options: Options) -> None:
     )
 
 
+async def set_own_password(session: AsyncConnection, password: str) -> None:
+    """Of the session's user, as whom readers log in. Nobody waits for a standby, or is stopped by a read-only default."""
+    verifier = session.pgconn.encrypt_password(
+        password.encode(), session.info.user.encode(), b"scram-sha-256"
+    )
+    await session.execute(_UNLOGGED)
+    await session.execute(
+        SQL(
+            "BEGIN READ WRITE; SET LOCAL synchronous_commit = local; ALTER ROLE SESSION_USER PASSWORD {}; COMMIT"
+        ).format(Literal(verifier.decode()))
+    )
+
+
 async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
     user, role = Identifier(admin.user), Identifier(_ADMIN_ROLE)
     await _make_role(session, admin.user)

@@ -30,6 +30,7 @@ from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import listens, peer_process, until_free
 from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres import copies
+from db_instance.engines.postgres.admin import set_own_password
 from db_instance.engines.postgres.applying import PostgresOptions
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.creating import create_database
@@ -334,6 +335,8 @@ class Postgres:
                     raise EngineError(f"PostgreSQL refuses its own instance: {error}") from error
 
     async def _prepare_database(self, connection: psycopg.AsyncConnection) -> None:
+        if self._place.keeps_password:
+            await set_own_password(connection, self._place.password)
         if self._new_owner:
             await connection.execute(copies.DISABLE_SUBSCRIPTIONS)
             while await (await connection.execute(copies.SUBSCRIBERS)).fetchone():

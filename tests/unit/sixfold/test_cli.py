@@ -66,7 +66,7 @@ class Run:
         ["sql", "SELECT 1", "SELECT 2"],
         ["add-node", "--id", "s7"],
         ["add-node", "--id", "s7", "--az", "az1", "--address", "h:1"],
-        ["add-node", "--control", "h:1"],
+        ["add-node", "--id", "s9", "--control", "h:1"],
         ["drain"],
         ["accept-loss"],
     ],

@@ -1,0 +1,156 @@
+"""`python -m launcher.machine`: runs all processes of one machine in a cluster of several.
+
+The machine reports and the leading control plane answers, so the machine needs no port. The answer is kept in
+cluster.json: processes are started and restarted while no control plane answers.
+"""
+
+import argparse
+import asyncio
+import random
+import sys
+from pathlib import Path
+from typing import Final
+
+from clients.machines import MACHINES
+from clients.trust import keep_renewed
+from launcher.local_cluster import ClusterFolder, LocalClusterError, Stage
+from launcher.machine_orders import running_of, settings_of
+from launcher.machine_processes import MachineProcesses
+from launcher.nursery import Nursery
+from proto import machines_pb2 as pb
+from runtime import events, lifecycle
+from runtime.clock import RealClock
+from runtime.socket_transport import SocketTransport
+from runtime.tls import Policy, Tls, write_policy
+from runtime.transport import Transport
+from volume.errors import MachineRemoved, VolumeError
+
+log = events.get_logger("machine")
+
+_ANSWER_S: Final = 2.0
+"""The control plane answers after a second at the latest."""
+
+_AGAIN_S: Final = 0.25
+_FAILURES: Final = (VolumeError, OSError, LocalClusterError)
+
+
+class Reporter:
+    """Reports, and carries out the answers. These are two loops: a process may take seconds to end, and a machine that
+    does not report for so long counts as silent."""
+
+    def __init__(self, folder: ClusterFolder, processes: MachineProcesses, transport: Transport) -> None:
+        self._folder = folder
+        self._processes = processes
+        self._transport = transport
+        self._control = str(folder.control_planes_file)
+        self._orders = pb.ReportReply()
+        self._has_orders = asyncio.Event()
+        self._is_fresh = True
+        self._complaints: dict[str, str] = {}
+
+    async def report(self) -> None:
+        """Until cancelled."""
+        while True:
+            try:
+                await self._report_once()
+                self._complaints.pop("machine.without_orders", None)
+            except _FAILURES as error:
+                if isinstance(error, MachineRemoved):
+                    self._take(pb.ReportReply(removed=True))
+                self._complain("machine.without_orders", error)
+                await asyncio.sleep(_AGAIN_S * random.uniform(0.5, 1.0))
+
+    async def obey(self) -> None:
+        """Return when the machine has to end."""
+        while True:
+            await self._has_orders.wait()
+            self._has_orders.clear()
+            try:
+                if self._orders.removed:
+                    return self._processes.note(stage=Stage.LEFT)
+                if self._orders.end:
+                    return
+                self._folder.save_control_planes(self._orders.control_planes)
+                policy = Policy(
+                    self._orders.accepts_plain,
+                    tuple(self._orders.removed_machines),
+                    tuple(self._orders.hosts),
+                )
+                write_policy(self._folder.tls_dir, policy)
+                await self._processes.carry_out(self._orders)
+            except _FAILURES as error:
+                self._complain("machine.orders_failed", error)
+
+    async def _report_once(self) -> None:
+        spec = self._processes.spec()
+        assert spec.machine is not None
+        if spec.machine.has_new_settings:
+            request = pb.ChangeSettingsRequest(settings=settings_of(spec))
+            await MACHINES.ask(self._transport, self._control, request, pb.ChangeSettingsReply)
+            self._processes.note(has_new_settings=False)
+        report = pb.ReportRequest(
+            machine=spec.machine.name,
+            known_version=self._orders.version,
+            process=running_of(self._processes.facts()),
+            fresh=self._is_fresh,
+        )
+        asking = asyncio.create_task(
+            MACHINES.ask(self._transport, self._control, report, pb.ReportReply, _ANSWER_S)
+        )
+        try:
+            await asyncio.wait([asking, self._processes.next_change()], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            is_outdated = asking.cancel()
+        if not is_outdated:
+            self._take(asking.result())
+
+    def _take(self, orders: pb.ReportReply) -> None:
+        self._is_fresh = False
+        if not (self._orders.end or self._orders.removed):
+            self._orders = orders
+            self._has_orders.set()
+
+    def _complain(self, event: str, error: Exception) -> None:
+        if self._complaints.get(event) != str(error):
+            self._complaints[event] = str(error)
+            log.warning(event, reason=str(error))
+
+
+async def _serve(folder: ClusterFolder, nursery: Nursery, stopping: asyncio.Event) -> int:
+    processes = MachineProcesses(folder, RealClock(), random.Random(), nursery=nursery)
+    transport = SocketTransport(tls := Tls.load(folder.tls_dir))
+    reporter = Reporter(folder, processes, transport)
+    async with asyncio.TaskGroup() as group:
+        renewing = keep_renewed(transport, tls, str(folder.control_planes_file))
+        others = [group.create_task(each) for each in (processes.run(), reporter.report(), renewing)]
+        obeying = group.create_task(reporter.obey())
+        obeying.add_done_callback(lambda _: stopping.set())
+        await stopping.wait()
+        obeying.cancel()
+        await processes.end_all()  # reports go on meanwhile, so another machine takes over the writer at once
+        for task in others:
+            task.cancel()
+    await transport.close()
+    return 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m launcher.machine", description=__doc__)
+    parser.add_argument("--id", required=True)
+    parser.add_argument(
+        "--dir", required=True, type=Path, help="folder of its log, inside the cluster's folder"
+    )
+    given = parser.parse_args()
+    events.configure(given.dir / "log" / f"{given.id}.log")
+    folder = ClusterFolder(given.dir.parent)
+    try:
+        with folder.lock("machine.lock", wait=False):
+            nursery = Nursery()
+            return lifecycle.run(lambda stopping: _serve(folder, nursery, stopping))
+    except _FAILURES as error:
+        print(f"machine: {error}", file=sys.stderr)
+        return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,81 @@
+"""Between a machine's cluster.json and the messages of proto/machines.proto. Pure."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from launcher.local_cluster import ClusterSpec, ProcessSpec, Stage
+from launcher.plan import ProcessFacts, Wanted
+from proto import machines_pb2 as pb
+from volume.database import engine_called
+from volume.ids import MAIN_VOLUME
+
+
+def running_of(processes: Iterable[ProcessFacts]) -> list[pb.Running]:
+    names = pb.Running.DESCRIPTOR.fields_by_name
+    return [pb.Running(**{name: getattr(each, name) for name in names}) for each in processes]
+
+
+def settings_of(spec: ClusterSpec) -> pb.Settings:
+    """Those that `sixfold up` can change."""
+    return pb.Settings(engine_settings=spec.settings, local_cache_mib=spec.local_cache_mib)
+
+
+def with_settings(spec: ClusterSpec, settings: pb.Settings) -> ClusterSpec:
+    assert spec.machine is not None
+    return replace(
+        spec,
+        name=settings.name,
+        segment_size=settings.segment_size,
+        base_port=settings.base_port,
+        endpoint=spec.machine.at(settings.base_port),
+        engine=engine_called(settings.engine),
+        settings=tuple(settings.engine_settings),
+        locale=settings.locale,
+        local_cache_mib=settings.local_cache_mib if settings.HasField("local_cache_mib") else None,
+    )
+
+
+def as_ordered(spec: ClusterSpec, orders: pb.ReportReply) -> ClusterSpec:
+    """The machine's cluster.json once it has carried out an answer of the control plane."""
+    assert spec.machine is not None
+    before = {each.id: each for each in spec.processes}
+    return replace(
+        with_settings(spec, orders.settings),
+        processes=tuple(_process(each, before.get(each.id)) for each in orders.process),
+        machine=replace(spec.machine, stage=Stage.MEMBER),
+    )
+
+
+def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
+    """The machine keeps what only it knows: options, where its API listens, and a fault of its control plane."""
+    process = ProcessSpec(
+        told.id,
+        told.role,
+        told.az,
+        told.address,
+        told.metrics,
+        told.sql,
+        cluster=told.cluster or MAIN_VOLUME,
+        wanted=Wanted(told.wanted),
+        engine=engine_called(told.engine),
+    )
+    if before is None:
+        return process
+    return replace(
+        process,
+        options=before.options,
+        address=before.address if told.role == "api" else told.address,
+        wanted=before.wanted if told.role == "control" else process.wanted,
+    )
+
+
+def must_end(before: ClusterSpec, after: ClusterSpec) -> list[str]:
+    """The processes that go, that are stopped, or that need another command line."""
+    kept = {each.id: each for each in after.processes if each.wanted is not Wanted.STOPPED}
+    return [each.id for each in before.processes if each.id not in kept or not _is_same(each, kept[each.id])]
+
+
+def _is_same(one: ProcessSpec, other: ProcessSpec) -> bool:
+    """The addresses of a control plane follow from those of its machine, whatever cluster.json said on loopback."""
+    names = ("address", "metrics", "sql", "cluster", "engine")
+    return one.role == "control" or all(getattr(one, name) == getattr(other, name) for name in names)

@@ -1,0 +1,85 @@
+"""Machines' addresses and zones as people write them."""
+
+import errno
+import re
+import socket
+from ipaddress import ip_address
+from typing import NamedTuple
+
+import typer
+
+from control_plane.decisions.machine_model import ZONE_NAMES
+from runtime.addresses import PORT_MAX, address_at, is_loopback
+from sixfold.errors import CommandFailed
+
+
+class Written(NamedTuple):
+    host: str
+    """A name or an IP address."""
+    port: int | None
+
+    def __str__(self) -> str:
+        return self.host if self.port is None else address_at(self.host, self.port)
+
+
+def parse_address(text: str) -> Written:
+    """Takes HOST, HOST:PORT, an IPv6 address with or without brackets, or a URL. Raises typer.BadParameter."""
+    bare = re.sub(r"^[a-z]+://([^@/]*@)?([^/]*).*", r"\2", text.strip().lower())
+    found = re.fullmatch(
+        r"(?:\[([\da-f:.]+)\]|([\w.-]+))(?::(\d{1,5}))?|([\da-f.]*:[\da-f.]*:[\da-f:.]*)", bare
+    )
+    if found is None or (found[3] and not 0 < int(found[3]) <= PORT_MAX):
+        raise typer.BadParameter(f"{text!r} is no address: write 10.0.0.1, db1.example.com or 10.0.0.1:5440")
+    return Written(found[1] or found[2] or found[4], int(found[3]) if found[3] else None)
+
+
+def parse_zone(text: str) -> str:
+    """Takes az2, AZ-2 or 2. Raises typer.BadParameter."""
+    if (zone := "az" + re.sub(r"^az[ _-]?", "", text.strip().lower())) not in ZONE_NAMES:
+        raise typer.BadParameter(f"no zone is called {text!r}; there are {', '.join(ZONE_NAMES)}")
+    return zone
+
+
+def resolve(host: str) -> list[str]:
+    """The IP addresses of a name, IPv4 first. Raises CommandFailed."""
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        raise CommandFailed(f"no machine is called {host!r} ({error}): write its IP address") from error
+    return sorted(dict.fromkeys(str(each[4][0]) for each in found), key=lambda each: ":" in each)
+
+
+def own_address(host: str) -> str:
+    """The IP address at which other machines reach this one under that name. Raises CommandFailed."""
+    found = resolve(host)
+    reachable = [each for each in found if not is_loopback(each) and not ip_address(each).is_unspecified]
+    if own := next(filter(_is_own, reachable), None):
+        return own
+    named = host if found == [host] else f"{host} ({', '.join(found)})"
+    why = "is no address of this machine" if reachable else "is no address at which others reach this machine"
+    raise CommandFailed(f"{named} {why}: give --listen one of those that `hostname -I` prints")
+
+
+def address_towards(other: str) -> str:
+    """This machine's IP address on the way to another one. Nothing is sent. Raises CommandFailed."""
+    with _probe(other) as probe:
+        try:
+            probe.connect((other, 1))
+        except OSError as error:
+            raise CommandFailed(f"this machine has no route to {other}: {error.strerror}") from error
+        return str(probe.getsockname()[0])
+
+
+def _is_own(address: str) -> bool:
+    try:
+        with _probe(address) as probe:
+            probe.bind((address, 0))
+    except OSError as error:
+        if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EINVAL):
+            return False
+        raise
+    return not ip_address(address).is_multicast
+
+
+def _probe(address: str) -> socket.socket:
+    return socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)

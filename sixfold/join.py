@@ -1,0 +1,153 @@
+"""`sixfold invite` and `join`: a further machine becomes a part of a cluster."""
+
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from launcher.local_cluster import CONTROL_PORTS, ClusterFolder, ClusterSpec, MachineSpec
+from launcher.machine_orders import with_settings
+from proto import machines_pb2 as pb
+from runtime.addresses import PORT_MAX, address_at, host_and_port, is_loopback
+from runtime.aws_signature import KEY_FILE
+from runtime.objects import write_privately
+from sixfold.control_client import ControlClient, ControlPlane
+from sixfold.errors import CommandFailed
+from sixfold.hosts import Written, address_towards, own_address, parse_address, parse_zone, resolve
+from sixfold.layout import BASE_PORTS
+from sixfold.machine_up import check_machine_ports
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.output import console
+from sixfold.up import Api, Detach, MySql, Postgres, engine_options, run
+from volume.errors import NotTrusted, PeerUnavailable
+
+_TOKEN_BYTES_MAX: Final = 4096
+_MAKE_ONE: Final = "`sixfold invite` on a machine of the cluster makes one"
+
+
+def invite(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
+    """Print a token with which one more machine can join, within an hour."""
+    if control is None and ClusterFolder(dir).load().machine is None:
+        raise CommandFailed("this cluster listens only on loopback: `sixfold up --listen ADDRESS` opens it")
+    with ControlClient(control_address(dir, control)) as client:
+        typer.echo(client.make_join_token())
+
+
+def join(
+    address: Annotated[
+        str, typer.Argument(metavar="ADDRESS", help="The first machine, as its `up --listen` names it.")
+    ],
+    az: Annotated[
+        str,
+        typer.Option("--az", parser=parse_zone, metavar="AZ", help="This machine's zone: az1, az2 or az3."),
+    ],
+    dir: Dir = DEFAULT_DIR,
+    listen: Annotated[
+        str | None,
+        typer.Option(metavar="ADDRESS", help="This machine's address; by default the one that leads there."),
+    ] = None,
+    name: Annotated[
+        str, typer.Option("--name", metavar="NAME", help="This machine's name; by default m2, m3, ...")
+    ] = "",
+    token_file: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Read the token there; - is standard input.")
+    ] = None,
+    detach: Detach = False,
+    postgres: Postgres = None,
+    mysql: MySql = None,
+    api: Api = None,
+) -> None:
+    """Make this machine a part of a cluster, and start it.
+
+    It asks for a token of `sixfold invite`, unless --token-file or SIXFOLD_TOKEN
+    gives one. In a folder that has joined before, it only starts the machine.
+    """
+    folder, other = ClusterFolder(dir), parse_address(address)
+    host = listen and own_address(parse_address(listen).host)
+    if not folder.exists():
+        _join(folder, other, MachineSpec(name, az, host or ""), _read_token(token_file))
+    elif folder.load().machine is None:
+        raise CommandFailed(f"{folder.path} has a cluster of its own: choose an empty folder with --dir")
+    run(dir, replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api), detach=detach)
+
+
+def _read_token(file: Path | None) -> str:
+    if file is not None:
+        try:
+            with sys.stdin if str(file) == "-" else file.open(errors="replace") as source:
+                token = source.read(_TOKEN_BYTES_MAX)
+        except OSError as error:
+            raise CommandFailed(f"read the token in {file}: {error.strerror}") from error
+    elif not (token := os.environ.get("SIXFOLD_TOKEN", "")):
+        token = (
+            typer.prompt("Token", hide_input=True)
+            if sys.stdin.isatty()
+            else sys.stdin.readline(_TOKEN_BYTES_MAX)
+        )
+    if not token.strip():
+        raise CommandFailed(f"a token is needed, in SIXFOLD_TOKEN or --token-file: {_MAKE_ONE}")
+    if not all(token.strip().partition(".")):
+        raise CommandFailed(f"this is no token to join with, or only a part of one: {_MAKE_ONE}")
+    return token.strip()
+
+
+def _join(folder: ClusterFolder, other: Written, wish: MachineSpec, token: str) -> None:
+    """cluster.json comes last. Before that, the same token works again."""
+    from runtime.certificates import make_key, make_request  # slow to import
+    from runtime.tls import write_identity
+
+    control = _find_control(other, token)
+    host, port = host_and_port(control.address)
+    wish = replace(wish, host=wish.host or address_towards(host))
+    if wish.host == host:
+        raise CommandFailed(f"{other} is this machine: run `sixfold join` on the new one")
+    check_machine_ports(wish.host, port - CONTROL_PORTS[0], "all machines of a cluster use the same ports")
+    if folder.path.is_dir() and any(folder.path.glob("*/log")):
+        raise CommandFailed(
+            f"{folder.path} has files of an earlier cluster: choose an empty folder with --dir"
+        )
+    folder.make()
+    key = make_key()
+    request = pb.JoinRequest(
+        secret=token.partition(".")[0],
+        name=wish.name,
+        az=wish.az,
+        host=wish.host,
+        certificate_request=make_request(key).encode(),
+    )
+    with ControlClient(control) as client:
+        reply = client.join(request)
+    write_identity(folder.tls_dir, reply.authority.decode(), reply.certificate.decode(), key)
+    write_privately(folder.password_file, f"{reply.password}\n".encode())
+    write_privately(folder.data_dir("api") / KEY_FILE, reply.api_key_file)
+    folder.save_control_planes(reply.control_planes)
+    empty = ClusterSpec("", 0, 0, "", (), machine=replace(wish, name=reply.name))
+    folder.save(with_settings(empty, reply.settings))
+    console.out(f"This machine has joined as {reply.name}, in {wish.az}, at {wish.host}.")
+
+
+def _find_control(other: Written, token: str) -> ControlPlane:
+    """People write the port of SQL, that of the control plane, or none. Raises CommandFailed."""
+    hosts = [each for each in resolve(other.host) if not is_loopback(each)]
+    if not hosts:
+        raise CommandFailed(
+            f"{other} is this machine: write the address that the first machine has in --listen"
+        )
+    ports = [each + CONTROL_PORTS[0] for each in ([other.port] if other.port else BASE_PORTS.values())]
+    ports = [each for each in (*ports, other.port) if each and each <= PORT_MAX]
+    for address in (address_at(host, port) for port in ports for host in hosts):
+        with ControlClient(control := ControlPlane(address, token=token)) as client:
+            try:
+                client.meet()
+            except NotTrusted as error:
+                raise CommandFailed(f"{error}; {_MAKE_ONE}") from error
+            except PeerUnavailable:
+                continue
+        return control
+    raise CommandFailed(
+        f"no cluster answers at {address_at(other.host, ports[0])}: does `sixfold up --listen` run there, and does"
+        " its firewall let this machine in? If it has a --base-port, write ADDRESS:PORT"
+    )

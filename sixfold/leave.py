@@ -1,0 +1,98 @@
+"""`sixfold leave`: a machine leaves its cluster, or a region its global database."""
+
+import time
+from typing import Annotated, Final
+
+import typer
+
+from launcher.local_cluster import ClusterFolder, MachineSpec, Stage
+from proto import machines_pb2 as pb
+from proto.status_pb2 import ClusterStatus
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.output import console, counted
+from sixfold.region_status import follows
+from sixfold.regions import leave_region
+from sixfold.stop import stop
+from volume.errors import MachineRemoved, PeerUnavailable
+
+LOOK_EVERY_S: Final = 0.5
+SILENCE_S_MAX: Final = 20.0
+"""The machine that leaves may have the leading control plane."""
+
+
+def leave(
+    name: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[MACHINE_OR_REGION]", help="Another machine, or a region that is gone for good."
+        ),
+    ] = None,
+    lost: Annotated[
+        bool, typer.Option("--lost", help="The machine will never answer again: remove it at once.")
+    ] = False,
+    stand_ins: Annotated[
+        bool, typer.Option("--stand-ins", help="Even the last machine of a zone; others then run that zone.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Take a machine out of its cluster, or stop following another region.
+
+    A machine's copies and instances move to other machines first, while clients
+    go on. A region keeps its data, and accepts writes of its own.
+    """
+    folder = ClusterFolder(dir)
+    own = None if control else folder.load().machine
+    with ControlClient(control_address(dir, control)) as client:
+        machine = _machine_meant(name, own, client.status())
+        if machine is None:
+            if lost or stand_ins:
+                raise CommandFailed("--lost and --stand-ins are for a machine: `sixfold status` lists them")
+            return leave_region(client, name)
+        is_own = own is not None and own.name == machine
+        try:
+            _drain(client, pb.LeaveRequest(machine=machine, stand_ins=stand_ins, lost=lost), is_own=is_own)
+        except KeyboardInterrupt:
+            console.out(f"{machine} goes on leaving; `sixfold status` shows how far it is.")
+            raise typer.Exit(INTERRUPTED) from None
+    if is_own:
+        stop(folder, folder.change(lambda spec: spec.with_machine(stage=Stage.LEFT)))
+    console.out(f"{machine} has left the cluster. {folder.path if is_own else 'Its folder'} can be deleted.")
+
+
+def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str | None:
+    """None: a region is meant."""
+    if name is None:
+        if found.machines and follows(found) and own:
+            raise CommandFailed(
+                f"say who leaves: this machine (`sixfold leave {own.name}`), or this whole region"
+                f" (`sixfold leave {found.regions.own}`)"
+            )
+        return own.name if own else None
+    if any(each.name == name for each in found.regions.members) or not found.machines:
+        return None
+    for each in found.machines:
+        if name in (each.name, each.host):
+            return each.name
+    names = [each.name for each in found.machines] + [each.name for each in found.regions.members]
+    raise CommandFailed(f"no machine or region is called {name!r}; there are {', '.join(names)}")
+
+
+def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
+    """Return when the machine is removed. Each change of what is left gets a line."""
+    reply, shown, heard_s = client.leave(request), "", time.monotonic()
+    with console.status(f"{request.machine} leaves"):
+        while not reply.removed:
+            left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"
+            if shown != (shown := left):
+                console.out(f"  {left} left on {request.machine}")
+            time.sleep(LOOK_EVERY_S)
+            try:
+                reply, heard_s = client.leave(request), time.monotonic()
+            except PeerUnavailable as error:
+                if is_own and isinstance(error, MachineRemoved):
+                    return
+                if time.monotonic() - heard_s > SILENCE_S_MAX:
+                    raise CommandFailed(f"{error}; {request.machine} goes on leaving") from error

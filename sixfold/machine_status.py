@@ -1,0 +1,62 @@
+"""The machines' lines in `status`, `top` and `up`."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from proto import status_pb2 as pb
+from sixfold.output import counted
+from volume.quorum import COPIES
+
+_COSTS: Final = {
+    "control": "no failover, no repair and no command until it is back; a writer elsewhere goes on",
+    "commits": "commits wait until it is back, or until its copies are replaced",
+    "data": "the database stops, and without its disk only a backup has the data",
+}
+_SHORT_COSTS: Final = {"control": "the control plane", "commits": "commits", "data": "the database"}
+_COLOURS: Final = {"running": "green", "joining": "yellow", "leaving": "cyan"}
+
+
+def machines_table(machines: Sequence[pb.Machine]) -> Table:
+    table = Table("machine", "az", "address", "state", "segments", "its loss stops", "", box=box.SIMPLE_HEAD)
+    for each in machines:
+        notes = ["control plane" if each.runs_control else "", _to_move(each)]
+        table.add_row(
+            Text(each.name),
+            each.az,
+            each.host,
+            Text(each.state, style=_COLOURS.get(each.state, "red")),
+            str(each.segments),
+            _SHORT_COSTS.get(each.loss_costs, each.loss_costs),
+            "; ".join(filter(None, notes)),
+        )
+    return table
+
+
+def _to_move(machine: pb.Machine) -> str:
+    counts = {"segment": machine.segments_to_move, "instance": machine.instances_to_move}
+    left = " and ".join(counted(count, what) for what, count in counts.items() if count)
+    return f"{left} to move" if left else ""
+
+
+def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
+    notes = []
+    for each in machines:
+        if each.state == "silent":
+            line = f"{each.name} does not answer: `sixfold up` there starts it. If it is gone for good: `sixfold leave {each.name} --lost`"
+            notes.append(Text(line, style="red"))
+            continue
+        if zones := sorted(set(each.stands_in_for) - {other.az for other in machines}):
+            line = f"{each.name} also runs the storage nodes of {' and '.join(zones)}, until a machine joins there."
+            notes.append(Text(line, style="yellow"))
+        if moving := _to_move(each):
+            notes.append(Text(f"{each.name} still has {moving} to other machines.", style="cyan"))
+        if cost := _COSTS.get(each.loss_costs):
+            left = (
+                f", {each.copies_without} of {COPIES} copies are left" if each.loss_costs != "control" else ""
+            )
+            notes.append(Text(f"If {each.name} is lost{left}: {cost}.", style="yellow"))
+    return notes

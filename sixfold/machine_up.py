@@ -1,0 +1,206 @@
+"""What `sixfold up` does differently on one of several machines: it founds the cluster, and waits only for what it can."""
+
+import os
+import secrets
+import time
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from launcher import pids
+from launcher.local_cluster import CONTROL_PORTS, MACHINE, ClusterFolder, ClusterSpec, MachineSpec, Stage
+from launcher.plan import Wanted
+from proto import status_pb2 as pb
+from runtime.addresses import address_at, host_and_port
+from runtime.objects import write_privately
+from sixfold.control_client import ControlClient
+from sixfold.engines import CLIENTS
+from sixfold.errors import CommandFailed
+from sixfold.hints import command
+from sixfold.hosts import own_address
+from sixfold.layout import BASE_PORTS, machine_ports
+from sixfold.options import check_has_not_left, control_address
+from sixfold.output import console
+from sixfold.ready import did_not_start, problem_of, readiness_problem
+from sixfold.region_status import follows
+from sixfold.settings import Settings, is_taken
+from sixfold.stop import running, stop
+from volume.errors import VolumeError
+from volume.ids import MAIN_VOLUME
+from volume.limits import TIER_USUAL
+
+FIRST_NAME: Final = "m1"
+READY_S_MAX: Final = 180.0
+ALONE_S_MAX: Final = 20.0
+"""How long `up` waits while other machines are missing. After a loss of power they start in any order."""
+
+_SQL_CONNECT_S: Final = 2
+
+
+def check_machine(spec: ClusterSpec, settings: Settings) -> None:
+    """Raise CommandFailed unless this folder can be, or stay, one of several machines with these settings."""
+    machine = spec.machine
+    if machine is None and settings.listen is None:
+        if settings.az is not None:
+            raise CommandFailed("--az is the zone of one machine among several: add --listen ADDRESS")
+        return
+    if spec.is_group or (settings.writers or 1) > 1:
+        raise CommandFailed("several writers run only on one machine: use either --writers or --listen")
+    if machine is None:
+        return
+    check_has_not_left(spec)
+    kept = {"address": machine.host, "zone": machine.az, "base port": spec.base_port}
+    for (what, value), wish in zip(
+        kept.items(), (settings.listen, settings.az, settings.base_port), strict=True
+    ):
+        if wish not in (None, value):
+            raise CommandFailed(
+                f"{machine.name} has the {what} {value}, and keeps it: for another one, join as a new machine"
+            )
+    try:
+        own_address(machine.host)
+    except CommandFailed:
+        raise CommandFailed(
+            f"this machine no longer has the address {machine.host}: give it back, or join in a new folder"
+            f" and run `sixfold leave {machine.name} --lost`"
+        ) from None
+
+
+def check_machine_ports(host: str, base_port: int, advice: str) -> None:
+    """Before a machine's first start. Raises CommandFailed."""
+    for port in machine_ports(base_port):
+        if is_taken(address := address_at(host, port)):
+            raise CommandFailed(f"{address} is in use by another program; {advice}")
+
+
+def make_way(folder: ClusterFolder, spec: ClusterSpec, settings: Settings) -> None:
+    """Before `found`: check the ports, and stop the cluster if it runs on loopback. Raises CommandFailed."""
+    assert settings.listen is not None
+    advice = "choose other ports with --base-port"
+    check_machine_ports(settings.listen, settings.base_port or spec.base_port, advice)
+    if folder.exists() and running(folder, spec):
+        console.out("The cluster restarts once. From now on, its clients need TLS and a password.")
+        stop(folder, spec)
+
+
+def found(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
+    """Make a cluster on loopback the first machine of several. Nothing may run. After an interruption, call this again."""
+    from runtime.certificates import found_cluster  # slow to import
+
+    assert settings.listen is not None
+    machine = MachineSpec(FIRST_NAME, settings.az or "az1", settings.listen, Stage.FOUNDING, is_first=True)
+    base_port = folder.load().base_port
+    write_privately(folder.password_file, f"{_first_password(folder)}\n".encode())
+    found_cluster(folder.tls_dir, machine.name, [machine.host])
+    folder.save_control_planes([machine.at(base_port + CONTROL_PORTS[0])])
+    return folder.change(lambda spec: replace(spec, machine=machine, endpoint=machine.at(base_port)))
+
+
+def _first_password(folder: ClusterFolder) -> str:
+    kept = folder.password_file.read_text() if folder.password_file.exists() else ""
+    password = (os.environ.get("SIXFOLD_PASSWORD") or kept).strip() or secrets.token_hex(16)
+    if not password.isprintable():
+        raise CommandFailed("a password is one line of text")
+    return password
+
+
+def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers: int = 0) -> None:
+    """Show each process of this machine once it can be used, and return when a statement runs.
+
+    A machine that others may need is never given up: this says what is missing, and returns. Only the first start of the
+    first machine raises CommandFailed. `process`: the machine's own, if it was started just now.
+    """
+    machine, began_s, shown = folder.load().machine, time.monotonic(), set[str]()
+    assert machine is not None
+    is_founding = machine.stage is Stage.FOUNDING
+    with ControlClient(control_address(folder.path)) as client, console.status("starting") as spinner:
+        while True:
+            _check_alive(folder, process)
+            status = _status(client)
+            if status is None or not status.machines:
+                problems = ["a control plane that answers"]
+            else:
+                problems = _problems(folder, status, shown, may_fail=is_founding)
+                if not problems and _add_readers(client, status, readers):
+                    continue
+            if not problems:
+                return
+            spinner.update(f"waiting for {', '.join(problems)}")
+            is_alone = status is None or any(each.state == "silent" for each in status.machines)
+            if time.monotonic() - began_s > (ALONE_S_MAX if is_alone and not is_founding else READY_S_MAX):
+                if is_founding:
+                    raise did_not_start(folder, "control", f"still waiting for {', '.join(problems)}")
+                watch = command("status", dir=folder.path)
+                return console.out(f"{machine.name} still waits for {', '.join(problems)}: see `{watch}`")
+            client.until_news()
+
+
+def _check_alive(folder: ClusterFolder, process: pids.Child | None) -> None:
+    if process is not None and process.poll() is not None:
+        check_machine(folder.load(), Settings())  # it may have learnt that it was removed
+        raise did_not_start(folder, MACHINE, f"ended with status {process.returncode}")
+
+
+def _status(client: ControlClient) -> pb.ClusterStatus | None:
+    try:
+        return client.status()
+    except VolumeError:
+        return None
+
+
+def _problems(
+    folder: ClusterFolder, status: pb.ClusterStatus, shown: set[str], *, may_fail: bool
+) -> list[str]:
+    spec, problems = folder.load(), []
+    assert spec.machine is not None
+    if spec.machine.stage is Stage.FOUNDING or not spec.of_role("endpoints"):
+        return ["its first orders"]
+    addresses = {each.id: each.sql or each.address for each in spec.processes}
+    for each in _needed(status, spec.machine.name):
+        id = each.id.partition("@")[0]
+        if problem := problem_of(folder, each, status) if may_fail else readiness_problem(each, status):
+            problems.append(f"{id} ({problem})")
+        elif id not in shown and id in addresses:
+            shown.add(id)
+            console.out(f"  {id:9} {each.az or '-':4} {addresses[id]}")
+    needs_writer = not (problems or status.idle or follows(status))
+    if needs_writer and not CLIENTS[spec.engine].answers(spec.endpoint, _SQL_CONNECT_S):
+        problems.append(f"a writer at {spec.endpoint}")
+    return problems
+
+
+def _needed(status: pb.ClusterStatus, machine: str) -> Collection[pb.Process]:
+    """The database works without the api process. `warnings` says if that does not start."""
+    started = (each for each in status.processes if each.machine == machine and each.wanted != Wanted.STOPPED)
+    return [each for each in started if each.role != "api" or not each.crashes]
+
+
+def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) -> bool:
+    """False if there are enough."""
+    missing = readers + 1 - len(status.instances) if readers else 0
+    for _ in range(missing):
+        client.start_instance(MAIN_VOLUME, None, TIER_USUAL)
+    return missing > 0
+
+
+def how_to_join(spec: ClusterSpec, status: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
+    """Nothing once each zone has a machine. A token is shown only on a terminal: other output ends up in logs."""
+    assert spec.machine is not None
+    empty = sorted(
+        {zone for each in status.machines for zone in each.stands_in_for} - {m.az for m in status.machines}
+    )
+    if not empty:
+        return []
+    host, port = host_and_port(spec.endpoint)
+    address = host if port in BASE_PORTS.values() else spec.endpoint
+    lines = [
+        "To add machines, run on each one:",
+        *(f"  sixfold join {address} --az {zone}" for zone in empty),
+    ]
+    lines.append(
+        f"Each asks for a token that works once, within an hour: `{command('invite', dir=folder.path)}` makes one."
+    )
+    if console.is_terminal:
+        with ControlClient(control_address(folder.path)) as client:
+            lines.append(f"The first: {client.make_join_token()}")
+    return lines
