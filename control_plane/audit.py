@@ -5,10 +5,12 @@ metadata cannot be written, lines wait in memory and requests go on. Each line i
 """
 
 import asyncio
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from prometheus_client import CollectorRegistry, Counter
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import CounterMetricFamily, Metric
 
 from control_plane.decisions.audit_lines import LINES_MAX, AuditLine, Room, printable, with_lines
 from control_plane.metadata.metadata import Metadata
@@ -44,14 +46,16 @@ class Audit:
         self._recent: dict[AuditLine, tuple[int, AuditLine]] = {}
         """The refusals since `_recent_since_s`, by their line without its time."""
         self._recent_since_s = 0.0
-        self._refusals = Counter(
-            "sixfold_refusals",
-            "Requests that were refused; `sixfold audit` has them",
-            ["of"],
-            registry=registry,
+        self._refusals = {"stranger": 0, "person": 0}
+        registry.register(self)
+
+    def collect(self) -> Iterator[Metric]:
+        metric = CounterMetricFamily(
+            "sixfold_refusals", "Requests that were refused; `sixfold audit` has them", labels=["of"]
         )
-        for of in ("stranger", "person"):
-            self._refusals.labels(of)
+        for of, count in self._refusals.items():
+            metric.add_metric([of], count)
+        yield metric
 
     async def begin(self, attempt: Attempt) -> tuple[int, AuditLine]:
         number, line = self._new(_line(attempt, Room.CHANGES, "begun"))
@@ -64,7 +68,7 @@ class Audit:
 
     def refuse(self, attempt: Attempt, reason: str) -> None:
         room = Room.REFUSALS if attempt.who.right else Room.STRANGERS
-        self._refusals.labels("person" if attempt.who.right else "stranger").inc()
+        self._refusals["person" if attempt.who.right else "stranger"] += 1
         self._count(_line(attempt, room, "refused", reason))
 
     async def repeated_change(self, attempt: Attempt, result: str, reason: str = "") -> None:

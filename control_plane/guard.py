@@ -1,6 +1,7 @@
 """Stands before every handler of the control port: asks `may`, and writes changes and refusals into the audit log."""
 
 from functools import partial
+from typing import Final
 
 from clients.rights import RIGHTS
 from control_plane.audit import Attempt, Audit
@@ -13,8 +14,10 @@ from proto import rights_pb2 as pb
 from runtime.callers import Caller, caller
 from runtime.clock import Clock
 from runtime.transport import Handlers, Unary
-from volume.errors import InvalidRequest, MachineRemoved, NotAllowed
+from volume.errors import InvalidRequest, MachineRemoved, NotAllowed, NotTrusted
 from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Who, may, why_not
+
+_REFUSALS: Final = (NotAllowed, NotTrusted)
 
 
 class Guard:
@@ -84,7 +87,7 @@ class Guard:
             return await change(attempt._replace(what=in_words(method, request)), handler, request)
         try:
             return await handler(request)
-        except NotAllowed as error:
+        except _REFUSALS as error:
             if name != "Rights/ActFor":  # the inner request has its line
                 self._audit.refuse(attempt._replace(what=name), str(error))
             raise
@@ -96,7 +99,7 @@ class Guard:
             reply = await handler(request)
         except Exception as error:
             self._audit.end(
-                *begun, "refused" if isinstance(error, NotAllowed) else "failed", type(error).__name__
+                *begun, "refused" if isinstance(error, _REFUSALS) else "failed", type(error).__name__
             )
             raise
         self._audit.end(*begun, "done")
@@ -107,7 +110,7 @@ class Guard:
         try:
             reply = await handler(request)
         except Exception as error:
-            if isinstance(error, NotAllowed):
+            if isinstance(error, _REFUSALS):
                 self._audit.refuse(attempt, str(error))
             elif attempt.who.right is None:
                 self._audit.refuse(attempt, type(error).__name__)

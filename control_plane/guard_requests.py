@@ -9,7 +9,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from proto.clusters_pb2 import GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
-from volume.rights import METHODS, Act
+from volume.rights import METHODS, TOKEN, Act
 
 _SECRETS: Final = "arn:aws:secretsmanager:"
 """The keys of the records of Secrets Manager begin like this."""
@@ -58,7 +58,9 @@ def in_words(method: str, request: bytes) -> str:
         message = GetMessageClass(found.input_type).FromString(request)
     except (KeyError, DecodeError):
         return short_name(method)
-    return " ".join([short_name(method), *_fields(message)])
+    words = " ".join([short_name(method), *_fields(message)])
+    # A user may paste a token where its name belongs.
+    return TOKEN.sub("...", words) if words.startswith("Rights/") else words
 
 
 def _fields(message: Message, path: str = "") -> Iterator[str]:

@@ -14,7 +14,7 @@ from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console, counted
 from sixfold.times import parse_length, to_second
-from volume.rights import aws_secret_of, right_called
+from volume.rights import TOKEN, aws_secret_of, key_id_of, right_called
 
 _LIFETIME: Final = "30 days"
 _SECONDS_MAX: Final = 2**63
@@ -23,7 +23,8 @@ _SECONDS_MAX: Final = 2**63
 def token(
     action: Annotated[str, typer.Argument(metavar="make|list|revoke", show_default=False)] = "list",
     name: Annotated[
-        str, typer.Argument(metavar="NAME", help="The person or program. `revoke` also takes a token's id.")
+        str,
+        typer.Argument(metavar="NAME", help="The person or program. `revoke` also takes a token, or its id."),
     ] = "",
     right: Annotated[
         str | None, typer.Option(metavar="look|operate|administer", help="Of a new token; by default look.")
@@ -53,6 +54,7 @@ def token(
             wish = pb.MakeTokenRequest(name=name, right=right_called(right or "look"), lifetime_s=seconds)
             _show_new(client.ask(RIGHTS, wish, pb.MakeTokenReply), as_json)
             return
+        name = key_id_of(name) if TOKEN.fullmatch(name) else name
         request = pb.RevokeTokenRequest(name=name) if name else pb.ListTokensRequest()
         found = client.ask(RIGHTS, request, pb.TokensReply)
     if as_json:

@@ -45,7 +45,6 @@ _METRICS_FILES: Final = {
 _METRIC_TYPES: Final = {
     "gauge": "gauge",
     "counter": "counter",
-    "Counter": "counter",
     "GaugeMetricFamily": "gauge",
     "CounterMetricFamily": "counter",
     "metric": "histogram",

@@ -135,6 +135,8 @@ METHODS: Final = {
 REPEATED: Final = {"Machines/Join", "Machines/Leave"}
 """Changes that a caller repeats until they are complete, or that a stranger can ask for. They are logged at their end."""
 
+TOKEN: Final = re.compile(r"[0-9a-f]{40}(\.[0-9a-f]*)?")
+
 KEY_PREFIX: Final = "SIXT"
 """The id of a person's token begins like this. It is also the id of the token's key pair for AWS's tools."""
 

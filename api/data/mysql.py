@@ -17,7 +17,7 @@ from api.data.mysql_types import column, literal
 from api.data.parameters import Parameter, Parameters
 from api.data.placeholders import for_mysql
 from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
-from api.data.session import Account, connection_lost, unavailable
+from api.data.session import Account, connection_lost, unavailable, without_password
 from api.errors import ApiError
 
 _CANCEL_S: Final = 2
@@ -36,6 +36,8 @@ class _Connection(aiomysql.Connection):  # type: ignore[misc]
 
 
 async def connect(account: Account) -> "MysqlSession":
+    if account.needs_password and not account.password:
+        raise without_password()
     lock = f"data-api-{uuid.uuid4()}"
     try:
         return MysqlSession(await _log_in(account, f"DO GET_LOCK('{lock}', 0)"), account, lock)

@@ -20,7 +20,7 @@ from api.data.parameters import Parameter, Parameters
 from api.data.placeholders import for_postgres
 from api.data.postgres_types import PostgresValue, Source, bound, column, without_nul
 from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_large
-from api.data.session import Account, connection_lost, unavailable
+from api.data.session import Account, connection_lost, unavailable, without_password
 from api.data.tap import Tap
 from api.errors import ApiError
 from volume.database import Login
@@ -97,6 +97,8 @@ async def _check_password(account: Account) -> None:
         raise unavailable("the password could not be checked") from error
     finally:
         await superuser.close()
+    if account.needs_password and not found.rows:
+        raise without_password()
     for stored, expired in found.rows:
         right = await asyncio.to_thread(passwords.matches, account.user, account.password, _text(stored))
         if not right or expired == b"t":

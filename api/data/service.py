@@ -61,7 +61,11 @@ class DataApi:
             raise ApiError("AccessDeniedException", str(error), 403) from None
         except VolumeError as error:
             raise ApiError("ServiceUnavailableError", f"The control plane does not answer: {error}") from None
-        return await operation(target, given)
+        try:
+            return await operation(target, given)
+        except NotAllowed as error:
+            await plane.note(f"rds-data:{name}", str(error))
+            raise ApiError("AccessDeniedException", str(error), 403) from None
 
     async def _execute(self, target: CallTarget, given: Fields) -> Fields:
         parameters = await asyncio.to_thread(read_parameters, given.get("parameters", ()))

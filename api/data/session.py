@@ -6,6 +6,7 @@ from typing import Protocol
 from api.data.parameters import Parameters
 from api.data.results import Result, Rows
 from api.errors import ApiError
+from volume.errors import NotAllowed
 
 
 @dataclass(frozen=True)
@@ -15,6 +16,12 @@ class Account:
     database: str
     user: str
     password: str = field(repr=False)
+    needs_password: bool = False
+    """Refuse an account that has none. Anybody could write a secret for it, and it may be the superuser."""
+
+
+def without_password() -> NotAllowed:
+    return NotAllowed("an account without a password needs the right to administer: use another secret")
 
 
 class DataSession(Protocol):

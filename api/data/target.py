@@ -13,6 +13,7 @@ from api.records import Fields, Kept, get_records
 from api.secrets import find_secret
 from proto import clusters_pb2 as pb
 from volume.database import Login
+from volume.rights import Act, may
 
 
 class CallTarget(NamedTuple):
@@ -20,6 +21,7 @@ class CallTarget(NamedTuple):
     secret: Kept
     database: str
     """Empty if the call names none."""
+    needs_password: bool = False
 
     @property
     def owner(self) -> tuple[str, int, str]:
@@ -39,9 +41,11 @@ class CallTarget(NamedTuple):
         host, _, port = self.cluster.endpoint.rpartition(":")
         user, password = _credentials(self.secret)
         if self.cluster.engine == "mysql":
-            return await mysql.connect(Account(host, int(port), self.database, user, password))
+            return await mysql.connect(
+                Account(host, int(port), self.database, user, password, self.needs_password)
+            )
         database = self.database or self.cluster.options.admin.database or Login().database
-        return await postgres.connect(Account(host, int(port), database, user, password))
+        return await postgres.connect(Account(host, int(port), database, user, password, self.needs_password))
 
 
 async def find_target(plane: Plane, given: Fields) -> CallTarget:
@@ -65,7 +69,7 @@ async def find_target(plane: Plane, given: Fields) -> CallTarget:
         raise ApiError(
             "SecretsErrorException", "The secret in secretArn does not exist, or is marked for deletion."
         )
-    return CallTarget(cluster, secret, given.get("database", ""))
+    return CallTarget(cluster, secret, given.get("database", ""), not may(plane.who, Act.ADMINISTER))
 
 
 async def _cluster(plane: Plane, resource: str) -> pb.Cluster:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from volume.errors import InvalidRequest
-from volume.rights import Right, Who, aws_secret_of, digest_of, key_id_of
+from volume.rights import TOKEN, Right, Who, aws_secret_of, digest_of, key_id_of
 
 TOKENS_MAX: Final = 500
 LIFETIME_S_MAX: Final = 366 * 24 * 3600
@@ -34,7 +34,7 @@ PersonTokens = tuple[PersonToken, ...]
 
 
 def new_token(secret: str, name: str, right: Right, lifetime_s: int, now_s: float) -> PersonToken:
-    if not _NAME.fullmatch(name):
+    if not _NAME.fullmatch(name) or TOKEN.search(name):
         raise InvalidRequest("a token's name has 1 to 64 letters, digits and _.@+-, as in jane@example.com")
     if not 0 < lifetime_s <= LIFETIME_S_MAX:
         raise InvalidRequest("a token lives for at least a second, and at most a year")

@@ -254,6 +254,14 @@ async def test_calls_and_transactions_are_bounded_and_expire(db, cluster):
     await transport.close()
 
 
+def test_an_operator_needs_an_account_with_a_password(db, cluster, aws):
+    made = json.loads(cluster.must("token", "make", "data-operator", "--right", "operate", "--json"))
+    own = replace(db, client=aws("rds-data", **{key: made[key] for key in made if key.startswith("aws_")}))
+    assert own.rows("SELECT 1") == [[1]]
+    with refused("AccessDeniedException", "without a password"):
+        own.with_secret("superuser", {"username": "sixfold", "password": ""}).rows("SELECT 1")
+
+
 def test_aurora_data_api(db):
     def connect():
         return aurora_data_api.connect(*db.arns.values(), rds_data_client=db.client, database="shop")

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -145,6 +146,8 @@ async def test_the_next_control_plane_has_the_changes_but_no_secret(tmp_path):
         await port.ask(control_pb2.GetVolumeRequest())
         with pytest.raises(NotAllowed, match="jane may only operate"):
             await port.ask(pb.ActForRequest(behalf=behalf, method=RIGHTS.method(pb.MakeTokenRequest)))
+        with pytest.raises(InvalidRequest):
+            await port.ask(pb.RevokeTokenRequest(name=made.token))
         await port.audit.store()
     stored = (tmp_path / "metadata.db").read_bytes()
     assert b"hidden" not in stored and made.token.encode() not in stored
@@ -153,6 +156,7 @@ async def test_the_next_control_plane_has_the_changes_but_no_secret(tmp_path):
             ("jane", "Clusters/ChangeCluster name=a?b settings.all password", "done"),
             ("jane", "Control/Failover to=db2", "done"),
             ("jane", "Rights/MakeToken", "refused"),
+            (ANY, "Rights/RevokeToken name=...", "failed"),
         ]
 
 
