@@ -1,6 +1,6 @@
 """Asks storage nodes and instances: translate, call, translate."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from archive.envelope import wrap
 from archive.recipes import Recipe
@@ -40,6 +40,8 @@ from volume.timeline import Timeline
 class Agents:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
+        self._told: dict[str, tuple[Sequence[pb.SegmentStatus], tuple[SegmentReport, ...]]] = {}
+        """By a node's address: what it has last said of its segments, and the translation. An idle node repeats itself."""
 
     def _node(self, address: str, timeout_s: float = CALL_TIMEOUT_S) -> StorageClient:
         return StorageClient(self._transport, address, timeout_s)
@@ -149,7 +151,10 @@ class Agents:
 
     async def node_status(self, address: str, timeout_s: float) -> NodeReport:
         reply = await self._node(address, timeout_s).ask(pb.NodeStatusRequest(), pb.NodeStatusReply)
-        segments = tuple(_segment_report(each) for each in reply.segment)
+        told, segments = self._told.get(address, ([], ()))
+        if reply.segment != told:
+            segments = tuple(_segment_report(each) for each in reply.segment)
+            self._told[address] = reply.segment, segments
         return NodeReport(segments, reply.free_bytes, reply.sync_us, reply.failed)
 
     async def checkpoint(self, address: str, timeout_s: float) -> Mapping[str, bytes]:

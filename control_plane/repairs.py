@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from control_plane.agents import Agents
+from control_plane.batches import Batches
 from control_plane.decisions.health import SUSPECT_AFTER_S, answers
 from control_plane.decisions.membership import (
     Begin,
@@ -31,6 +32,8 @@ from control_plane.decisions.membership import (
     will_be_made,
 )
 from control_plane.decisions.model import Group, Node, NodeId, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.decisions.rules import begin_change, end_change
+from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from runtime.clock import Clock
@@ -41,6 +44,8 @@ from volume.ids import Epoch, GroupId, VolumeId
 events = get_logger("control.repairs")
 
 _STEPS_AT_ONCE: Final = 64
+_STEPS_PER_NODE: Final = 8
+"""More nodes can fill more segments at once."""
 
 _ASLEEP_S: Final = 20.0
 """If the last round is longer ago than this, the control plane itself was paused, so the silence of nodes means nothing.
@@ -59,6 +64,7 @@ class Repairs:
     ) -> None:
         """`is_asking`: is the node being asked to make a segment of that group?"""
         self._metadata = metadata
+        self._batches = Batches(metadata)
         self._agents = agents
         self._observer = observer
         self._clock = clock
@@ -78,7 +84,8 @@ class Repairs:
         if {volume for volume, _, _ in facts.reports} - {volume.id for volume in volumes}:
             steps += plan_deletion(await self._metadata.deleted_volumes(), facts)
         by_id = {node.id: node for node in nodes}
-        await asyncio.gather(*(self._carry_out(step, by_id) for step in steps[:_STEPS_AT_ONCE]))
+        at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
+        await asyncio.gather(*(self._carry_out(step, by_id) for step in steps[:at_once]))
 
     def _facts(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairFacts:
         now = self._clock.monotonic()
@@ -165,8 +172,10 @@ class Repairs:
 
     async def _begin(self, step: Begin) -> None:
         volume, group = step.volume, step.group
-        await self._metadata.begin_change(
-            volume.name, group.id, group.membership_epoch, step.slot, step.target, step.reason
+        await self._batches.change(
+            lambda state: begin_change(
+                state, volume.name, group.id, group.membership_epoch, step.slot, step.target, step.reason
+            )
         )
         self._bad_since_s.pop((volume.id, group.id, step.target), None)
         events.info(
@@ -200,17 +209,19 @@ class Repairs:
         volume, group, new = step.volume, step.group, step.replacement
         # Before the new member gets a vote, it takes over the promises that the group has given.
         await self._agents.set_membership(volume, group, new, nodes, step.promised)
-        after = await self._metadata.end_change(
-            volume.name, group.id, group.membership_epoch, new.slot, keep_new=True
-        )
+        after = (await self._end_change(step, keep_new=True)).volume(volume.name)
         events.info(f"{new.reason}.done", volume=volume.name, group=group.id, slot=new.slot, node=new.node)
         await self._tell(after, after.groups[group.id], nodes, step.awaited)
 
     async def _revert(self, step: Revert) -> None:
         volume, group, new = step.volume, step.group, step.replacement
-        await self._metadata.end_change(
-            volume.name, group.id, group.membership_epoch, new.slot, keep_new=False
-        )
+        await self._end_change(step, keep_new=False)
         events.info(
             f"{new.reason}.cancelled", volume=volume.name, group=group.id, slot=new.slot, why=step.why
+        )
+
+    async def _end_change(self, step: Finish | Revert, *, keep_new: bool) -> State:
+        name, group, slot = step.volume.name, step.group, step.replacement.slot
+        return await self._batches.change(
+            lambda state: end_change(state, name, group.id, group.membership_epoch, slot, keep_new=keep_new)
         )

@@ -9,10 +9,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from control_plane.agents import Agents
+from control_plane.batches import Batches
 from control_plane.decisions.kept_history import is_unmade_fork
 from control_plane.decisions.model import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
 from control_plane.decisions.placement import place
 from control_plane.decisions.reconcile import CreateSegment, plan_segments
+from control_plane.decisions.rules import mark_created
+from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from control_plane.prolonged_leases import ProlongedLeases
@@ -39,6 +42,9 @@ UNMADE_S: Final = 120.0
 CREATE_AT_ONCE_MAX: Final = 64
 """How many segments are made in one round of the supervisor. A node that was away for long may lack hundreds."""
 
+_CREATE_PER_NODE: Final = 8
+"""A cluster of many nodes makes more."""
+
 
 class Volumes:
     def __init__(
@@ -51,6 +57,7 @@ class Volumes:
     ) -> None:
         self.windows: Final = Windows(metadata, agents, observer, clock)
         self._metadata = metadata
+        self._batches = Batches(metadata)
         self._agents = agents
         self._observer = observer
         self._clock = clock
@@ -120,7 +127,9 @@ class Volumes:
     async def create_missing(self) -> None:
         """Ask nodes that answer for every segment whose creation they have not confirmed."""
         volumes = await self._metadata.volumes()
-        await self._create(plan_segments(volumes, self._observer.answering())[:CREATE_AT_ONCE_MAX], enough=0)
+        answering = self._observer.answering()
+        at_once = max(CREATE_AT_ONCE_MAX, _CREATE_PER_NODE * len(answering))
+        await self._create(plan_segments(volumes, answering)[:at_once], enough=0)
         await self._give_up_forks(volumes)
 
     async def are_settled(self) -> bool:
@@ -204,11 +213,15 @@ class Volumes:
     async def _create_one(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> bool:
         """True if the node has confirmed that it has the segment."""
         volume, group, member = wanted.volume, wanted.group, wanted.member
+
+        def note(state: State) -> State:
+            """A fork may have got its final name meanwhile."""
+            names = (each.name for each in state.volumes() if each.id == volume.id)
+            return mark_created(state, next(names, volume.name), group.id, member.slot, member.node)
+
         try:
             await self._agents.create_segment(volume, group, member, nodes)
-            # A fork may have got its final name meanwhile.
-            names = (each.name for each in await self._metadata.volumes() if each.id == volume.id)
-            await self._metadata.mark_created(next(names, volume.name), group.id, member.slot, member.node)
+            await self._batches.change(note)
         except VolumeError as error:
             if isinstance(error, SegmentFailed):
                 self._observer.note_refusal(member.node)

@@ -194,6 +194,10 @@ class _Planner:
         self._nodes = {node.id: node for node in facts.nodes}
         self._load = segments_by_node(volumes)
         self._usable = self._find_usable()
+        self._present = {id for id in self._nodes if self._silent_s(id) < patience.unreachable_s}
+        by_load = sorted(self._usable, key=self._load.__getitem__, reverse=True)
+        self._least_load = {self._nodes[id].az: self._load[id] for id in by_load}
+        """By zone: the fewest segments on a usable node."""
         self._holders: dict[tuple[VolumeId, GroupId], list[NodeId]] = {}
         """By group: the nodes that say they have a segment of it."""
         for of_volume, of_group, node_id in facts.reports:
@@ -205,11 +209,26 @@ class _Planner:
     def steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
         if group.loss_accepted and self._count_well(volume, group) >= READ_QUORUM:
             return [EndLoss(volume, group)]
+        if self._is_at_rest(volume, group):
+            return []
         change = self._change(volume, group)
         steps: list[Step] = [change] if change is not None else []
         if change is None and self._must_tell(volume, group):
             steps.append(Tell(volume, group, self._awaited(volume, group)))
         return steps + self._drops(volume, group)
+
+    def _is_at_rest(self, volume: PlacedVolume, group: Group) -> bool:
+        """Nearly all groups need nothing, and this finds that out in one pass."""
+        for member in group.members:
+            key = volume.id, group.id, member.node
+            report = self._facts.reports.get(key)
+            if member.filling or member.node not in self._present or key in self._facts.bad_since_s:
+                return False
+            if report is None or report.membership_epoch < group.membership_epoch:
+                return False
+        return len(self._holders.get((volume.id, group.id), ())) == len(
+            group.members
+        ) and not self._unsettled(group)
 
     def _change(self, volume: PlacedVolume, group: Group) -> Begin | Finish | Revert | None:
         for replacement in group.replacements:
@@ -334,9 +353,11 @@ class _Planner:
 
     def _move(self, volume: PlacedVolume, group: Group) -> Begin | None:
         """Move a healthy segment to a better node: one of a group at a time, and only while the whole group is well."""
-        if len(group.voters) < COPIES or not all(self._is_well(volume, group, m) for m in group.voters):
+        if len(group.voters) < COPIES or not (unsettled := self._unsettled(group)):
             return None
-        for member in group.voters:
+        if not all(self._is_well(volume, group, member) for member in group.voters):
+            return None
+        for member in unsettled:
             why, target = self._better_place(group, member)
             if target is not None:
                 self._moves += 1
@@ -344,6 +365,19 @@ class _Planner:
                 self._load[member.node] -= 1
                 return Begin(volume, group, member.slot, target, Reason.MOVE, why)
         return None
+
+    def _unsettled(self, group: Group) -> list[SlotHolder]:
+        """The members that may have a better place. The search for one looks at all nodes, so it must be rare."""
+        holders = [self._nodes[member.node] for member in group.voters]
+        zones, machines = [each.az for each in holders], [each.machine for each in holders]
+        return [
+            member
+            for member, node in zip(group.voters, holders, strict=True)
+            if node.draining
+            or zones.count(node.az) > 2
+            or (node.machine and machines.count(node.machine) > 1)
+            or self._load[node.id] - self._least_load.get(node.az, 0) >= 2
+        ]
 
     def _better_place(self, group: Group, member: SlotHolder) -> tuple[str, NodeId | None]:
         target = replacement_for(group, member.slot, self._facts.nodes, self._load, self._usable)

@@ -301,11 +301,11 @@ def _copies(
 def _segments(view: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
     reports = _reports_of(view, volume.id)
     az_of = {node.id: node.az for node in view.nodes}
+    furthest: dict[GroupId, int] = {}
+    for (_, id), each in reports.items():
+        furthest[id] = max(furthest.get(id, 0), each.scl)
     rows = []
     for group in volume.groups:
-        furthest = max(
-            (report.scl for (_, of_group), report in reports.items() if of_group == group.id), default=Lsn(0)
-        )
         for member in group.members:
             report = reports.get((member.node, group.id))
             row = pb.Segment(
@@ -317,7 +317,7 @@ def _segments(view: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
                 state=_segment_state(view, member, report),
             )
             if report is not None:
-                row.scl, row.lag = report.scl, furthest - report.scl
+                row.scl, row.lag = report.scl, furthest[group.id] - report.scl
                 for name in row.report.DESCRIPTOR.fields_by_name:
                     setattr(row.report, name, getattr(report, name))
             rows.append(row)

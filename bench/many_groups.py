@@ -1,0 +1,158 @@
+"""The processor time of a control plane with 100 storage nodes: while idle, and when a node is lost. Takes a minute or two.
+
+The control plane's loop and its metadata are real. The nodes and the clock are simulated, and a new copy is full at once.
+"""
+
+import argparse
+import asyncio
+import random
+import tempfile
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from google.protobuf.message import Message
+from prometheus_client import CollectorRegistry
+
+from bench.tables import TextTable
+from clients.storage import STORAGE
+from control_plane.agents import Agents
+from control_plane.decisions import rules
+from control_plane.decisions.membership import Patience
+from control_plane.decisions.model import Node, NodeId, segments_by_node
+from control_plane.decisions.placement import place
+from control_plane.decisions.state import State
+from control_plane.gauges import Gauges
+from control_plane.joined_machines import JoinedMachines
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.observer import Observer
+from control_plane.repairs import Repairs
+from control_plane.supervisor import CLUSTER_EVERY_S, IDLE_EVERY_S, LOOK_S_MAX, Supervisor
+from control_plane.volumes import Volumes
+from proto import storage_pb2 as pb
+from runtime import events
+from volume.errors import PeerUnavailable
+from volume.ids import GroupId
+from volume.limits import SEGMENT_SIZE_BYTES
+
+NODES: Final = 100
+GROUPS_PER_VOLUME: Final = 500
+IDLE_ROUNDS: Final = 5
+LOST: Final = NodeId("s1")
+
+
+class World:
+    """The storage nodes, as a transport, and the clock."""
+
+    def __init__(self, state: State) -> None:
+        self.now_s = 0.0
+        self.cpu_s = 0.0
+        """What the nodes have taken."""
+        self.segments: dict[str, dict[tuple[int, int], pb.SegmentStatus]] = {it.id: {} for it in state.nodes}
+        for volume in state.volumes():
+            for group in volume.groups:
+                for each in group.members:
+                    self._make(each.node, volume.id, group.id, each.slot, pb.SegmentStatus.OK)
+
+    def now(self) -> float:
+        return self.now_s
+
+    monotonic = now
+
+    def _make(self, node: str, volume: int, group: int, slot: int, state: Any) -> None:
+        self.segments[node][volume, group] = pb.SegmentStatus(
+            volume=volume, group=group, slot=slot, scl=1000, known_vdl=1000, membership_epoch=1, state=state
+        )
+
+    async def call(self, address: str, method: str, request: bytes, timeout_s: float) -> bytes:
+        if address not in self.segments:
+            raise PeerUnavailable(f"{address} is lost")
+        began_s = time.process_time()
+        reply = self._answer(address, method, request).SerializeToString()
+        self.cpu_s += time.process_time() - began_s
+        return reply
+
+    def _answer(self, node: str, method: str, request: bytes) -> Message:
+        if method == STORAGE.method(pb.NodeStatusRequest):
+            return pb.NodeStatusReply(segment=self.segments[node].values(), free_bytes=1 << 40)
+        if method == STORAGE.method(pb.CreateSegmentRequest):
+            made = pb.CreateSegmentRequest.FromString(request)
+            self._make(node, made.volume, made.group, made.slot, pb.SegmentStatus.FILLING)
+            return pb.CreateSegmentReply()
+        if method == STORAGE.method(pb.DropSegmentRequest):
+            dropped = pb.DropSegmentRequest.FromString(request)
+            self.segments[node].pop((dropped.volume, dropped.group), None)
+            return pb.DropSegmentReply()
+        told = pb.SetMembershipRequest.FromString(request).membership
+        if (segment := self.segments[node].get((told.volume, told.group))) is None:
+            raise PeerUnavailable("no such segment yet")
+        segment.membership_epoch = told.epoch
+        if not any(each.node == node and each.filling for each in told.member):
+            segment.state = pb.SegmentStatus.OK
+        return pb.SetMembershipReply(scl=segment.scl)
+
+
+def cluster_of(groups: int) -> State:
+    """Two nodes a machine, and volumes of 5 TB."""
+    nodes = [
+        Node(NodeId(f"s{n}"), f"az{n // 2 % 3 + 1}", f"s{n}", machine=f"m{n // 2}") for n in range(NODES)
+    ]
+    state, load = rules.put_nodes(State(), nodes, ()), segments_by_node(())
+    for number in range(groups):
+        name, group = f"v{number // GROUPS_PER_VOLUME}", GroupId(number % GROUPS_PER_VOLUME)
+        members = [replace(each, created=True) for each in place(nodes, load, {it.id for it in nodes})]
+        load.update(each.node for each in members)
+        state = rules.add_group(rules.create_volume(state, name, SEGMENT_SIZE_BYTES), name, group, members)
+    return state
+
+
+async def measure(groups: int, folder: Path) -> list[str]:
+    metadata = Metadata(SqliteStore(folder / f"{groups}.db"))
+    world: Any = World(await metadata.change(lambda _: cluster_of(groups)))
+    agents = Agents(world)
+    observer = Observer(agents, metadata, world)
+    volumes = Volumes(metadata, agents, observer, world)
+    repairs = Repairs(metadata, agents, observer, world, Patience(), volumes.is_asking)
+    gauges = Gauges(CollectorRegistry(), metadata)
+    supervisor = Supervisor(
+        observer, volumes, repairs, JoinedMachines(world), gauges, None, world, random.Random()
+    )
+
+    async def one_round(pause_s: float) -> float:
+        began_s = time.process_time() - world.cpu_s
+        await observer.look(60 * LOOK_S_MAX)
+        await supervisor.act()
+        await volumes.are_settled()
+        world.now_s += pause_s
+        return float(time.process_time() - world.cpu_s - began_s)
+
+    idle_s = min([await one_round(IDLE_EVERY_S) for _ in range(IDLE_ROUNDS)])
+    lost = len(world.segments.pop(LOST))
+    while observer.silent_s()[LOST] < Patience().unreachable_s - IDLE_EVERY_S:
+        await one_round(IDLE_EVERY_S)
+    rounds = []
+    while segments_by_node(await metadata.volumes())[LOST]:
+        rounds.append(await one_round(CLUSTER_EVERY_S))
+    await metadata.close()
+    idle = f"{1000 * idle_s:.0f} ms ({100 * idle_s / IDLE_EVERY_S:.1f} %)"
+    return [f"{groups:,}", idle, str(lost), str(len(rounds)), f"{sum(rounds):.1f} s"]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m bench.many_groups", description=__doc__)
+    parser.add_argument("groups", type=int, nargs="*", default=[1000, 10_000])
+    table = TextTable(
+        ("groups", "idle: a round (of one core)", "copies lost", "rounds", "CPU until repaired")
+    )
+    with tempfile.TemporaryDirectory() as folder:
+        events.configure(Path(folder) / "events.log")
+        for groups in parser.parse_args().groups:
+            table.add(*asyncio.run(measure(groups, Path(folder))))
+    print(table, end="")
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,54 @@
+"""Stores changes of the metadata that come at the same time with one write.
+
+A write encodes all groups of a volume. When a node is lost, many groups change at once, and a write for each of them
+would cost the square of their number.
+"""
+
+import asyncio
+from dataclasses import dataclass
+
+from control_plane.decisions.state import Rule, State
+from control_plane.metadata.metadata import Metadata
+from volume.errors import VolumeError
+
+
+@dataclass(eq=False, slots=True)
+class _Wish:
+    rule: Rule
+    refusal: VolumeError | None = None
+    stored: State | None = None
+
+
+class Batches:
+    def __init__(self, metadata: Metadata) -> None:
+        self._metadata = metadata
+        self._waiting: list[_Wish] = []
+        self._turn = asyncio.Lock()
+
+    async def change(self, rule: Rule) -> State:
+        """As Metadata.change. The rule must be safe to repeat: it is, after the write of another caller has failed."""
+        self._waiting.append(wish := _Wish(rule))
+        try:
+            await asyncio.sleep(0)  # so that the other tasks of this moment add theirs
+            async with self._turn:
+                if wish.stored is None:
+                    await self._store([each for each in self._waiting if each.stored is None])
+        finally:
+            self._waiting.remove(wish)
+        if wish.refusal:
+            raise wish.refusal
+        assert wish.stored is not None
+        return wish.stored
+
+    async def _store(self, wishes: list[_Wish]) -> None:
+        def all_rules(state: State) -> State:
+            for each in wishes:
+                try:
+                    state, each.refusal = each.rule(state), None
+                except VolumeError as error:
+                    each.refusal = error
+            return state
+
+        stored = await self._metadata.change(all_rules)
+        for each in wishes:
+            each.stored = stored
