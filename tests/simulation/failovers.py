@@ -22,7 +22,7 @@ from typing import Any, Final
 import control_plane.attendance
 import control_plane.decisions.choosing_writer
 import control_plane.decisions.membership
-import control_plane.volumes
+import control_plane.prolonged_leases
 import db_instance.reader
 import db_instance.writer
 import storage_node.flusher
@@ -390,7 +390,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
 
 _WITH_LEASES: Final = (
     control_plane.decisions.membership,
-    control_plane.volumes,
+    control_plane.prolonged_leases,
     storage_node.leases,
     volume_client.writing.lease,
     volume_client.writing.lease_keeper,

@@ -8,7 +8,7 @@ from typing import Any, Final
 import control_plane.decisions.kept_history
 import control_plane.decisions.membership
 import control_plane.decisions.rules
-import control_plane.volumes
+import control_plane.prolonged_leases
 import db_instance.emptying
 import db_instance.files.free_runs
 import db_instance.files.free_space
@@ -116,7 +116,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume_client.writing.redo: {"_WHOLE_ONE_IN": 20},
     volume_client.reading.read_batcher: {"READ_PAGES_MAX": 8},
     control_plane.decisions.membership: {"LEASE_S": LEASE_S},
-    control_plane.volumes: {"LEASE_S": LEASE_S},
+    control_plane.prolonged_leases: {"LEASE_S": LEASE_S},
     control_plane.decisions.rules: {"WINDOW_S": WINDOW_S},
     control_plane.decisions.kept_history: {"_NOTE_EVERY_S": 0.2},
     volume_client.local.cache: {"_SAVE_S": 0.5},
