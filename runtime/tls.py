@@ -161,6 +161,7 @@ def new_context(authority: str | None, *, is_server: bool = False) -> ssl.SSLCon
     """It trusts only this authority. With None, a client checks nothing."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.set_ecdh_curve("prime256v1")  # a handshake takes 3 ms of CPU, and 10 ms if OpenSSL 3.0 chooses
     context.hostname_checks_common_name = False
     if is_server:
         context.num_tickets = 0  # so each connection shows its certificate

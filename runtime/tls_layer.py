@@ -6,6 +6,7 @@ And it hangs up on a bad certificate without TLS's alert, so the client would ne
 
 import asyncio
 import ssl
+import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final, cast
@@ -16,6 +17,9 @@ FIRST_BYTE: Final = 0x16
 """Of every TLS client."""
 
 _BUFFER_BYTES: Final = 64 * 1024
+_RECORD_BYTES: Final = 16 * 1024
+"""TLS always takes so many bytes at once."""
+_PIECE_BYTES: Final = 6 * _RECORD_BYTES
 
 _THEIRS: Final = {
     9: "its certificate is not valid yet: check the clocks",
@@ -39,6 +43,16 @@ def explained(error: ssl.SSLError) -> str:
         return _THEIRS.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
     reason = error.reason or "unknown"
     return _OURS.get(reason, f"TLS with it has failed: {reason.lower().replace('_', ' ')}")
+
+
+class _PerThread(threading.local):
+    """What is read from a socket goes to OpenSSL at once, so all connections of a thread share one buffer."""
+
+    def __init__(self) -> None:
+        self.buffer = memoryview(bytearray(_PIECE_BYTES))
+
+
+_shared: Final = _PerThread()
 
 
 class _Buffered(asyncio.BufferedProtocol):
@@ -67,7 +81,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
             self._incoming, self._outgoing, is_server, None if is_server else SHARED_NAME
         )
         self._on_ready: Callable[[TlsLayer], None] | None = on_ready
-        self._buffer = memoryview(bytearray(_BUFFER_BYTES))
+        self._buffer = _shared.buffer
         self._failure: ssl.SSLError | None = None
         self.set_protocol(above)
 
@@ -154,14 +168,21 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         )
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if data and not self._socket.is_closing():
-            done = self._tls.write(data)
-            while done < len(data):
-                done += self._tls.write(memoryview(data)[done:])
+        if len(data) > _RECORD_BYTES:
+            self.writelines((data,))
+        elif data and not self._socket.is_closing():
+            self._tls.write(data)
             self._socket.write(self._outgoing.read())
 
     def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
-        self.write(b"".join(parts))
+        """In pieces: OpenSSL's buffer would be cleared and copied again and again while it grows."""
+        sealed = []
+        for part in map(memoryview, () if self._socket.is_closing() else parts):
+            while part:
+                part = part[self._tls.write(part[:_PIECE_BYTES]) :]
+                sealed.append(self._outgoing.read())
+        if sealed:
+            self._socket.writelines(sealed)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._socket.set_write_buffer_limits(high, low)
