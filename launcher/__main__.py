@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from clients.control import CONTROL
+from clients.trust import with_upkeep
 from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
 from launcher.local_processes import LocalProcesses
 from launcher.nursery import Nursery
@@ -21,13 +22,14 @@ from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from runtime.control_planes import control_argument
 from runtime.socket_transport import SocketTransport
+from runtime.tls import add_tls_option
 from volume.database import EngineName, engine_called
 from volume.errors import VolumeError
 from volume.limits import TIER_USUAL
 
 
 async def _obey(given: argparse.Namespace, local: LocalProcesses) -> None:
-    transport, complaint = SocketTransport(), ""
+    transport, complaint = SocketTransport(given.tls), ""
     while True:
         report = pb.ReportMachineRequest(machine=given.id, az=given.az, host=given.host)
         for facts in local.facts():
@@ -106,11 +108,13 @@ def main() -> int:
         help="only instances of this engine get --set and --locale (default %(default)s)",
     )
     parser.add_argument("options", nargs="*", help="after --: more words for each instance, such as --set")
+    add_tls_option(parser)
     given = parser.parse_args()
+    given.options += ["--tls", str(given.tls.folder)] if given.tls else []
     if (folder := ClusterFolder(given.dir)).exists() and folder.load().of_role("storage"):
         parser.error(f"{given.dir} holds a whole cluster: choose another --dir")
     events.configure(given.dir / "log" / f"{given.id}.log")
-    return lifecycle.run(lambda stopping: _serve(given, stopping))
+    return lifecycle.run(with_upkeep(lambda stopping: _serve(given, stopping), given.tls))
 
 
 if __name__ == "__main__":

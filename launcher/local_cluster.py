@@ -405,6 +405,8 @@ def _instance_words(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSp
         words += ["--password-file", str(folder.password_file), "--keep-password"]
     elif endpoint := spec.endpoint_of(process.cluster):
         words += ["--endpoint", endpoint]
+    if not spec.machine and folder.password_file.exists():  # it follows a region on other machines
+        words += ["--password-file", str(folder.password_file)]
     words += ["--volume", process.cluster]
     if spec.local_cache_mib is not None:
         words += ["--local-cache-mib", str(spec.local_cache_mib)]

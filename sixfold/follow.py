@@ -15,24 +15,25 @@ from clients.regions import FIRST_STANDING
 from launcher.local_cluster import ClusterFolder
 from proto import regions_pb2 as pb
 from runtime.object_access import Access
-from runtime.objects import open_objects
+from runtime.objects import open_objects, write_privately
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, use_master_key
-from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
 from sixfold.region_urls import parse_region
 from sixfold.regions import until_regions
 from sixfold.restore import restore_from
 from sixfold.settings import check_engines, check_ports, new_spec
 from sixfold.up import BasePort, MySql, Postgres, Set, engine_options
-from volume.errors import PeerUnavailable, VolumeError
+from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.regions import Region, Standing
 
 _BACKUP_S: Final = 20.0
 _LOOK_S: Final = 0.5
+_TO_MACHINES: Final = "A primary on machines needs SIXFOLD_TOKEN (an administrator's) and SIXFOLD_PASSWORD"
 
 
 def follow(
@@ -83,6 +84,8 @@ def follow(
     file = folder.data_dir(spec.control.id) / FIRST_STANDING
     try:
         _save(standing, file)
+        if password := os.environ.get("SIXFOLD_PASSWORD", "").strip():
+            write_privately(folder.password_file, f"{password}\n".encode())
         restore_from(backup, MAIN_VOLUME, dir, settings)
         with ControlClient(spec.control.address) as client:
             until_regions(client, _streams, f"is the backup a recent one of {primary.sql}? Nothing arrives")
@@ -95,15 +98,20 @@ def follow(
     console.out(f"  {spec.process('endpoints').address} answers reads")
     console.out(f"  {spec.endpoint} leads to the primary")
     console.out(f"  {command('regions', dir=dir)}")
+    if os.environ.get("SIXFOLD_TOKEN") and standing.charter:
+        giving = command("region-token", standing.charter.primary.name, dir=dir)
+        console.out(f"Now give it a token of the primary: {giving}")
 
 
 def _join(primary: Region, own: Region, backup: Access) -> Standing:
     """The primary keeps its log from now on, so the backup must reach this moment."""
     joined_s = time.time()
     try:
-        with ControlClient(primary.control) as client:
+        with ControlClient(control_address(DEFAULT_DIR, primary.control)) as client:
             request = pb.JoinRequest(region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)))
             standing = client.ask_region(request)
+    except NotTrusted as error:
+        raise CommandFailed(f"{error}. {_TO_MACHINES}") from error
     except PeerUnavailable as error:
         raise CommandFailed(
             f"no control plane answers at {primary.control}: start the primary, or add ?control=HOST:PORT to its URL"

@@ -31,7 +31,5 @@ def parse_region(name: str, url: str) -> Region:
             "name a cluster as HOST:PORT, or by the URL that `sixfold up` prints: postgresql://sixfold@127.0.0.1:5440/main"
         ) from None
     if parts.password or "password" in query:
-        raise CommandFailed(
-            "leave the password out of the URL: regions reach each other on loopback, or through a tunnel"
-        )
+        raise CommandFailed("leave the password out of the URL: SIXFOLD_PASSWORD takes it")
     return Region(name.strip().lower(), f"{host}:{port}", control)

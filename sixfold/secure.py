@@ -32,8 +32,8 @@ def certificate(
     """Make a certificate for processes that you start yourself, or replace a machine's expired one."""
     if revoke == (folder is not None):
         raise CommandFailed("name a FOLDER for a new certificate, or use --revoke without one")
-    address = control_address(dir, control)
-    with ControlClient(address) as client:
+    where = control_address(dir, control)
+    with ControlClient(where) as client:
         if folder is None:
             client.ask(TRUST, pb.RevokeRequest(name=name), pb.RevokeReply)
             console.out(f"Every process refuses {name} within a few seconds.")
@@ -43,7 +43,7 @@ def certificate(
         f"{folder} has the certificate of {name}. Its authority's hash is {authority_hash(reply.authority)}."
     )
     if not reply.is_machine:
-        write_whole(folder / CONTROL_FILE, address)
+        write_whole(folder / CONTROL_FILE, where.address)
         console.out(f"Start the processes there with --tls {folder.absolute()}")
 
 
@@ -84,7 +84,7 @@ def region_token(
             getpass.getpass(f"A token of {region}: ") if sys.stdin.isatty() else sys.stdin.read()
         ).strip()
         if not token:
-            raise CommandFailed(f"no token was given: `sixfold token` in {region} makes one")
+            raise CommandFailed(f"no token was given: `sixfold token make` in {region} makes one")
     with ControlClient(control_address(dir, control)) as client:
         client.ask(TRUST, pb.SetRegionTokenRequest(region=region, token=token), pb.SetRegionTokenReply)
     console.out(

@@ -1,0 +1,96 @@
+"""What the cluster's authority does for real engines, and for regions that have different authorities."""
+
+import json
+import ssl
+
+import psycopg
+import pymysql
+import pytest
+
+from runtime.certificates import found_cluster
+from tests.machines.growing import found, grow
+from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root, until
+
+pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+
+
+def _ask(engine, host, port, password, authority, statement):
+    """The first row, over a connection that checks the certificate and its host. None if there is no connection."""
+    login = {"host": host, "port": port, "user": "sixfold", "password": password, "connect_timeout": 5}
+    try:
+        if engine == "mysql":
+            connection = pymysql.connect(**login, ssl=ssl.create_default_context(cafile=authority))
+        else:
+            connection = psycopg.connect(**login, dbname="main", sslmode="verify-full", sslrootcert=authority)
+    except (pymysql.OperationalError, psycopg.OperationalError):
+        return None
+    with connection, connection.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchone()
+
+
+@pytest.mark.parametrize("engine", ["postgres", "mysql"])
+def test_clients_and_readers_verify_the_engine(engine, tmp_path):
+    found_cluster(foreign := tmp_path / "foreign", "m1", [])
+    with hosts(2, tmp_path / "logs") as (a, b):
+        password = grow([a, b], "--engine", engine, "--base-port", str(SQL_PORT))
+        ours = str(a.folder / "tls/authority.crt")
+        for host in (b, a):  # the writer has started before b joined
+            until(lambda: _ask(engine, host.address, SQL_PORT, password, ours, "SELECT 1"), "a login", 60)  # noqa: B023
+        assert not _ask(engine, a.address, SQL_PORT, password, str(foreign / "authority.crt"), "SELECT 1")
+        checking = {
+            "postgres": "SELECT 1 FROM pg_stat_wal_receiver WHERE conninfo LIKE '%sslmode=verify-ca%'",
+            "mysql": "SELECT 1 FROM performance_schema.replication_connection_configuration"
+            " JOIN performance_schema.replication_connection_status USING (channel_name)"
+            " WHERE ssl_ca_file LIKE '%authority.crt' AND service_state = 'ON'",
+        }[engine]
+        until(lambda: _ask(engine, b.address, SQL_PORT + 1, password, ours, checking), "a reader", 60)
+
+        (foreign / "authority.crt").write_text((a.folder / "tls/authority.crt").read_text())
+        refused = b.run("status", "--control", a.address, env={"SIXFOLD_TLS": str(foreign)})
+        assert "our certificate is not of its cluster" in refused.stderr
+        assert "accepts only TLS" in b.run("status", "--control", a.address).stderr
+        until(lambda: "its certificate is not of this cluster" in a.must("audit"), "the refusal's line", 30)
+        assert "m1, m2" in b.must("secure")
+        assert not a.status()["accepts_plain"]
+        a.must("certificate", "m2", str(b.folder / "tls"))
+        assert b.status()["writer"]
+
+
+def _token(host):
+    return json.loads(host.must("token", "make", "region", "--right", "administer", "--json"))["token"]
+
+
+def _has_met(host):
+    return all(each["state"] == "ok" for each in json.loads(host.must("regions", "--json"))["members"])
+
+
+def test_regions_of_two_authorities_switch_over(tmp_path):
+    backup = str(tmp_path / "backup")
+    with hosts(2, tmp_path / "logs") as (east, west):
+        password = found(east, "--readers", "0")
+        east.must("backup", backup)
+        follow = ("follow", east.address, "--from", backup, "--own-url", west.address, "--name", "west")
+        assert "needs SIXFOLD_TOKEN" in west.run(*follow).stderr
+        token = _token(east)
+        west.must(
+            *follow, "--primary-name", "east", env={"SIXFOLD_TOKEN": token, "SIXFOLD_PASSWORD": password}
+        )
+        west.must("region-token", "east", stdin=token)
+        assert found(west) == password
+        until(lambda: "region-token west" in east.must("regions", "--json"), "the hint", 60)
+        east.must("region-token", "west", stdin=_token(west))
+        until(lambda: _has_met(east) and _has_met(west), "the regions to meet", 60)
+        with connect([east], password) as connection:
+            connection.execute("CREATE TABLE t AS SELECT 1 AS n")
+        west.must("switchover")
+        with until(lambda: _writer(west, password), "the new primary", 60) as connection:
+            assert connection.execute("INSERT INTO t SELECT n + 1 FROM t RETURNING n").fetchone() == (2,)
+        until(lambda: _has_met(east), "the old primary to follow", 60)
+
+
+def _writer(host, password):
+    try:
+        return connect([host], password)
+    except psycopg.OperationalError:
+        return None
