@@ -17,14 +17,14 @@ from typing import Annotated, Final
 import typer
 
 from launcher.local_cluster import ClusterFolder
-from runtime.addresses import host_and_port
+from runtime.addresses import address_at, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION, KeyPair, read_key_pair
 from runtime.objects import write_privately
 from sixfold.api_access import parse_api, url_of
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
-from sixfold.options import DEFAULT_DIR, Control, Dir
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from volume.rights import KEY_PREFIX, aws_secret_of, key_id_of
 
 ANSWER_S_MAX: Final = 30.0
@@ -60,6 +60,11 @@ def console(
             "the cluster is another user's: use --control, with a token in SIXFOLD_TOKEN"
         ) from error
     except (ConnectionError, TimeoutError, HTTPException, FileNotFoundError) as error:
+        if control:
+            raise CommandFailed(
+                f"no console answers at {url}. It listens on loopback unless `sixfold up --api` has chosen an address:"
+                " open a tunnel to it, and name the tunnel's end with --api"
+            ) from error
         raise CommandFailed(f"the console does not answer: `{command('up', dir=dir)}` starts it") from error
     except ValueError as error:
         raise CommandFailed(str(error)) from error
@@ -71,12 +76,12 @@ def console(
 
 def _api_address(folder: ClusterFolder, control: str | None) -> str:
     if control:
-        with ControlClient(control) as client:
+        where = control_address(folder.path, control)
+        with ControlClient(where) as client:
             found = [each.address for each in client.status().processes if each.role == "api"]
         if not found:
             raise CommandFailed("the control plane knows no api process: name it with --api HOST:PORT")
-        host, port = host_and_port(found[0])
-        return f"{control.split(',')[0].rpartition(':')[0]}:{port}" if host in ("0.0.0.0", "::") else found[0]
+        return address_at(host_and_port(where.address.split(",")[0])[0], host_and_port(found[0])[1])
     processes = folder.load().of_role("api")
     if not processes:
         raise CommandFailed("this cluster has no console yet: `sixfold down` and `sixfold up` add it")

@@ -1,0 +1,40 @@
+"""A person's token over TLS, and the audit log after the leading control plane's machine has died."""
+
+import json
+
+import pytest
+
+from tests.machines.growing import grow
+from tests.machines.hosts import hosts, needs_root, until
+
+pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
+
+
+def test_tokens_and_the_audit_log_outlive_the_first_machine():
+    with hosts(4) as (a, b, c, desk):
+        grow([a, b, c])
+        made = json.loads(a.must("token", "make", "jane", "--right", "operate", "--json"))
+        jane = {"SIXFOLD_TOKEN": made["token"], "SIXFOLD_CONTROL": f"{b.address},{c.address}"}
+        wrong = jane | {"SIXFOLD_TOKEN": f"wrong.{made['token'].partition('.')[2]}"}
+        until(lambda: sum(each["control"] != "" for each in b.status()["machines"]) == 3, "three control planes")
+        until(lambda: a.status()["metadata"]["copies"] == 3, "etcd")
+
+        desk.must("snapshot", "janes", env=jane)
+        assert "jane may only operate" in desk.run("invite", env=jane).stderr
+        assert "not one of this cluster" in desk.run("delete", "janes", "--yes", env=wrong).stderr
+        assert "token is wrong" in desk.run("join", a.address, "--az", "az1", env={"SIXFOLD_TOKEN": wrong["SIXFOLD_TOKEN"]}).stderr
+        desk.must("snapshot", "last", env=jane)  # a change also stores the refusals that wait
+        before = json.loads(a.must("audit", "--json"))
+
+        a.kill()
+        until(lambda: desk.run("clusters", env=jane).returncode == 0, "another leader")
+        after = json.loads(b.must("audit", "--json"))
+        assert after[: len(before)] == before
+        assert [(each["who"], each["what"].split()[0], each["result"]) for each in before[-5:]] == [
+            ("jane", "Control/ForkVolume", "done"),
+            ("jane", "Machines/MakeJoinToken", "refused"),
+            ("", "Control/DeleteCluster", "refused"),
+            ("", "Machines/Join", "refused"),
+            ("jane", "Control/ForkVolume", "done"),
+        ]
+        print(b.must("audit"))
