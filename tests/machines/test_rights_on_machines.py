@@ -16,13 +16,17 @@ def test_tokens_and_the_audit_log_outlive_the_first_machine():
         made = json.loads(a.must("token", "make", "jane", "--right", "operate", "--json"))
         jane = {"SIXFOLD_TOKEN": made["token"], "SIXFOLD_CONTROL": f"{b.address},{c.address}"}
         wrong = jane | {"SIXFOLD_TOKEN": f"wrong.{made['token'].partition('.')[2]}"}
-        until(lambda: sum(each["control"] != "" for each in b.status()["machines"]) == 3, "three control planes")
-        until(lambda: a.status()["metadata"]["copies"] == 3, "etcd")
+        until(lambda: len((a.status().get("metadata") or {}).get("members", ())) == 3, "etcd", again_s=1.0)
 
         desk.must("snapshot", "janes", env=jane)
         assert "jane may only operate" in desk.run("invite", env=jane).stderr
-        assert "not one of this cluster" in desk.run("delete", "janes", "--yes", env=wrong).stderr
-        assert "token is wrong" in desk.run("join", a.address, "--az", "az1", env={"SIXFOLD_TOKEN": wrong["SIXFOLD_TOKEN"]}).stderr
+        assert "not one of this cluster" in desk.run("delete", "janes", env=wrong).stderr
+        assert (
+            "token is wrong"
+            in desk.run(
+                "join", a.address, "--az", "az1", env={"SIXFOLD_TOKEN": wrong["SIXFOLD_TOKEN"]}
+            ).stderr
+        )
         desk.must("snapshot", "last", env=jane)  # a change also stores the refusals that wait
         before = json.loads(a.must("audit", "--json"))
 
