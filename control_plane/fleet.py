@@ -36,6 +36,7 @@ _LOOK_S: Final = 0.02
 class _Heard(NamedTuple):
     running: dict[str, pb.Running]
     at_s: float
+    master_key: str = ""
 
 
 class Fleet:
@@ -56,7 +57,12 @@ class Fleet:
     # Reports
 
     def note(self, report: pb.ReportRequest) -> None:
-        self._reports[report.machine] = _Heard({it.id: it for it in report.process}, self._clock.monotonic())
+        self._reports[report.machine] = _Heard(
+            {it.id: it for it in report.process}, self._clock.monotonic(), report.master_key
+        )
+
+    def master_key_of(self, name: str) -> str:
+        return self._reports[name].master_key if name in self._reports else ""
 
     def heard(self) -> set[str]:
         now_s = self._clock.monotonic()

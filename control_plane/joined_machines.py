@@ -123,6 +123,9 @@ class JoinedMachines:
     def heard(self) -> set[str]:
         return set()
 
+    def master_key_of(self, name: str) -> str:
+        return ""
+
     def has(self, role: str, id: str) -> bool:
         return role == "instance" and id in self._wanted
 

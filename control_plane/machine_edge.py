@@ -21,9 +21,11 @@ from proto import machines_pb2 as pb
 from runtime.aws_signature import KEY_FILE
 from runtime.callers import caller
 from runtime.clock import Clock, until_tick
+from runtime.master_key import ClusterKey
 from runtime.tls import authority_hash
 from runtime.transport import Handlers
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
+from volume.typed_json import as_json
 
 _WAIT_S: Final = 1.0
 _PROCESS_FIELDS: Final = tuple(pb.Process.DESCRIPTOR.fields_by_name)
@@ -63,6 +65,7 @@ class MachineEdge:
             state = joining.join(state, self._token(state, request), request.name, request.az, request.host)
             machine, asked = state.machines[-1], request.certificate_request.decode(errors="replace")
             reply.name = machine.name
+            reply.wrapped_key = _wrapped_key(self._metadata.key, request.master_key)
             reply.certificate = certify(
                 state, asked, machine.name, [machine.host], self._clock.now()
             ).encode()
@@ -165,6 +168,20 @@ def _settings(state: State) -> pb.Settings:
 def _authority(state: State) -> str:
     assert state.trust is not None  # a machine's control plane does not start without it
     return state.trust.authority
+
+
+def _wrapped_key(key: ClusterKey | None, master_id: str) -> bytes:
+    """For a machine with the master key of this id. Raises InvalidRequest if that key could not open it."""
+    if key is None:
+        if master_id:
+            raise InvalidRequest("this cluster is not encrypted: join without a master key")
+        return b""
+    if (wrapped := key.wrapped()).master_id != master_id:
+        raise InvalidRequest(
+            f"{'wrong master key' if master_id else 'this cluster is encrypted'}: name the key with the id"
+            f" {wrapped.master_id} in --master-key-file or --master-key-command. The token still works"
+        )
+    return as_json(wrapped)
 
 
 def _secrets_in(folder: Path) -> tuple[str, bytes]:

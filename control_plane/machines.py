@@ -56,6 +56,9 @@ class Machines(Protocol):
     def heard(self) -> set[str]:
         """Those of the metadata's machines that answer."""
 
+    def master_key_of(self, name: str) -> str:
+        """The id of the master key that this machine has reported; empty if there is none."""
+
     def has(self, role: str, id: str) -> bool: ...
     def crashes(self) -> dict[str, int]: ...
     def wake(self) -> None: ...

@@ -79,6 +79,9 @@ class OwnMachine(LocalProcesses):
     def heard(self) -> set[str]:
         return set()
 
+    def master_key_of(self, name: str) -> str:
+        return ""
+
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
         raise InvalidRequest("this cluster listens on loopback, so no other machine can join it")
 

@@ -30,6 +30,7 @@ from control_plane.volume_edge import VolumeEdge
 from control_plane.volumes import Volumes
 from launcher.plan import ProcessFacts, Wanted
 from proto import control_pb2 as pb
+from runtime.master_key import master_id_in
 from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, spread_called
@@ -282,7 +283,7 @@ class ControlServer:
         status.engine = state.engine_of(cluster)
         status.accepts_plain = is_open_to_all(state, self._own.address)
         if key := self._metadata.key:
-            status.encrypted, status.master_key = True, key.master_id
+            status.encrypted, status.master_key = True, master_id_in(key.file)
         if why := why_idle(state, cluster):
             status.idle, status.trouble = True, why
             status.ClearField("writer")
@@ -292,6 +293,8 @@ class ControlServer:
         status.endpoint = await self._clusters.directory.writer_address(cluster)
         if state.machines:
             add_machines(status, state, self._machines.heard(), view.node_reports)
+            for machine in status.machines:
+                machine.master_key = self._machines.master_key_of(machine.name)
             add_metadata(status, state, self._own.address)
         if self._backup and (backup := await self._backup.status_of(cluster)):
             status.backup.CopyFrom(backup)

@@ -32,6 +32,7 @@ from runtime.addresses import address_at
 from runtime.aws_signature import KEY_FILE
 from runtime.installation import module_name
 from runtime.master_key import ENCRYPTION_FILE
+from runtime.sealed_disk import is_sealed
 from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
@@ -302,7 +303,8 @@ class ClusterFolder:
 
     @property
     def is_encrypted(self) -> bool:
-        return os.path.lexists(self.encryption_file)
+        """Also if encryption.json is lost: then no process may begin to store plain data."""
+        return os.path.lexists(self.encryption_file) or any(map(is_sealed, self.path.glob("*/node")))
 
     def data_dir(self, id: str) -> Path:
         return self.path / id

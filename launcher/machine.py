@@ -20,6 +20,7 @@ from launcher.nursery import Nursery
 from proto import machines_pb2 as pb
 from runtime import events, lifecycle
 from runtime.clock import RealClock
+from runtime.master_key import master_id_in
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Policy, Tls, write_policy
 from runtime.transport import Transport
@@ -93,6 +94,7 @@ class Reporter:
             known_version=self._orders.version,
             process=running_of(self._processes.facts()),
             fresh=self._is_fresh,
+            master_key=master_id_in(self._folder.encryption_file),
         )
         asking = asyncio.create_task(
             MACHINES.ask(self._transport, self._control, report, pb.ReportReply, _ANSWER_S)

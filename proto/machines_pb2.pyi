@@ -68,6 +68,7 @@ class JoinRequest(_message.Message):
     AZ_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     CERTIFICATE_REQUEST_FIELD_NUMBER: _builtins.int
+    MASTER_KEY_FIELD_NUMBER: _builtins.int
     secret: _builtins.str
     """the token's first part"""
     name: _builtins.str
@@ -77,6 +78,8 @@ class JoinRequest(_message.Message):
     """the IP address at which its processes listen"""
     certificate_request: _builtins.bytes
     """PEM"""
+    master_key: _builtins.str
+    """the id of the machine's master key, if it has one"""
     def __init__(
         self,
         *,
@@ -85,10 +88,11 @@ class JoinRequest(_message.Message):
         az: _builtins.str = ...,
         host: _builtins.str = ...,
         certificate_request: _builtins.bytes = ...,
+        master_key: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "certificate_request", b"certificate_request", "host", b"host", "name", b"name", "secret", b"secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "certificate_request", b"certificate_request", "host", b"host", "master_key", b"master_key", "name", b"name", "secret", b"secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -105,6 +109,7 @@ class JoinReply(_message.Message):
     API_KEY_FILE_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     CONTROL_PLANES_FIELD_NUMBER: _builtins.int
+    WRAPPED_KEY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     certificate: _builtins.bytes
     """PEM"""
@@ -114,6 +119,8 @@ class JoinReply(_message.Message):
     """of the engines' user `sixfold`"""
     api_key_file: _builtins.bytes
     """the content of the file with the API's key pair"""
+    wrapped_key: _builtins.bytes
+    """of an encrypted cluster: its key under the master key"""
     @_builtins.property
     def settings(self) -> Global___Settings: ...
     @_builtins.property
@@ -128,10 +135,11 @@ class JoinReply(_message.Message):
         api_key_file: _builtins.bytes = ...,
         settings: Global___Settings | None = ...,
         control_planes: _abc.Iterable[_builtins.str] | None = ...,
+        wrapped_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_key_file", b"api_key_file", "authority", b"authority", "certificate", b"certificate", "control_planes", b"control_planes", "name", b"name", "password", b"password", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_key_file", b"api_key_file", "authority", b"authority", "certificate", b"certificate", "control_planes", b"control_planes", "name", b"name", "password", b"password", "settings", b"settings", "wrapped_key", b"wrapped_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -229,11 +237,14 @@ class ReportRequest(_message.Message):
     KNOWN_VERSION_FIELD_NUMBER: _builtins.int
     PROCESS_FIELD_NUMBER: _builtins.int
     FRESH_FIELD_NUMBER: _builtins.int
+    MASTER_KEY_FIELD_NUMBER: _builtins.int
     machine: _builtins.str
     known_version: _builtins.int
     """of the last answer that the machine has begun to carry out; 0: none"""
     fresh: _builtins.bool
     """the first report after `sixfold up`: what was killed or paused here runs again"""
+    master_key: _builtins.str
+    """the id of the master key that the machine's folder needs"""
     @_builtins.property
     def process(self) -> _containers.RepeatedCompositeFieldContainer[Global___Running]: ...
     def __init__(
@@ -243,10 +254,11 @@ class ReportRequest(_message.Message):
         known_version: _builtins.int = ...,
         process: _abc.Iterable[Global___Running] | None = ...,
         fresh: _builtins.bool = ...,
+        master_key: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fresh", b"fresh", "known_version", b"known_version", "machine", b"machine", "process", b"process"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fresh", b"fresh", "known_version", b"known_version", "machine", b"machine", "master_key", b"master_key", "process", b"process"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

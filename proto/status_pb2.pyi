@@ -208,6 +208,7 @@ class Machine(_message.Message):
     INSTANCES_TO_MOVE_FIELD_NUMBER: _builtins.int
     COPIES_WITHOUT_FIELD_NUMBER: _builtins.int
     LOSS_COSTS_FIELD_NUMBER: _builtins.int
+    MASTER_KEY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     az: _builtins.str
     host: _builtins.str
@@ -225,6 +226,8 @@ class Machine(_message.Message):
     """What its loss would cost now, the worst of: "nothing"; "control": no failover and no change until it is back;
     "commits": fewer than four copies; "data": fewer than three, so the volume cannot be opened without it.
     """
+    master_key: _builtins.str
+    """in an encrypted cluster: the id of the master key that its folder needs"""
     @_builtins.property
     def stands_in_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """other zones whose storage nodes run here"""
@@ -243,10 +246,11 @@ class Machine(_message.Message):
         instances_to_move: _builtins.int = ...,
         copies_without: _builtins.int = ...,
         loss_costs: _builtins.str = ...,
+        master_key: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "copies_without", b"copies_without", "host", b"host", "instances_to_move", b"instances_to_move", "loss_costs", b"loss_costs", "name", b"name", "runs_control", b"runs_control", "segments", b"segments", "segments_to_move", b"segments_to_move", "stands_in_for", b"stands_in_for", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "copies_without", b"copies_without", "host", b"host", "instances_to_move", b"instances_to_move", "loss_costs", b"loss_costs", "master_key", b"master_key", "name", b"name", "runs_control", b"runs_control", "segments", b"segments", "segments_to_move", b"segments_to_move", "stands_in_for", b"stands_in_for", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,6 +8,7 @@ Every error is an InvalidRequest that says what to do, and none contains a key.
 import argparse
 import json
 import os
+import select
 import signal
 import subprocess
 import time
@@ -68,18 +69,30 @@ class KeySource:
             start_new_session=True,
         ) as shell:
             try:
-                printed, _ = shell.communicate(os.fsencode(f"{{ {self.command}\n}} </dev/null"), _COMMAND_S)
+                return _printed_by(shell, self.command)
             except subprocess.TimeoutExpired:
-                with suppress(ProcessLookupError):
+                raise InvalidRequest(f"the key command has not ended within {_COMMAND_S:.0f} s") from None
+            finally:
+                if shell.poll() is None:
                     os.killpg(shell.pid, signal.SIGKILL)
-                raise InvalidRequest(
-                    f"the key command has printed no master key in {_COMMAND_S:.0f} s"
-                ) from None
-        if shell.returncode:
-            raise InvalidRequest(
-                f"the key command has failed with status {shell.returncode}: run it by hand to see why"
-            )
-        return printed
+
+
+def _printed_by(shell: "subprocess.Popen[bytes]", command: str) -> bytes:
+    """Stops reading once the output is too long for a key."""
+    assert shell.stdin is not None and shell.stdout is not None
+    deadline_s, printed = time.monotonic() + _COMMAND_S, b""
+    with suppress(BrokenPipeError), shell.stdin:
+        shell.stdin.write(os.fsencode(f"{{ {command}\n}} </dev/null"))
+    output = select.poll()
+    output.register(shell.stdout)
+    while output.poll(1000 * max(0, deadline_s - time.monotonic())):
+        if not (part := os.read(shell.stdout.fileno(), _KEY_BYTES_MAX)):
+            break
+        if len(printed := printed + part) > 2 * _KEY_BYTES_MAX:
+            return printed
+    if status := shell.wait(max(0, deadline_s - time.monotonic())):
+        raise InvalidRequest(f"the key command has failed with status {status}: run it by hand to see why")
+    return printed
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +155,11 @@ class Encryption:
     def load(cls, path: Path) -> "Encryption":
         try:
             found: Encryption = typed(cls, json.loads(path.read_bytes()))
+        except FileNotFoundError:
+            raise InvalidRequest(
+                f"the cluster is encrypted, but {path} is missing: put a copy back, such as that of another machine,"
+                " or restore a backup into a new folder"
+            ) from None
         except OSError as error:
             raise InvalidRequest(f"read {path}: {error.strerror}") from None
         except MALFORMED:
@@ -164,13 +182,13 @@ class ClusterKey(Key):
             raise InvalidRequest(f"{self.file} belongs to another cluster: put this cluster's file back")
         return found
 
-    @property
-    def master_id(self) -> str:
-        """Empty if the file cannot be read."""
-        try:
-            return self.wrapped().master_id
-        except VolumeError:
-            return ""
+
+def master_id_in(path: Path) -> str:
+    """The id of the master key that this encryption.json needs; empty if the file cannot be read."""
+    try:
+        return Encryption.load(path).key.master_id
+    except VolumeError:
+        return ""
 
 
 def cluster_key(path: Path | None) -> ClusterKey | None:

@@ -16,6 +16,7 @@ import struct
 import zlib
 from collections.abc import Iterable
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -131,6 +132,12 @@ class SealedFile:
 
     def forget(self, offset: int, size: int) -> None:
         self._file.forget(offset, size + _MEMORY_PAGE_BYTES)  # the kernel forgets only whole pages
+
+
+def is_sealed(path: Path) -> bool:
+    with suppress(OSError), path.open("rb") as file:
+        return _sound_head(file.read(HEAD_BYTES)) is not None
+    return False
 
 
 def check_key(disk: Disk, paths: Iterable[str], key: Key | None) -> None:

@@ -13,12 +13,14 @@ from launcher.machine_orders import with_settings
 from proto import machines_pb2 as pb
 from runtime.addresses import PORT_MAX, address_at, host_and_port, is_loopback
 from runtime.aws_signature import KEY_FILE
+from runtime.master_key import KeySource
 from runtime.objects import write_privately
 from sixfold.control_client import ControlClient, ControlPlane
 from sixfold.errors import CommandFailed
 from sixfold.hosts import Written, address_towards, own_address, parse_address, parse_zone, resolve
 from sixfold.layout import BASE_PORTS
 from sixfold.machine_up import check_machine_ports
+from sixfold.master_key import MasterKeyCommand, check_outside, key_source, take_cluster_key, use_master_key
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.up import Api, Detach, MySql, Postgres, engine_options, run
@@ -59,6 +61,10 @@ def join(
     postgres: Postgres = None,
     mysql: MySql = None,
     api: Api = None,
+    master_key_file: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="The master key, if the cluster is encrypted.")
+    ] = None,
+    master_key_command: MasterKeyCommand = None,
 ) -> None:
     """Make this machine a part of a cluster, and start it.
 
@@ -67,10 +73,14 @@ def join(
     """
     folder, other = ClusterFolder(dir), parse_address(address)
     host = listen and own_address(parse_address(listen).host)
+    master = key_source(master_key_file, master_key_command)
     if not folder.exists():
-        _join(folder, other, MachineSpec(name, az, host or ""), _read_token(token_file))
+        check_outside(folder, master)
+        _join(folder, other, MachineSpec(name, az, host or ""), _read_token(token_file), master)
     elif folder.load().machine is None:
         raise CommandFailed(f"{folder.path} has a cluster of its own: choose an empty folder with --dir")
+    else:
+        use_master_key(folder, master)
     run(dir, replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api), detach=detach)
 
 
@@ -94,7 +104,9 @@ def _read_token(file: Path | None) -> str:
     return token.strip()
 
 
-def _join(folder: ClusterFolder, other: Written, wish: MachineSpec, token: str) -> None:
+def _join(
+    folder: ClusterFolder, other: Written, wish: MachineSpec, token: str, master: KeySource | None
+) -> None:
     """cluster.json comes last. Before that, the same token works again."""
     from runtime.certificates import make_key, make_request  # slow to import
     from runtime.tls import write_identity
@@ -117,9 +129,11 @@ def _join(folder: ClusterFolder, other: Written, wish: MachineSpec, token: str) 
         az=wish.az,
         host=wish.host,
         certificate_request=make_request(key).encode(),
+        master_key=master.read().id if master else "",
     )
     with ControlClient(control) as client:
         reply = client.join(request)
+    take_cluster_key(folder, master, reply.wrapped_key)
     write_identity(folder.tls_dir, reply.authority.decode(), reply.certificate.decode(), key)
     write_privately(folder.password_file, f"{reply.password}\n".encode())
     write_privately(folder.data_dir("api") / KEY_FILE, reply.api_key_file)

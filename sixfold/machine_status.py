@@ -54,6 +54,9 @@ def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
             notes.append(Text(line, style="yellow"))
         if moving := _to_move(each):
             notes.append(Text(f"{each.name} still has {moving} to other machines.", style="cyan"))
+        if each.master_key and len({other.master_key for other in machines} - {""}) > 1:
+            line = f"{each.name} has the master key {each.master_key}, and others do not: run `sixfold change-key` where the old one is."
+            notes.append(Text(line, style="yellow"))
         if cost := _COSTS.get(each.loss_costs):
             left = (
                 f", {each.copies_without} of {COPIES} copies are left" if each.loss_costs != "control" else ""

@@ -63,6 +63,16 @@ def use_master_key(folder: ClusterFolder, source: KeySource | None) -> None:
             replace(found, source=source).save(folder.encryption_file)
 
 
+def take_cluster_key(folder: ClusterFolder, source: KeySource | None, wrapped: bytes) -> None:
+    """For a machine that joins. `wrapped`: from the control plane, which has compared the ids of the master keys."""
+    if source is None:
+        folder.encryption_file.unlink(missing_ok=True)  # a start that failed may have left it
+        return
+    key = WrappedKey.decode(wrapped, "the key that the control plane has sent")
+    key.unwrap(source, "the cluster")
+    Encryption(source, key).save(folder.encryption_file)
+
+
 def _has_data(folder: ClusterFolder) -> bool:
     return folder.exists() or any(
         any(folder.path.glob(pattern)) for pattern in ("*/metadata.db", "*/node", "*/segments")
@@ -71,8 +81,8 @@ def _has_data(folder: ClusterFolder) -> bool:
 
 def not_encrypted(folder: ClusterFolder) -> CommandFailed:
     return CommandFailed(
-        f"{folder.path} has no {folder.encryption_file.name}. If that file was lost, put it back. A plain cluster stays plain;"
-        " make an encrypted copy with `sixfold backup URL --wait`, and then"
+        f"{folder.path} is not encrypted, and a plain cluster stays plain."
+        " Make an encrypted copy with `sixfold backup URL --wait`, and then"
         " `sixfold restore --from URL --dir NEW --master-key-file FILE main`"
     )
 

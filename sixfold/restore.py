@@ -19,7 +19,7 @@ from control_plane.decisions.rules import check_name
 from launcher.local_cluster import AWAITS_RESTORE, ClusterFolder, ClusterSpec
 from proto.status_pb2 import ClusterStatus
 from runtime.master_key import KeySource
-from runtime.object_access import Access
+from runtime.object_access import ARCHIVE_KEY, Access
 from runtime.objects import open_objects
 from sixfold.clusters import At, clone, moment_us, to_millisecond
 from sixfold.control_client import ControlClient
@@ -112,6 +112,8 @@ def restore_from(
     if key and control is None and folder.exists() and not folder.is_encrypted:
         raise CommandFailed(f"the cluster in {folder.path} is not encrypted: restore into a new --dir")
     access = backup_access(url, key or source_of(folder))
+    if key and control is not None and ARCHIVE_KEY not in access.keys:
+        raise CommandFailed("this backup needs no master key, and a running cluster takes none: leave it out")
     time_us = moment_us(at) if at else None
     if time_us is not None and time_us > 1e6 * time.time():
         raise CommandFailed(

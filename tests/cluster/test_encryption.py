@@ -1,5 +1,6 @@
 """No folder of an encrypted cluster has the text of a table, and the same search finds it in a plain cluster."""
 
+import errno
 import json
 import os
 import secrets
@@ -27,9 +28,25 @@ def _place(path: Path) -> str:
 
 
 def _has_mark(path: Path) -> bool:
+    """Holes are left out: the cache has gigabytes of them."""
     with suppress(FileNotFoundError):
-        return path.is_file() and MARK.encode() in path.read_bytes()
+        if path.is_file():
+            with path.open("rb") as file:
+                return any(MARK.encode() in part for part in _data_of(file.fileno()))
     return False
+
+
+def _data_of(file: int) -> Iterator[bytes]:
+    end = 0
+    while True:
+        try:
+            start = os.lseek(file, end, os.SEEK_DATA)
+            end = os.lseek(file, start, os.SEEK_HOLE)
+        except OSError as error:
+            if error.errno == errno.ENXIO:
+                return
+            raise
+        yield os.pread(file, end - start, start)
 
 
 def places_with_mark(root: Path, cluster: Cluster | None = None) -> set[str]:
@@ -163,8 +180,8 @@ def test_keys_are_changed_and_checked_and_damage_is_mended(tmp_path, clusters) -
     stored, file = _files(cluster.folder.path), cluster.folder.encryption_file
     assert "wrong master key" in _refused(cluster, "up", "--detach", *old)
     file.rename(tmp_path / "kept.json")
-    assert "encryption.json" in _refused(cluster, "up", "--detach")
-    assert "put it back" in _refused(cluster, "up", "--detach", *new)
+    for options in ([], new):
+        assert "encryption.json is missing" in _refused(cluster, "up", "--detach", *options)
     assert _files(cluster.folder.path) == stored
     (tmp_path / "kept.json").rename(file)
 

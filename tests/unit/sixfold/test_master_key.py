@@ -41,6 +41,7 @@ def test_a_file_and_a_command_give_the_same_key(tmp_path, folder, old) -> None:
     ("command", "told"),
     [
         ("echo hunter2", "gives no master key"),
+        ("yes hunter2", "gives no master key"),
         ("echo hunter2; exit 3", "status 3"),
         ("seq 99 # hunter2", "wrong"),
     ],
@@ -70,7 +71,7 @@ def test_a_plain_cluster_and_a_key_beside_the_data_are_refused(folder, old) -> N
 
 def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, old) -> None:
     key, new = cluster_key(folder.encryption_file), KeySource(str(tmp_path / "new.key"))
-    assert _change_folder(folder, None, new) == _change_folder(folder, old, new) == key.master_id
+    assert _change_folder(folder, None, new) == _change_folder(folder, old, new) == key.wrapped().master_id
     (tmp_path / "old.key").unlink()
     assert cluster_key(folder.encryption_file) == key
 

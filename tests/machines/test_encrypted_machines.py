@@ -1,0 +1,53 @@
+"""An encrypted cluster on three machines: each names its own key, and the key changes machine by machine."""
+
+import json
+import secrets
+
+import psycopg
+import pytest
+
+from tests.cluster.test_encryption import MARK, places_with_mark
+from tests.machines.growing import found, is_settled, join
+from tests.machines.hosts import connect, hosts, needs_root, until
+
+pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
+
+
+def _can_insert(among, password: str) -> bool:
+    try:
+        with connect(among, password) as connection:
+            connection.execute("INSERT INTO secret VALUES (%s)", [MARK])
+    except psycopg.OperationalError:
+        return False
+    return True
+
+
+def test_machines_join_with_the_key_and_change_it_one_by_one(tmp_path) -> None:
+    old, new, backup = tmp_path / "old.key", tmp_path / "new.key", str(tmp_path / "backup")
+    new.write_text(secrets.token_hex(32))
+    with hosts(3, logs=tmp_path / "logs") as (a, b, c):
+        password = found(a, "--master-key-file", str(old))
+        with connect([a], password) as connection:
+            connection.execute("CREATE TABLE secret AS SELECT %s::text AS note", [MARK])
+        a.must("backup", backup)
+        token = {"SIXFOLD_TOKEN": a.must("invite").strip()}
+        joining = ("join", a.address, "--az", "az2", "--detach")
+        assert "is encrypted" in b.run(*joining, env=token).stderr
+        assert "wrong master key" in b.run(*joining, "--master-key-file", str(new), env=token).stderr
+        b.must(*joining, "--master-key-command", f"cat {old}", env=token)
+        join(a, c, "az3", "--master-key-file", str(old))
+        until(lambda: is_settled(a, 3) and a.status()["metadata"]["store"] == "etcd", "etcd", again_s=2.0)
+
+        b.must("change-key", "--master-key-file", str(new))
+        until(lambda: "change-key" in a.must("status"), "a warning about different keys")
+        c.must("change-key", "--master-key-file", str(new))
+        until(lambda: len(a.status()["metadata"]["members"]) == 3, "three control planes", again_s=2.0)
+        a.kill()
+        until(lambda: _can_insert([b, c], password), "a writer")
+        b.must("backup", "--wait")
+        until(
+            lambda: (now := b.status())["backup"]["master_key"] == now["master_key"], "the backup's new key"
+        )
+        checked = c.must("backup", "verify", backup, "--no-restore", "--json")
+        assert not json.loads(checked)["problems"]
+        assert not places_with_mark(a.home.parent) | places_with_mark(tmp_path)
