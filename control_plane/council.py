@@ -99,7 +99,7 @@ class CouncilKeeper:
                 await etcd.promote(id)
             case rules.RemoveMember(id):
                 await etcd.remove(id)
-        events.info("council.changed", step=repr(step))
+        events.info("council.changed", step=type(step).__name__, members=len(members))
 
     async def take_seat(self, request: pb.TakeSeatRequest) -> pb.TakeSeatReply:
         state, name = await self._metadata.state(), caller().name

@@ -31,10 +31,11 @@ class Gauges:
         )
         self._answering = gauge("node_answering", "1 while the storage node answers", "node")
         self._crashes = gauge("process_crashes", "Crashes in a row of a local process", "process")
+        self._etcd = gauge("etcd_running", "1 while the machine runs its member of etcd", "machine")
 
     async def update(self, observer: Observer, machines: Machines) -> None:
         volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
-        for gauge in (self._epoch, self._groups, self._uncreated, self._answering, self._crashes):
+        for gauge in (self._epoch, self._groups, self._uncreated, self._answering, self._crashes, self._etcd):
             gauge.clear()  # else deleted volumes and removed processes would stay
         for volume in volumes:
             self._epoch.labels(volume.name).set(volume.epoch)
@@ -46,3 +47,7 @@ class Gauges:
             self._answering.labels(node.id).set(node.id in answering)
         for id, crashes in machines.crashes().items():
             self._crashes.labels(id).set(crashes)
+        if seats := (await self._metadata.state()).council.seats:
+            running = {each.id for each in machines.facts() if each.pid}
+            for seat in seats:
+                self._etcd.labels(seat.machine).set(f"etcd@{seat.machine}" in running)

@@ -5,6 +5,7 @@ With data of its own it starts etcd without waiting for an answer: no control pl
 
 import argparse
 import asyncio
+import platform
 import shutil
 import socket
 import sys
@@ -79,7 +80,7 @@ async def start_etcd(program: Path, folder: EtcdFolder, seat: OwnSeat) -> asynci
         folder.alone.unlink()  # first, since a later start must not give up the members of that time
         words.append("--force-new-cluster")
     # The user's variables ETCD_* would be options, and a proxy would come between the members.
-    environment = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
+    environment = {"ETCD_UNSUPPORTED_ARCH": "arm64"} if platform.machine() == "aarch64" else {}
     return await asyncio.create_subprocess_exec(
         program, *words, env=environment, preexec_fn=linux.end_with_parent
     )

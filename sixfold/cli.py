@@ -36,7 +36,7 @@ COMMANDS: Final = {
         "stopping": ["stop-cluster", "start-cluster"],
         "restore": ["restore"],
     },
-    "Machines": {"join": ["invite", "join"], "leave": ["leave"]},
+    "Machines": {"join": ["invite", "join"], "leave": ["leave"], "take_over": ["take-over"]},
     "Backup": {"backup": ["backup"]},
     "Encryption": {"change_key": ["change-key"]},
     "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote"]},

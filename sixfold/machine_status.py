@@ -36,6 +36,15 @@ def machines_table(machines: Sequence[pb.Machine]) -> Table:
     return table
 
 
+def metadata_line(told: pb.MetadataStatus) -> str:
+    *others, last = told.members or ["no machine"]
+    members = f"{', '.join(others)} and {last}" if others else last
+    if told.store != "etcd":
+        return f"metadata: SQLite, only on {members}. It moves to etcd once three machines have joined."
+    joining = "".join(f"; {each} is getting a copy" for each in told.joining)
+    return f"metadata: etcd on {members}; {told.leader} leads{joining}"
+
+
 def _to_move(machine: pb.Machine) -> str:
     counts = {"segment": machine.segments_to_move, "instance": machine.instances_to_move}
     left = " and ".join(counted(count, what) for what, count in counts.items() if count)

@@ -170,9 +170,9 @@ def _problems(
 
 
 def _needed(status: pb.ClusterStatus, machine: str) -> Collection[pb.Process]:
-    """The database works without the api process. `warnings` says if that does not start."""
+    """The database works without api and etcd. `warnings` says if they do not start."""
     started = (each for each in status.processes if each.machine == machine and each.wanted != Wanted.STOPPED)
-    return [each for each in started if each.role != "api" or not each.crashes]
+    return [each for each in started if each.role not in ("api", "etcd") or not each.crashes]
 
 
 def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) -> bool:

@@ -20,7 +20,7 @@ from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from proto.archive_pb2 import BackupStatus
 from sixfold.control_client import ControlClient
-from sixfold.machine_status import machine_notes, machines_table
+from sixfold.machine_status import machine_notes, machines_table, metadata_line
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console, counted
 from sixfold.region_status import region_notes, regions_table
@@ -146,6 +146,7 @@ def draw(found: pb.ClusterStatus) -> None:
         console.print(warning, soft_wrap=True)
     if found.machines:
         console.print(machines_table(found.machines))
+        console.out(metadata_line(found.metadata))
     console.print(processes_table(found.processes, found.nodes))
     if found.instances and found.HasField("writer_group"):
         console.print(members_table(found.instances))

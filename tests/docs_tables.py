@@ -15,7 +15,7 @@ from control_plane.decisions.model import WINDOW_S
 from control_plane.metadata import sqlite_store
 from db_instance import reader
 from db_instance.files import superblock
-from launcher import local_cluster
+from launcher import etcd_folder, local_cluster
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
 from runtime import keyring, master_key, sealed_disk, socket_stream, socket_transport, tls
 from sixfold import layout
@@ -93,6 +93,7 @@ def format_rows() -> Rows:
     for what, where, module, constant in (
         ("processes and settings", "`cluster.json`", local_cluster, "FORMAT"),
         ("metadata (SQLite)", "`control/metadata.db`", sqlite_store, "FORMAT"),
+        ("seat in [etcd](control-planes.md)", "`etcd/seat.json`", etcd_folder, "FORMAT"),
         ("hot log", "`s1/hot/*.log`", hot_log, "HOT_LOG_FORMAT"),
         ("manifest", "`s1/segments/*/manifest`", manifest, "MANIFEST_FORMAT"),
         ("layer", "`s1/segments/*/*.layer`", layer_file, "LAYER_FORMAT"),

@@ -136,7 +136,9 @@ def _reports_of(view: StatusSources, volume: VolumeId) -> dict[tuple[NodeId, Gro
 def _processes(view: StatusSources) -> list[pb.Process]:
     rows = []
     for facts in view.processes:
-        ago = 0.0 if facts.role in ("control", "endpoints", "api") else _answered_ago_s(view, facts.id)
+        ago = (
+            0.0 if facts.role in ("control", "etcd", "endpoints", "api") else _answered_ago_s(view, facts.id)
+        )
         rows.append(_process(view, facts, process_state(facts, ago)))
     local = {facts.id for facts in view.processes}
     known = [("storage", each) for each in view.nodes] + [("instance", each) for each in view.instances]

@@ -102,6 +102,7 @@ class Metadata:
             revision = await store.write({**dict.fromkeys(remains), **stored, **changed}, revision)
             commit()
             old, self._store, self._state, self._revision = self._store, store, state, revision
+            self.known = state
             await old.close()
 
     async def close(self) -> None:

@@ -1,0 +1,91 @@
+"""`sixfold take-over`: the way out when most machines with a control plane are lost for good."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Annotated, Final
+
+import typer
+
+from launcher import pids
+from launcher.etcd_folder import ETCD_ID, EtcdFolder
+from launcher.local_cluster import MACHINE, ClusterFolder
+from proto.machines_pb2 import LeaveRequest
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, Dir, control_address
+from sixfold.output import console
+from volume.errors import VolumeError
+
+ELECTION_S_MAX: Final = 10.0
+"""Control planes that have a majority find a leader sooner."""
+
+STEP_S_MAX: Final = 60.0
+_AGAIN_S: Final = 0.2
+
+
+def take_over(
+    lost: Annotated[
+        list[str],
+        typer.Argument(metavar="LOST_MACHINE...", help="The other machines that had a control plane."),
+    ],
+    dir: Dir = DEFAULT_DIR,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+) -> None:
+    """Go on with this machine's control plane alone, when the others are lost for good.
+
+    The lost machines are removed. They must never start again with their folders.
+    """
+    folder = ClusterFolder(dir)
+    machine, etcd = folder.load().machine, EtcdFolder(folder.path)
+    if machine is None or not (etcd.is_in_charge() and etcd.has_data()):
+        raise CommandFailed("this machine has no copy of the metadata in etcd: run this on one that has")
+    if machine.name in lost:
+        raise CommandFailed(f"{machine.name} is this machine: name the lost ones")
+    if pids.search(folder, MACHINE) is None:
+        raise CommandFailed("this machine is stopped: `sixfold up --detach` first")
+    with ControlClient(control_address(dir)) as client:
+        if _succeeds(client.status, ELECTION_S_MAX):
+            raise CommandFailed("a control plane leads, so `sixfold leave MACHINE --lost` is enough")
+        if not yes:
+            typer.confirm(
+                "If the others still run, or start again, the cluster splits in two. Go on?", abort=True
+            )
+        _start_alone(folder, etcd, client)
+        console.out(f"{machine.name} leads alone.")
+        for name in lost:
+            _remove(client, name)
+
+
+def _start_alone(folder: ClusterFolder, etcd: EtcdFolder, client: ControlClient) -> None:
+    etcd.alone.touch()
+    try:
+        if alive := pids.search(folder, ETCD_ID):
+            pids.ask_to_end(alive)  # the machine starts it again
+        if not _succeeds(client.status, STEP_S_MAX):
+            raise CommandFailed(f"no control plane leads yet: see {folder.stderr_file(ETCD_ID)}")
+    finally:
+        etcd.alone.unlink(missing_ok=True)
+
+
+def _remove(client: ControlClient, name: str) -> None:
+    """The new leader first waits for the machine's report."""
+    request = LeaveRequest(machine=name, lost=True, stand_ins=True)
+    if not _succeeds(lambda: client.leave(request), 2 * ELECTION_S_MAX):
+        try:
+            client.leave(request)
+        except VolumeError as error:
+            raise CommandFailed(
+                f"{error}. Remove each lost machine with `sixfold leave NAME --lost`"
+            ) from error
+    console.out(f"{name} is removed.")
+
+
+def _succeeds(ask: Callable[[], object], within_s: float) -> bool:
+    give_up_s = time.monotonic() + within_s
+    while time.monotonic() < give_up_s:
+        with suppress(VolumeError):
+            ask()
+            return True
+        time.sleep(_AGAIN_S)
+    return False

@@ -1,0 +1,96 @@
+"""The life of the council on real machines. The tests share one cluster, and each leaves it to the next."""
+
+import os
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.machines.growing import grow, is_settled, join
+from tests.machines.hosts import connect, hosts, needs_root, until
+from tests.machines.pulse import Pulse
+
+pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
+
+
+class Four:
+    """The machines m1, m2 and m3, and a spare host."""
+
+    def __init__(self, made):
+        self.hosts = {f"m{number}": host for number, host in enumerate(made, 1)}
+        self.pulse = Pulse(partial(connect, made, grow(made[:3])))
+
+    def metadata(self, asked):
+        return self.hosts[asked].status().get("metadata") or {}
+
+    def until_members(self, *names):
+        until(
+            lambda: self.metadata(names[0]).get("members") == list(names), f"the members {names}", again_s=1
+        )
+
+    def until_led(self, asked, besides=None):
+        return until(lambda: (it := self.metadata(asked).get("leader")) != besides and it, "a leader")
+
+
+@pytest.fixture(scope="module")
+def four():
+    logs = os.environ.get("KEEP_LOGS")
+    with hosts(4, Path(logs) if logs else None) as made:
+        four = Four(made)
+        yield four
+        four.pulse.stop()
+
+
+def test_the_metadata_moves_to_etcd_at_the_third_machine(four):
+    four.until_members("m1", "m2", "m3")
+    assert four.metadata("m2")["store"] == "etcd"
+    assert not list(four.hosts["m1"].folder.glob("control/metadata.db*"))
+    assert "etcd on m1, m2 and m3" in four.hosts["m3"].must("status")
+
+
+def test_another_machine_leads_when_the_leader_is_killed(four):
+    leader = four.until_led("m2")
+    print("gap", four.pulse.gap_during(four.hosts[leader].kill))
+    four.until_led("m3" if leader == "m2" else "m2", besides=leader)
+    four.hosts[leader].must("up", "--detach")
+    until(lambda: is_settled(four.hosts[leader], 3), "all machines")
+    assert not four.pulse.lost()
+
+
+def test_the_cluster_comes_back_after_all_were_killed_and_one_lost_its_copy(four):
+    three = list(four.hosts.values())[:3]
+
+    def kill_and_start():
+        for host in three:
+            host.kill()
+        shutil.rmtree(three[2].folder / "etcd/data")
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda host: host.must("up", "--detach"), three))
+
+    four.pulse.gap_during(kill_and_start)
+    until(lambda: list(three[2].folder.glob("etcd/data/member/wal/*.wal")), "a new copy")
+    four.until_members("m1", "m2", "m3")
+    assert not four.pulse.lost()
+
+
+def test_another_machine_takes_the_seat_of_a_leader_that_leaves(four):
+    leader = four.until_led("m2")
+    others = [name for name in four.hosts if name != leader]
+    join(four.hosts[others[0]], four.hosts["m4"], f"az{leader[1]}")  # through one that stands by
+    four.hosts[leader].must("leave")
+    del four.hosts[leader]
+    four.until_members(*others)
+    assert not four.pulse.lost()
+
+
+def test_one_machine_takes_over_when_two_are_lost(four):
+    *lost, last = four.hosts
+    refused = four.hosts[last].run("take-over", *lost, "--yes")
+    assert refused.returncode == 1 and "a control plane leads" in refused.stderr
+    for name in lost:
+        four.hosts[name].kill()
+    until(lambda: not four.metadata(last), "the end of the last leader")
+    four.hosts[last].must("take-over", *lost, "--yes")
+    assert four.metadata(last) == {"store": "etcd", "leader": last, "members": [last], "joining": []}
