@@ -22,6 +22,7 @@ from sixfold.master_key import check_outside, key_source, make_if_missing, not_e
 from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
 from volume.errors import VolumeError
+from volume.ids import MAIN_VOLUME
 
 _BACKUPS_S: Final = 15.0
 _LOOK_S: Final = 0.25
@@ -116,5 +117,6 @@ def _tell_what_is_left(dir: Path, master_id: str) -> None:
 
 def _backups(client: ControlClient) -> dict[str, str]:
     """By URL: the id of the backup's master key."""
-    found = (client.status(each.name).backup for each in client.clusters())
+    names = {MAIN_VOLUME, *(each.volume.name for each in client.clusters() if each.is_cluster)}
+    found = (client.status(name).backup for name in sorted(names))
     return {each.url: each.master_key for each in found if each.url}
