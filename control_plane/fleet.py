@@ -91,8 +91,9 @@ class Fleet:
         running, at_s = self._reports[machine]
         told = running.get(process.id) or pb.Running()
         age_s = told.age_s + self._clock.monotonic() - at_s if told.pid else 0.0
+        address = (told.address if process.role == "api" else "") or process.address
         return ProcessFacts(
-            *(full_name(process, machine), process.role, process.az, process.address, process.wanted),
+            *(full_name(process, machine), process.role, process.az, address, process.wanted),
             *(told.pid or None, told.paused, age_s, told.crashes),
             last_exit=told.last_exit,
         )

@@ -269,7 +269,7 @@ class RegionRelay(Relay):
         await super().close()
 
     async def _connect(self, client: _Client) -> None:
-        if client.host in _LOCAL_HOSTS:
+        if client.host in (*_LOCAL_HOSTS, client.transport.get_extra_info("sockname")[0]):
             await super()._connect(client)
         else:
             events.warning(

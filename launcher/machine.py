@@ -19,7 +19,6 @@ from launcher.machine_processes import MachineProcesses
 from launcher.nursery import Nursery
 from proto import machines_pb2 as pb
 from runtime import events, lifecycle
-from runtime.clock import RealClock
 from runtime.master_key import master_id_in
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Policy, Tls, write_policy
@@ -48,6 +47,10 @@ class Reporter:
         self._has_orders = asyncio.Event()
         self._is_fresh = True
         self._complaints: dict[str, str] = {}
+
+    @property
+    def cluster_stops(self) -> bool:
+        return self._orders.end
 
     async def report(self) -> None:
         """Until cancelled."""
@@ -119,7 +122,7 @@ class Reporter:
 
 
 async def _serve(folder: ClusterFolder, nursery: Nursery, stopping: asyncio.Event) -> int:
-    processes = MachineProcesses(folder, RealClock(), random.Random(), nursery=nursery)
+    processes = MachineProcesses(folder, nursery)
     transport = SocketTransport(tls := Tls.load(folder.tls_dir))
     reporter = Reporter(folder, processes, transport)
     async with asyncio.TaskGroup() as group:
@@ -129,7 +132,8 @@ async def _serve(folder: ClusterFolder, nursery: Nursery, stopping: asyncio.Even
         obeying.add_done_callback(lambda _: stopping.set())
         await stopping.wait()
         obeying.cancel()
-        await processes.end_all()  # reports go on meanwhile, so another machine takes over the writer at once
+        # Reports go on meanwhile, so another machine takes over the writer at once.
+        await processes.end_in_order(with_all_machines=reporter.cluster_stops)
         for task in others:
             task.cancel()
     await transport.close()

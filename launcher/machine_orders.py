@@ -47,7 +47,7 @@ def as_ordered(spec: ClusterSpec, orders: pb.ReportReply) -> ClusterSpec:
 
 
 def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
-    """The machine keeps what only it knows: options, where its API listens, and a fault of its control plane."""
+    """The machine keeps what only it knows: options, where its API listens, and faults of its control plane and etcd."""
     process = ProcessSpec(
         told.id,
         told.role,
@@ -65,7 +65,7 @@ def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
         process,
         options=before.options,
         address=before.address if told.role == "api" else told.address,
-        wanted=before.wanted if told.role == "control" else process.wanted,
+        wanted=before.wanted if told.role in ("control", "etcd") else process.wanted,
     )
 
 

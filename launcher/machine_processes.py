@@ -1,17 +1,29 @@
 """The processes of one machine among several. Unlike on loopback, the control plane is one of them."""
 
 import asyncio
+import random
+from typing import Final
 
-from launcher.local_cluster import ProcessSpec, Stage
+from launcher.engine_fetches import EngineFetches
+from launcher.local_cluster import ClusterFolder, ProcessSpec, Stage
 from launcher.local_processes import SETTLE_S_MAX, LocalProcesses
 from launcher.machine_orders import as_ordered, must_end
+from launcher.nursery import Nursery
 from launcher.plan import plan_processes
 from proto import machines_pb2 as pb
+from runtime.clock import RealClock
+from volume.database import EngineName
+
+_LAST_WORDS_S: Final = 5.0
+"""When the whole cluster stops: how long the leading control plane has to tell all machines, and the operator."""
 
 
 class MachineProcesses(LocalProcesses):
-    _seen: object = None
-    _waiter: asyncio.Future[None] | None = None
+    def __init__(self, folder: ClusterFolder, nursery: Nursery | None) -> None:
+        super().__init__(folder, RealClock(), random.Random(), nursery=nursery)
+        self._fetches = EngineFetches()
+        self._seen: object = None
+        self._waiter: asyncio.Future[None] | None = None
 
     def next_change(self) -> asyncio.Future[None]:
         """Done when a process has started, ended or paused. An earlier future is forgotten."""
@@ -38,6 +50,19 @@ class MachineProcesses(LocalProcesses):
         await self._until(lambda: not plan_processes(self.facts()), SETTLE_S_MAX / 10)
         self._note_changes()
 
+    async def end_in_order(self, *, with_all_machines: bool) -> None:
+        """Each role needs the next one while it ends."""
+        self.ending = True
+        self._fetches.close()
+        ours = self._ours()
+        control = [each for each in ours if each.role == "control"]
+        await self._end([each for each in ours if each.role == "instance"])
+        await self._end([each for each in ours if each.role not in ("control", "etcd")])
+        if with_all_machines:
+            await self._until(lambda: self._all_dead([each.id for each in control]), _LAST_WORDS_S)
+        await self._end(control)
+        await self._end(ours)
+
     def note(self, **changes: Stage | bool) -> None:
         """Change fields of the machine itself in cluster.json."""
         self._change(lambda spec: spec.with_machine(**changes))
@@ -46,6 +71,13 @@ class MachineProcesses(LocalProcesses):
         before, self._seen = self._seen, [(each.id, each.pid, each.paused) for each in self.facts()]
         if self._seen != before and self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+
+    def _start(self, id: str) -> None:
+        spec = self.spec()
+        process = spec.process(id)
+        own_programs = spec.mysql if process.engine is EngineName.MYSQL else spec.postgres
+        if process.role != "instance" or own_programs or not self._fetches.is_busy_with(process.engine):
+            super()._start(id)
 
     def _ours(self) -> list[ProcessSpec]:
         spec = self.spec()

@@ -274,6 +274,7 @@ class Running(_message.Message):
     AGE_S_FIELD_NUMBER: _builtins.int
     CRASHES_FIELD_NUMBER: _builtins.int
     LAST_EXIT_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     pid: _builtins.int
     """0: it does not run"""
@@ -281,6 +282,8 @@ class Running(_message.Message):
     age_s: _builtins.float
     crashes: _builtins.int
     last_exit: _builtins.str
+    address: _builtins.str
+    """`up --api` chooses that of the API"""
     def __init__(
         self,
         *,
@@ -290,10 +293,11 @@ class Running(_message.Message):
         age_s: _builtins.float = ...,
         crashes: _builtins.int = ...,
         last_exit: _builtins.str = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "crashes", b"crashes", "id", b"id", "last_exit", b"last_exit", "paused", b"paused", "pid", b"pid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_s", b"age_s", "crashes", b"crashes", "id", b"id", "last_exit", b"last_exit", "paused", b"paused", "pid", b"pid"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -80,8 +80,10 @@ def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Want
     """`control`, `endpoints` and `api` are those of this machine. Without a control plane, only this machine obeys."""
     spec, target = folder.load(), target.removesuffix(f"@{own}")
     here = [each for each in spec.processes if each.id == target]
-    if here and here[0].role == "control":
+    if here and here[0].role in ("control", "etcd"):
         return _directly(folder, here, wanted)
+    if target.partition("@")[0] in ("control", "etcd"):
+        raise CommandFailed(f"type this on the machine that runs {target}: `sixfold status` lists it")
     is_on_each = bool(here) and here[0].role not in ("storage", "instance")
     try:
         with ControlClient(control_address(folder.path)) as control:

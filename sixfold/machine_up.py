@@ -11,7 +11,7 @@ from launcher import pids
 from launcher.local_cluster import CONTROL_PORTS, MACHINE, ClusterFolder, ClusterSpec, MachineSpec, Stage
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
-from runtime.addresses import address_at, host_and_port
+from runtime.addresses import address_at
 from runtime.objects import write_privately
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS
@@ -21,7 +21,7 @@ from sixfold.hosts import own_address
 from sixfold.layout import BASE_PORTS, machine_ports
 from sixfold.options import check_has_not_left, control_address
 from sixfold.output import console
-from sixfold.ready import did_not_start, problem_of, readiness_problem
+from sixfold.ready import CRASHES_MAX, did_not_start, problem_of, readiness_problem
 from sixfold.region_status import follows
 from sixfold.settings import Settings, is_taken
 from sixfold.stop import running, stop
@@ -125,6 +125,8 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
                     continue
             if not problems:
                 return
+            if status is not None and (broken := _broken(status, machine.name)):
+                return console.out(f"{did_not_start(folder, broken.id, broken.last_exit)}. All others go on.")
             spinner.update(f"waiting for {', '.join(problems)}")
             is_alone = status is None or any(each.state == "silent" for each in status.machines)
             if time.monotonic() - began_s > (ALONE_S_MAX if is_alone and not is_founding else READY_S_MAX):
@@ -175,6 +177,11 @@ def _needed(status: pb.ClusterStatus, machine: str) -> Collection[pb.Process]:
     return [each for each in started if each.role not in ("api", "etcd") or not each.crashes]
 
 
+def _broken(status: pb.ClusterStatus, machine: str) -> pb.Process | None:
+    failing = (each for each in _needed(status, machine) if readiness_problem(each, status))
+    return next((each for each in failing if each.crashes >= CRASHES_MAX), None)
+
+
 def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) -> bool:
     """False if there are enough."""
     missing = readers + 1 - len(status.instances) if readers else 0
@@ -191,8 +198,8 @@ def how_to_join(spec: ClusterSpec, status: pb.ClusterStatus, folder: ClusterFold
     )
     if not empty:
         return []
-    host, port = host_and_port(spec.endpoint)
-    address = host if port in BASE_PORTS.values() else spec.endpoint
+    host = next((each.host for each in status.machines if each.runs_control), spec.machine.host)
+    address = host if spec.base_port in BASE_PORTS.values() else address_at(host, spec.base_port)
     lines = [
         "To add machines, run on each one:",
         *(f"  sixfold join {address} --az {zone}" for zone in empty),

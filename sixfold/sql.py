@@ -7,6 +7,7 @@ import typer
 from launcher import pids
 from launcher.local_cluster import ClusterFolder
 from proto.status_pb2 import ClusterStatus
+from runtime.addresses import host_and_port
 from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
 from sixfold.errors import CommandFailed, OlderCluster
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
@@ -58,6 +59,8 @@ def _server(
         found = _served(status_of(folder, cluster, control))
         if found.control_plane == "down":
             _add_own_machine(found, folder)
+        elif found.machines:
+            found.endpoint = _nearest(found, folder)
         if not found.endpoint:
             raise CommandFailed(f"no cluster called {cluster!r} has a writer; `sixfold clusters` lists them")
         instances, endpoint, engine = list(found.instances), found.endpoint, engine_called(found.engine)
@@ -86,6 +89,20 @@ def _server(
     if instance not in addresses:
         raise CommandFailed(f"no instance is called {instance!r}; there are {', '.join(addresses)}")
     return engine, addresses[instance], login
+
+
+def _nearest(found: ClusterStatus, folder: ClusterFolder) -> str:
+    """The writer itself if it serves. Otherwise an endpoint, which waits for one or leads to the primary region."""
+    for each in found.instances:
+        if each.id == found.writer and each.report.serves and not each.report.follows:
+            return each.report.sql_address
+    machine = folder.load().machine if folder.exists() else None
+    is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in found.machines)
+    return (
+        machine.at(host_and_port(found.endpoint)[1])
+        if machine and is_here and found.endpoint
+        else found.endpoint
+    )
 
 
 def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:

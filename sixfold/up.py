@@ -261,7 +261,7 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
     before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
     machine_up.check_machine(before, settings)
     founds = settings.listen is not None and not before.machine
-    if founds or before.machine:
+    if (founds or before.machine) and wait is _wait_until_ready:
         wait = partial(machine_up.wait_for_machine, readers=settings.readers)
     if _already_runs(folder) and not founds:
         writers = settings.writers and writers_of(before)
@@ -308,11 +308,11 @@ def _already_runs(folder: ClusterFolder) -> bool:
 
 
 def _wait_for_control(folder: ClusterFolder, control: pids.Child | None) -> None:
-    process, give_up_at = folder.load().control, time.monotonic() + READY_S_MAX
-    with ControlClient(process.address) as client:
+    first, give_up_at = folder.load().ids[0], time.monotonic() + READY_S_MAX
+    with ControlClient(control_address(folder.path)) as client:
         while _status(client) is None:
             if (control is not None and control.poll() is not None) or time.monotonic() >= give_up_at:
-                raise did_not_start(folder, process.id, "it does not answer")
+                raise did_not_start(folder, first, "it does not answer")
             client.until_news()
 
 

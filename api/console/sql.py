@@ -8,6 +8,7 @@ from typing import Any, Final
 from api.console.sql_output import RUN_S_MAX, SqlOutput
 from api.errors import ApiError, invalid
 from api.plane import Plane
+from launcher.local_cluster import ClusterFolder
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus, Instance
 from volume.database import EngineName, Login
@@ -35,7 +36,7 @@ async def run_sql(
         output, began_s = SqlOutput(), time.monotonic()
         try:
             async with asyncio.timeout(RUN_S_MAX):
-                await run(chosen.report.sql_address, login, sql, output)
+                await run(chosen.report.sql_address, login, _password(plane), sql, output)
         except TimeoutError:
             output.error = f"Cancelled after {RUN_S_MAX} s. `sixfold sql` has no such limit."
     return {
@@ -45,6 +46,12 @@ async def run_sql(
         "instance": chosen.id,
         "took_s": time.monotonic() - began_s,
     }
+
+
+def _password(plane: Plane) -> str:
+    """On loopback there is none."""
+    folder = ClusterFolder(plane.folder.parent)
+    return folder.password_file.read_text().strip() if folder.exists() and folder.load().machine else ""
 
 
 def _instance(status: ClusterStatus, name: str) -> Instance:

@@ -7,6 +7,7 @@ from typing import Any, Final
 import aiomysql
 
 from api.console.sql_output import ROLLED_BACK, SqlOutput
+from api.data.mysql import unverified_tls
 from runtime.addresses import host_and_port
 from volume.database import Login
 
@@ -14,13 +15,13 @@ _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200
 
 
-async def run_on_mysql(address: str, login: Login, script: str, output: SqlOutput) -> None:
+async def run_on_mysql(address: str, login: Login, password: str, script: str, output: SqlOutput) -> None:
     try:
-        connection = await _connect(address, login)
+        connection = await _connect(address, login, password)
         try:
             await _run(connection, script, output)
         except asyncio.CancelledError:
-            await _kill(address, login, connection.thread_id())
+            await _kill(address, login, password, connection.thread_id())
             raise
         finally:
             connection.close()
@@ -28,12 +29,14 @@ async def run_on_mysql(address: str, login: Login, script: str, output: SqlOutpu
         output.error = "ERROR " + ": ".join(map(str, error.args))
 
 
-async def _connect(address: str, login: Login) -> Any:
+async def _connect(address: str, login: Login, password: str) -> Any:
     """Without conversions, every value arrives as bytes."""
     host, port = host_and_port(address)
     return await aiomysql.connect(
         host,
         login.user,
+        password.encode().decode("latin1"),  # the driver encodes it as Latin-1
+        ssl=unverified_tls() if password else None,
         port=port,
         db=login.database or None,
         charset="utf8mb4",
@@ -64,11 +67,11 @@ async def _read(answer: Any, output: SqlOutput) -> None:
             await asyncio.sleep(0)
 
 
-async def _kill(address: str, login: Login, thread: int) -> None:
+async def _kill(address: str, login: Login, password: str, thread: int) -> None:
     """MySQL goes on with a statement whose client has left."""
     with suppress(aiomysql.MySQLError, OSError):
         async with asyncio.timeout(_CANCEL_S_MAX):
-            other = await _connect(address, login)
+            other = await _connect(address, login, password)
             try:
                 await other.query(f"KILL {thread:d}")
             finally:

@@ -17,13 +17,14 @@ _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200
 
 
-async def run_on_postgres(address: str, login: Login, script: str, output: SqlOutput) -> None:
+async def run_on_postgres(address: str, login: Login, password: str, script: str, output: SqlOutput) -> None:
     host, port = host_and_port(address)
     try:
         connection = await psycopg.AsyncConnection.connect(
             host=host,
             port=port,
             user=login.user,
+            password=password or None,
             dbname=login.database,
             autocommit=True,
             client_encoding="UTF8",

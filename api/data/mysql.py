@@ -60,7 +60,7 @@ async def _log_in(account: Account, first_statement: str | None = None) -> _Conn
         autocommit=True,
         init_command=first_statement,
         client_flag=CLIENT.FOUND_ROWS,
-        ssl=None if account.host.startswith("127.") else _unverified_tls(),
+        ssl=None if account.host.startswith("127.") else unverified_tls(),
         program_name="RDS Data API",
     )
     connection.client_flag &= ~CLIENT.MULTI_STATEMENTS
@@ -72,7 +72,7 @@ async def _log_in(account: Account, first_statement: str | None = None) -> _Conn
     return connection
 
 
-def _unverified_tls() -> ssl.SSLContext:
+def unverified_tls() -> ssl.SSLContext:
     """Instances sign their own certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
-from endpoints.relay import RegionRelay, Relay
+from endpoints.relay import RegionRelay, Relay, _Client
 from volume.endpoint import Target
 
 _RELAY = "127.0.0.1:23456"
@@ -148,5 +148,33 @@ def test_nothing_is_held_back_from_a_server_that_speaks_first() -> None:
         writer.close()
         await relay.close()
         server.close()
+
+    _run(scene)
+
+
+def test_a_client_of_another_machine_never_reaches_an_instance_on_loopback() -> None:
+    local, remote = Target("db1", "127.0.0.11:5440", True, True), Target("db2", "192.0.2.2:5481", False, True)
+    relay = Relay(_RELAY, lambda _: [local, remote])
+    for host, expected in ("127.0.0.1", [local, remote]), ("192.0.2.9", [remote]):
+        client = _Client(relay)
+        client.host, relay._clients[host] = host, set()
+        assert relay._targets_for(client) == expected
+
+
+def test_sessions_end_when_their_instance_is_no_longer_wanted() -> None:
+    async def scene() -> None:
+        server = await _server(b"db1:")
+        relay = Relay(_RELAY, lambda _: [_target("db1", server)])
+        await relay.start()
+        reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+        assert await reader.readexactly(4) == b"db1:"
+        relay.keep_only(["db1"])
+        writer.write(b"still here")
+        assert await reader.readexactly(10) == b"still here"
+        relay.keep_only(["db2"])
+        assert await asyncio.wait_for(reader.read(), 10) == b""
+        await relay.close()
+        for each in (writer, server):
+            each.close()
 
     _run(scene)

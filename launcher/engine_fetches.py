@@ -1,0 +1,28 @@
+"""Fetches an engine in the background when the first instance of it comes to this machine."""
+
+import subprocess
+import sys
+
+from db_instance.engines import programs
+from volume.database import EngineName
+
+
+class EngineFetches:
+    def __init__(self) -> None:
+        self._running: dict[EngineName, subprocess.Popen[bytes]] = {}
+
+    def is_busy_with(self, engine: EngineName) -> bool:
+        """Begins a fetch if the engine is missing. After one has failed, this is False once: the instance then starts, and
+        reports what is missing."""
+        if (fetch := self._running.get(engine)) is not None:
+            if fetch.poll() is not None:
+                del self._running[engine]
+        elif not (package := programs.PACKAGES[engine]).is_in(package.installed):
+            words = [sys.executable, "-P", programs.__file__, "--engine", engine, str(package.installed)]
+            self._running[engine] = subprocess.Popen(words, stdin=subprocess.DEVNULL)
+        return engine in self._running
+
+    def close(self) -> None:
+        for fetch in self._running.values():
+            fetch.kill()  # the next fetch cleans up
+            fetch.wait()
