@@ -30,12 +30,14 @@ class Gauges:
             "volume_segments_uncreated", "Segments that their node has not confirmed yet", "volume"
         )
         self._answering = gauge("node_answering", "1 while the storage node answers", "node")
+        self._machines = gauge("machine_answering", "1 while the machine reports", "machine")
         self._crashes = gauge("process_crashes", "Crashes in a row of a local process", "process")
         self._etcd = gauge("etcd_running", "1 while the machine runs its member of etcd", "machine")
 
     async def update(self, observer: Observer, machines: Machines) -> None:
         volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
-        for gauge in (self._epoch, self._groups, self._uncreated, self._answering, self._crashes, self._etcd):
+        of_volumes = self._epoch, self._groups, self._uncreated
+        for gauge in (*of_volumes, self._answering, self._machines, self._crashes, self._etcd):
             gauge.clear()  # else deleted volumes and removed processes would stay
         for volume in volumes:
             self._epoch.labels(volume.name).set(volume.epoch)
@@ -45,6 +47,9 @@ class Gauges:
         answering = observer.answering()
         for node in nodes:
             self._answering.labels(node.id).set(node.id in answering)
+        heard = machines.heard()
+        for machine in self._metadata.known.present_machines():
+            self._machines.labels(machine.name).set(machine.name in heard)
         for id, crashes in machines.crashes().items():
             self._crashes.labels(id).set(crashes)
         if seats := (await self._metadata.state()).council.seats:

@@ -7,8 +7,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from control_plane.decisions.machine_model import Machine
 from control_plane.decisions.model import Event, Instance
 from control_plane.decisions.state import State, VolumeRecord
+from volume.ids import MAIN_VOLUME
 
 EVENTS_KEPT: Final = 1000
 _CHANGE: Final = "configuration change"
@@ -52,6 +54,20 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
         yield from (
             Event(now_s, "instance", id, *each) for each in _of_instance(earlier.get(id), later.get(id))
         )
+    known = {each.name: each for each in old.machines}
+    for machine in new.machines:  # AWS's events know no machines, so these count as the first cluster's
+        if message := _of_machine(known.get(machine.name), machine):
+            yield Event(now_s, "cluster", MAIN_VOLUME, _CHANGE, f"The machine {machine.name} {message}")
+
+
+def _of_machine(old: Machine | None, new: Machine) -> str:
+    if not new.arrived:
+        return ""
+    if not (old and old.arrived):
+        return f"has joined {new.az}, at {new.host}"
+    if new.removed != old.removed:
+        return "was removed"
+    return "begins to leave" if new.leaving != old.leaving else ""
 
 
 def _of_creation(kind: str, source: str) -> _Told:
@@ -99,6 +115,8 @@ def _of_instance(old: Instance | None, new: Instance | None) -> _Told:
             yield "availability", "The instance answers clients"
         if old.restarts != new.restarts:
             yield "availability", "The instance restarts"
+        if old.machine != new.machine and old.machine not in ("", "own") and new.machine:
+            yield _CHANGE, f"The instance was moved from {old.machine} to {new.machine}"
         if old.tier != new.tier:
             yield _CHANGE, f"The tier was changed to {new.tier}"
     elif new:

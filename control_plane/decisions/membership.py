@@ -357,6 +357,8 @@ class _Planner:
             return None
         if not all(self._is_well(volume, group, member) for member in group.voters):
             return None
+        # The most pressing one first: its move may make the others needless.
+        unsettled.sort(key=lambda each: (not self._nodes[each.node].draining, -self._load[each.node]))
         for member in unsettled:
             why, target = self._better_place(group, member)
             if target is not None:

@@ -1,12 +1,14 @@
 """The pure rules by which a cluster on loopback gets machines, grows onto them, and lets them go."""
 
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
 from control_plane.config import instance_of
 from control_plane.decisions import joining, rules
 from control_plane.decisions.custom_endpoints import put_custom
+from control_plane.decisions.event_log import with_events
 from control_plane.decisions.growth import instances_to_move, move_instance, tidy
 from control_plane.decisions.machine_model import Machine, SharedSettings
 from control_plane.decisions.machine_places import endpoints_for, port_of, with_node
@@ -231,3 +233,17 @@ def test_ports_of_endpoints_are_free_on_every_machine():
     assert_no_port_twice(state)
     with pytest.raises(InvalidRequest, match="port 5440 is taken"):
         endpoints_for(state, "other", 5440)
+
+
+def test_the_events_tell_who_joins_and_leaves():
+    before = first(readers=1)
+    states = [before, joined(before, "az2")]
+    states += [settled(states[-1]), joining.leave(settled(states[-1]), "m2", stand_ins=True)]
+    states.append(settled(states[-1]))
+    assert [it.message for pair in pairwise(states) for it in with_events(*pair, 0).events.values()] == [
+        "The machine m2 has joined az2, at 10.0.0.2",
+        "The instance was moved from m1 to m2",
+        "The machine m2 begins to leave",
+        "The instance was moved from m2 to m1",
+        "The machine m2 was removed",
+    ]
