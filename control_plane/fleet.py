@@ -88,7 +88,7 @@ class Fleet:
         ]
 
     def _facts_of(self, process: ProcessSpec, machine: str) -> ProcessFacts:
-        running, at_s = self._reports[machine]
+        running, at_s, _ = self._reports[machine]
         told = running.get(process.id) or pb.Running()
         age_s = told.age_s + self._clock.monotonic() - at_s if told.pid else 0.0
         address = (told.address if process.role == "api" else "") or process.address
