@@ -73,6 +73,8 @@ async def _record_processes(
 
 def _with_endpoints(state: State, spec: ClusterSpec) -> State:
     """The base port may have changed, also for clusters without instances, which cluster.json does not know."""
+    if spec.machine:  # it is being founded: these are still the addresses of loopback
+        spec = replace(spec, endpoint=f"127.0.0.1:{spec.base_port}")
     clusters = sorted({MAIN_VOLUME, *(each.cluster for each in spec.instances)})
     state = put_endpoints(state, [each for it in clusters for each in endpoints_at(spec.endpoint_of(it), it)])
     for name in sorted({each.cluster for each in state.endpoints} - {MAIN_VOLUME}):

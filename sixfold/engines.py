@@ -149,10 +149,11 @@ def _how_to_reach_machines(found: pb.ClusterStatus, folder: ClusterFolder) -> li
 
 def use_password(folder: ClusterFolder) -> None:
     """On one of several machines: let the clients that this command starts log in. Other users cannot read its environment."""
-    if folder.exists() and folder.load().machine:
+    if folder.password_file.exists():
         password = folder.password_file.read_text().strip()
         os.environ.update(PGPASSWORD=password, MYSQL_PWD=password)
-        os.environ.setdefault("PGSSLMODE", "require")
+        if folder.load().machine:  # else it follows such a cluster
+            os.environ.setdefault("PGSSLMODE", "require")
 
 
 def how_to_reach(found: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
