@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-machines bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -131,6 +131,9 @@ region-loop: $(VENV)/dev-ready ## switchover and promotion at 150 ms, twenty tim
 chaos: $(VENV)/plot-ready ## faults of all kinds in network namespaces, as root: make chaos ARGS="--minutes 2 --seed 7"
 	@$(BIN)/python -m tests.chaos $(ARGS)
 
+chaos-machines: $(VENV)/plot-ready ## lose whole machines of three, with TLS and etcd, as root: make chaos-machines ARGS="--minutes 5 --encrypted"
+	@$(BIN)/python -m tests.machines.chaos $(ARGS)
+
 rolling-upgrade: $(VENV)/dev-ready ## upgrade a cluster of 0.1.0 process by process under load, as root: make rolling-upgrade ARGS="--seed 7"
 	@$(BIN)/python -m tests.machines.upgrade $(ARGS)
 
@@ -166,6 +169,9 @@ bench-forks: $(VENV)/dev-ready ## measure clones and backtrack: make bench-forks
 
 bench-backup: $(VENV)/dev-ready ## measure a backup's delay and cost, and a restore: make bench-backup ARGS="--size 200MB"
 	@$(BIN)/python -m bench.backup $(ARGS)
+
+bench-machines: $(VENV)/dev-ready ## measure joining, the loss of a machine, TLS and encryption, as root: make bench-machines ARGS="--only cost"
+	@$(BIN)/python -m bench.machines $(ARGS)
 
 bench-first-minute: $(VENV)/ready ## measure the time from an empty home to the first query, and idle memory
 	@$(BIN)/python -m bench.first_minute $(ARGS)

@@ -1,6 +1,7 @@
 """pgbench's workloads, and what one run of pgbench says."""
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -50,17 +51,17 @@ class Reported:
     """CPU time of all the database's processes for a transaction, without pgbench's."""
 
 
-def fill(side: Side) -> None:
-    """Create pgbench's tables."""
-    run([PROGRAMS / "pgbench", "-i", "-q", "-s", str(SCALE), side.dsn])
+def fill(side: Side, inside: Sequence[str] = ()) -> None:
+    """Create pgbench's tables. `inside`: the command that runs a program on the database's host."""
+    run([*inside, PROGRAMS / "pgbench", "-i", "-q", "-s", str(SCALE), side.dsn])
 
 
-def measure(side: Side, workload: Workload, seconds: int) -> Reported:
+def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] = ()) -> Reported:
     """Raises BenchFailed unless every transaction was answered."""
     words: list[str | Path] = [PROGRAMS / "pgbench", "-M", "prepared", "-T", str(seconds), *workload.options]
     words += ["-c", str(workload.clients), "-j", str(min(workload.clients, THREADS_MAX)), side.dsn]
     before = cpu_seconds(side.pids())
-    text = run(words, timeout_s=seconds + LATE_S_MAX)
+    text = run([*inside, *words], timeout_s=seconds + LATE_S_MAX)
     until_idle(side.pids(), longest_s=3, look_s=0.2)  # copies that are behind still work for this run
     cpu_s = cpu_seconds(side.pids()) - before
     if failed := _FAILED.search(text):

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from tests.chaos.cluster import REPLACE_AFTER_S, Cluster
-from tests.chaos.faults import FAULTS
+from tests.chaos.faults import ALONE, FAULTS
 from tests.chaos.play import play, read_options
 from volume.database import EngineName
 
@@ -19,7 +19,7 @@ _OUTPUTS: Final = {EngineName.POSTGRES: "bench/chaos", EngineName.MYSQL: "build/
 def main() -> int:
     options = read_options(argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__), FAULTS)
     make = partial(Cluster, replace_after_s=REPLACE_AFTER_S, engine=options.engine)
-    return play(make, FAULTS, options, _OUTPUTS)
+    return play(make, FAULTS, ALONE, options, _OUTPUTS)
 
 
 if __name__ == "__main__":

@@ -54,12 +54,20 @@ class AnyCluster(ABC):
     @abstractmethod
     def keep_logs(self, logs: Path) -> None: ...
 
+    def bugs(self) -> list[str]:
+        """What the processes' logs show that must never happen."""
+        return []
+
     # Clients
+
+    def ways_to_writer(self) -> list[str]:
+        """The names that a client tries, one after the other."""
+        return self.instances
 
     def connect(self, name: str = "", *, reads: bool = False) -> Connection:
         """To whichever instance writes, or to the named one if it believes to. `reads`: it must be a reader instead."""
         reasons = []
-        for each in [name] if name else self.instances:
+        for each in [name] if name else self.ways_to_writer():
             try:
                 return self._connect(each, reads)
             except ERRORS as error:

@@ -3,17 +3,16 @@
 import argparse
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 from tests.chaos.any_cluster import AnyCluster
 from tests.chaos.clients import Gate
-from tests.chaos.faults import ALONE
 from tests.chaos.history import History, figures
 from tests.chaos.judgement import Finding, judge, scrub_all, wait_until_served, wait_until_whole
-from tests.chaos.mischief import Faults, Mischief, Story
+from tests.chaos.mischief import Fault, Faults, Mischief, Story
 from tests.chaos.plot import plot
 from tests.chaos.report import WORKLOADS, Run, exits_by_reason, markdown
 from tests.chaos.stage import Load, on_stage, start
@@ -45,16 +44,17 @@ def read_options(parser: argparse.ArgumentParser, faults: Faults) -> argparse.Na
 def play(
     make: Callable[[str, ExitStack], AnyCluster],
     faults: Faults,
+    alone: Collection[Fault],
     options: argparse.Namespace,
     outputs: Mapping[EngineName, str],
 ) -> int:
-    """Returns the program's exit status. `outputs`: the report's usual folder."""
+    """Returns the program's exit status. `alone`: faults that no other overlaps. `outputs`: the report's usual folder."""
     output = options.output or _ROOT / outputs[options.engine]
     chosen = [each for each in faults if options.fault in (None, each[0].__name__)]
     print(f"seed {options.seed}", flush=True)
 
     def perform(cluster: AnyCluster) -> int:
-        run = _play(cluster, chosen, options.minutes, options.seed)
+        run = _play(cluster, chosen, alone, options.minutes, options.seed)
         if not run.passed:
             cluster.keep_logs(output / "logs")
         return _report(run, output)
@@ -62,13 +62,13 @@ def play(
     return on_stage(make, perform, options.keep_logs, options.engine)
 
 
-def _play(cluster: AnyCluster, faults: Faults, minutes: float, seed: int) -> Run:
+def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes: float, seed: int) -> Run:
     history, gate, dice = History(), Gate(), random.Random(seed)
     ledger = start(cluster)
     load = Load(cluster, history, gate, ledger, dice)
     begin = time.monotonic()
     mischief = Mischief(cluster, gate, ledger, dice)
-    mischief.run(faults, ALONE, 60 * minutes, lambda story: _tell(story, begin))
+    mischief.run(faults, alone, 60 * minutes, lambda story: _tell(story, begin))
     faults_end = time.monotonic()
     mischief.mend_all()
     print(f"{time.monotonic() - begin:6.1f}  all is mended", flush=True)
@@ -76,7 +76,7 @@ def _play(cluster: AnyCluster, faults: Faults, minutes: float, seed: int) -> Run
     time.sleep(_AFTERWARDS_S)
     load.end()
     end = time.monotonic()
-    findings = [serves, Finding("copies", mischief.violations)]
+    findings = [serves, Finding("stories", mischief.violations), Finding("logs", cluster.bugs())]
     if not serves.violations:
         findings += [wait_until_whole(cluster), scrub_all(cluster)]
         findings += judge(cluster, ledger, history, load.clients)

@@ -112,7 +112,7 @@ def _errors(samples: Sequence[Sample]) -> str:
 
 def _exits(run: Run) -> str:
     if not run.exits:
-        return "None, but for instances that were paused for longer than their lease."
+        return "None, but for those whose lease had ended."
     rows = [
         (times, f"{first.at - run.begin:.1f}", first.name, first.status, first.last_words)
         for first, times in exits_by_reason(run.exits)

@@ -154,7 +154,9 @@ def keep_logs(path: Path, logs: Path) -> None:
             shutil.copy(file, copy)
 
 
-def connect(among: Sequence[Host], password: str, port: int = SQL_PORT) -> psycopg.Connection[Any]:
+def connect(
+    among: Sequence[Host], password: str, port: int = SQL_PORT, patience_s: float = 2.0
+) -> psycopg.Connection[Any]:
     """Connect to the writer from outside, whichever host has it."""
     return psycopg.connect(
         host=",".join(host.address for host in among),
@@ -164,7 +166,7 @@ def connect(among: Sequence[Host], password: str, port: int = SQL_PORT) -> psyco
         password=password,
         target_session_attrs="read-write",
         connect_timeout=2,
-        tcp_user_timeout=2000,
+        tcp_user_timeout=int(1000 * patience_s),
         keepalives_idle=1,
         keepalives_interval=1,
         autocommit=True,

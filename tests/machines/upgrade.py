@@ -6,15 +6,19 @@ The steps are those of docs/upgrade.md. Needs root, `ip` and `tc`.
 
 import argparse
 import json
+import os
 import random
 import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from proto.control_pb2 import StatusReply, StatusRequest
+from runtime.tls import read_policy
+from sixfold.control_client import ControlClient, ControlPlane
 from tests.chaos.clients import Gate
 from tests.chaos.cluster import INSTANCES
 from tests.chaos.history import History
@@ -54,6 +58,8 @@ class OldCluster(Processes):
         command("tar", "-xf", packed, "-C", str(code))
         for machine in self.machines.values():
             machine.code = code
+        self.admin: Path | None = None
+        """The folder with this program's own certificate, once it has one."""
 
     def command(self, name: str, zone: str) -> list[str]:
         control, metrics = (
@@ -81,12 +87,23 @@ class OldCluster(Processes):
         reply = self._ask(lambda client: client._call(StatusRequest(), StatusReply))
         return None if reply is None else json.loads(reply.json)
 
-    def sixfold(self, *words: str) -> str:
-        """A command of this release that has to succeed."""
+    def control(self) -> ControlClient:
+        return ControlClient(ControlPlane(self.at(CONTROL, CONTROL_PORT), self.admin))
+
+    def sixfold(self, *words: str, tls: Path | None = None) -> subprocess.CompletedProcess[str]:
+        """A command of this release. `tls`: the folder with its certificate."""
         line = [sys.executable, "-m", "sixfold", *words, "--control", self.at(CONTROL, CONTROL_PORT)]
-        done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=120)
+        environment = {**os.environ, "SIXFOLD_TLS": str(tls or ""), "SIXFOLD_TOKEN": ""}
+        return subprocess.run(line, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=120)
+
+    def must(self, *words: str, tls: Path | None = None) -> None:
+        done = self.sixfold(*words, tls=tls)
         assert done.returncode == 0, f"sixfold {' '.join(words)}: {done.stdout}{done.stderr}"
-        return done.stdout
+
+    def certificate(self, name: str) -> Path:
+        folder = self.path / "tls" / name
+        self.must("certificate", name, str(folder))
+        return folder
 
     def reader_endpoint_answers(self) -> bool:
         try:
@@ -160,6 +177,9 @@ def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
         return names if seed is None else dice.sample(names, len(names))
 
     upgrade.roll("this release", order(), lambda _: [])
+    upgrade.roll("certificate", order(), lambda name: ["--tls", str(cluster.certificate(name))])
+    cluster.admin = cluster.certificate("admin")
+    upgrade.step("secure", partial(_secure, cluster))
     longest = max(upgrade.gaps, key=upgrade.gaps.__getitem__)
     failover_s = pulse.gap_during(partial(_lose_writer, cluster))
     note = (
@@ -178,6 +198,13 @@ def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
         scrub_all(cluster),
         *judge(cluster, ledger, history, load.clients),
     ]
+
+
+def _secure(cluster: OldCluster) -> None:
+    cluster.must("secure", tls=cluster.admin)
+    folders = [cluster.path / "tls" / name for name in cluster.machines]
+    until(lambda: not any(read_policy(each).accepts_plain for each in folders), "all to refuse plain", 90)
+    assert "only TLS" in cluster.sixfold("status").stderr
 
 
 def _lose_writer(cluster: OldCluster) -> None:

@@ -1,0 +1,148 @@
+"""Measures a cluster on several machines: joining, the loss of a machine, and the cost of TLS and encryption.
+
+The machines are network namespaces of this one, so they share its processors and its disk. Needs root.
+"""
+
+import argparse
+import sys
+import threading
+import time
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from bench import machines_cost
+from bench.errors import BenchFailed
+from bench.load import SETUP, copy_rows
+from bench.processes import until_idle
+from bench.rounds import spread, verdict_below
+from bench.script import parser_of, report, say
+from bench.tables import TextTable
+from sixfold.layout import parse_size
+from tests.chaos.stage import is_complete
+from tests.machines.chaos import Loss, killed, without_power
+from tests.machines.hosts import DEADLINE_S, Host, connect, until
+from tests.machines.pulse import Pulse
+from tests.machines.three import ThreeMachines
+from volume.database import EngineName
+
+JOIN_S_GOAL: Final = 20.0
+COMMIT_S_GOAL: Final = 5.0
+LEADER_S_GOAL: Final = 3.0
+LOOK_S: Final = 0.02
+PARTS: Final = ("join", "loss", "cost")
+
+
+def settle(cluster: ThreeMachines) -> None:
+    until_idle([pid for host in cluster.hosts for pid in host.pids()], longest_s=10, look_s=0.5)
+
+
+def fill(cluster: ThreeMachines, size: int) -> None:
+    say(f"a table of {size / 1e9:.2g} GB")
+    with connect(cluster.hosts[:1], cluster.password, patience_s=DEADLINE_S) as connection:
+        connection.execute(SETUP)
+        copy_rows(connection, size)
+        connection.execute("CHECKPOINT")
+
+
+def join_s(cluster: ThreeMachines, host: Host) -> float:
+    """From before `sixfold invite` until the machine has both copies of its zone, of every group."""
+
+    def is_full() -> bool:
+        status = cluster.status()
+        if status is None:
+            return False
+        nodes = {each["id"] for each in status["nodes"] if each["address"].startswith(f"{host.address}:")}
+        there = [each for each in status["segments"] if each["node"] in nodes]
+        return (
+            sum(each["state"] == "ok" and not each["reason"] for each in there)
+            == 2 * status["volume"]["groups"]
+        )
+
+    settle(cluster)
+    began_s = time.monotonic()
+    joining = threading.Thread(target=cluster.join, args=(host,))
+    joining.start()
+    until(is_full, f"the copies on {host.name}")
+    took_s = time.monotonic() - began_s
+    joining.join()
+    say(f"{host.name} has joined and is full after {took_s:.1f} s")
+    return took_s
+
+
+def loss_s(cluster: ThreeMachines, pulse: Pulse, loss: Loss) -> tuple[float, float]:
+    """Lose the machine with the leader and the writer. Returns the times to the next commit, and to the next leader."""
+    until(lambda: is_complete(cluster), "a complete cluster")
+    victim = cluster.leader()
+    if not cluster.bring_writer_to(victim, DEADLINE_S):
+        raise BenchFailed(f"the writer does not move to {victim.name}")
+    settle(cluster)
+    with ExitStack() as away:
+        lost_at_s = 0.0
+
+        def lose() -> None:
+            nonlocal lost_at_s
+            lost_at_s = time.time()
+            away.enter_context(loss(cluster, [victim]))
+
+        commit_s = pulse.gap_during(lose)
+        leader_s = cluster.first_leader_after(lost_at_s) - lost_at_s
+    say(f"{victim.name} {loss.__name__}: a leader after {leader_s:.1f} s, a commit after {commit_s:.1f} s")
+    return commit_s, leader_s
+
+
+def measure_losses(cluster: ThreeMachines, rounds: int, table: TextTable) -> None:
+    pulse = Pulse(partial(connect, cluster.hosts, cluster.password))
+    for loss, title in ((killed, "machine killed"), (without_power, "machine without power")):
+        commits, leaders = zip(*(loss_s(cluster, pulse, loss) for _ in range(rounds)), strict=True)
+        table.add(
+            f"{title}, to the next commit",
+            f"{spread(commits, 1)} s",
+            verdict_below(commits, COMMIT_S_GOAL, "s"),
+        )
+        table.add(
+            f"{title}, to the next leader",
+            f"{spread(leaders, 1)} s",
+            verdict_below(leaders, LEADER_S_GOAL, "s"),
+        )
+    pulse.stop()
+    if lost := pulse.lost():
+        raise BenchFailed(f"{len(lost)} acknowledged rows are lost")
+
+
+def measure(options: argparse.Namespace, table: TextTable, _folder: Path) -> None:
+    parts = options.only or PARTS
+    if {"join", "loss"} & set(parts):
+        with ExitStack() as undoing:
+            cluster = ThreeMachines(undoing, EngineName.POSTGRES)
+            if options.keep_logs:
+                undoing.callback(cluster.keep_logs, options.keep_logs)
+            cluster.found()
+            if "join" in parts:
+                fill(cluster, options.size)
+            times = [join_s(cluster, host) for host in cluster.hosts[1:]]
+            if "join" in parts:
+                title = f"a joined machine's segments full, {options.size / 1e9:.2g} GB"
+                table.add(title, f"{spread(times, 1)} s", verdict_below(times, JOIN_S_GOAL, "s"))
+            if "loss" in parts:
+                cluster.until_grown()
+                measure_losses(cluster, options.losses, table)
+    if "cost" in parts:
+        machines_cost.measure(options.rounds, options.seconds, table)
+
+
+def main() -> int:
+    parser = parser_of("bench.machines", __doc__)
+    parser.add_argument("--only", choices=PARTS, action="append", help="may be repeated")
+    parser.add_argument("--size", type=parse_size, default="1GB", help="of the table (default %(default)s)")
+    parser.add_argument("--losses", type=int, default=3, help="of each kind (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="of TPC-B (default %(default)s)")
+    parser.add_argument("--seconds", type=int, default=3, help="of each turn (default %(default)s)")
+    parser.add_argument("--keep-logs", type=Path, metavar="DIR", help="copy the three machines' logs there")
+    options, table = parser.parse_args(), TextTable(("", "median (range)", "goal"))
+    return report("Several machines", table, options.dir, partial(measure, options, table))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,79 @@
+"""What TLS, encryption at rest and the endpoint's relay cost: TPC-B on clusters that differ in nothing else.
+
+Each cluster has a host to itself, with six storage nodes and a writer. pgbench runs on that host.
+"""
+
+from dataclasses import dataclass
+from statistics import median
+from typing import Final
+
+from bench import pgbench
+from bench.rounds import spread, verdict
+from bench.script import say
+from bench.tables import TextTable
+from bench.turns import take_turns
+from runtime.addresses import host_and_port
+from tests.machines.hosts import SQL_PORT, Host, hosts
+
+GOALS: Final = {"TLS": 0.95, "TLS and encryption": 0.9}
+
+
+@dataclass(frozen=True, slots=True)
+class HostSide:
+    name: str
+    host: Host
+    dsn: str
+
+    def pids(self) -> list[int]:
+        return self.host.pids()
+
+    def log_bytes(self) -> float:
+        raise NotImplementedError
+
+
+def _side(name: str, host: Host, *options: str) -> HostSide:
+    """Its clients connect to the writer itself."""
+    say(f"a cluster: {name}")
+    host.must("up", "--detach", "--set", "shared_buffers=512MB", *options)
+    address, port = host_and_port(host.status()["instances"][0]["sql_address"])
+    side = HostSide(name, host, _dsn(host, address, port))
+    pgbench.fill(side, host.inside())
+    return side
+
+
+def _dsn(host: Host, address: str, port: int) -> str:
+    dsn, password = f"host={address} port={port} user=sixfold dbname=main", host.folder / "password"
+    if not password.exists():
+        return dsn
+    passfile = host.home / "pgpass"
+    passfile.touch(0o600)
+    passfile.write_text(f"*:*:*:*:{password.read_text().strip()}\n")
+    return f"{dsn} passfile={passfile}"
+
+
+def measure(rounds: int, seconds: int, table: TextTable) -> None:
+    with hosts(3) as (first, second, third):
+        key = ("--master-key-file", str(third.home / "master.key"))
+        sides = [
+            _side("without TLS", first),
+            _side("TLS", second, "--listen", second.address, "--az", "az1"),
+            _side("TLS and encryption", third, "--listen", third.address, "--az", "az1", *key),
+            HostSide("TLS, through the endpoint", second, _dsn(second, second.address, SQL_PORT)),
+        ]
+        plain, *others = take_turns(
+            sides, rounds, lambda side: pgbench.measure(side, pgbench.TPCB_16, seconds, side.host.inside())
+        )
+    table.add("TPC-B, 16 clients, without TLS", f"{spread([each.tps for each in plain], 0)} a second", "")
+    for side, samples in zip(sides[1:], others, strict=True):
+        ratios = [ours.tps / theirs.tps for ours, theirs in zip(samples, plain, strict=True)]
+        table.add(
+            f"{side.name}, against that",
+            spread(ratios),
+            verdict(ratios, GOALS[side.name]) if side.name in GOALS else "",
+        )
+    for side, samples in zip(sides, (plain, *others), strict=True):
+        table.add(
+            f"processor time of a transaction, {side.name}",
+            f"{median(each.cpu_ms for each in samples):.2f} ms",
+            "",
+        )

@@ -1,0 +1,164 @@
+"""`python -m tests.machines.chaos --minutes 5`: whole machines are killed, cut off and paused under load.
+
+Three machines with TLS and etcd; clients and checkers are those of tests/chaos. Needs root, `ip` and `tc`.
+"""
+
+import argparse
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from typing import Final
+
+from tests.chaos.mischief import Faults, Mischief
+from tests.chaos.play import play, read_options
+from tests.chaos.stage import is_complete
+from tests.machines.hosts import Host
+from tests.machines.three import ThreeMachines
+from volume.database import EngineName
+
+Loss = Callable[[ThreeMachines, list[Host]], AbstractContextManager[None]]
+
+_OUTPUTS: Final = {
+    EngineName.POSTGRES: "build/chaos-machines",
+    EngineName.MYSQL: "build/chaos-machines-mysql",
+}
+_SEGMENT_SIZE: Final = "32MiB"
+"""The database has several groups."""
+_COMPLETE_S_MAX: Final = 90.0
+_GOES_ON_S_MAX: Final = 60.0
+_COMMITS: Final = 20
+
+
+# Ways to lose machines, for the time of a block
+
+
+def killed(cluster: ThreeMachines, victims: list[Host]) -> AbstractContextManager[None]:
+    return cluster.down(victims)
+
+
+@contextmanager
+def without_power(cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
+    """Nobody is told that their connections have ended."""
+    undoes = [host.cut() for host in victims]
+    with cluster.down(victims):
+        yield
+        for undo in undoes:
+            undo()
+
+
+@contextmanager
+def cut_off(_cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
+    with ExitStack() as mending:
+        for host in victims:
+            mending.callback(host.cut())
+        yield
+
+
+@contextmanager
+def cut_off_but_for_clients(cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
+    """An old writer or leader there can still be asked, and must not answer."""
+    with ExitStack() as mending:
+        for host in victims:
+            mending.callback(host.cut_from([each for each in cluster.hosts if each is not host]))
+        yield
+
+
+@contextmanager
+def paused(_cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
+    for host in victims:
+        host.pause()
+    yield
+    for host in victims:
+        host.resume()
+
+
+LOSSES: Final[list[Loss]] = [killed, without_power, cut_off, cut_off_but_for_clients, paused]
+
+
+# Stories
+
+
+def _lose(m: Mischief, victims: list[Host]) -> bool:
+    loss = m.dice.choice(LOSSES)
+    m.about(*(host.name for host in victims), loss.__name__)
+    with loss(m.cluster, victims):
+        m.for_a_while()
+    return True
+
+
+def machine_is_lost(m: Mischief) -> bool:
+    return _lose(m, [m.dice.choice(m.cluster.hosts)])
+
+
+def leader_is_lost(m: Mischief) -> bool:
+    return _lose(m, [m.cluster.leader()])
+
+
+def writer_is_lost(m: Mischief) -> bool:
+    return _lose(m, [m.cluster.writers_host()])
+
+
+def two_machines_are_lost(m: Mischief) -> bool:
+    return _lose(m, m.dice.sample(m.cluster.hosts, 2))
+
+
+def all_machines_are_lost(m: Mischief) -> bool:
+    return _lose(m, m.cluster.hosts)
+
+
+def two_machines_do_not_hear_each_other(m: Mischief) -> bool:
+    one, other = m.dice.sample(m.cluster.hosts, 2)
+    m.about(one.name, other.name)
+    return m.for_a_while_then(one.cut_from([other]))
+
+
+def failover_is_asked_for(m: Mischief) -> bool:
+    return m.cluster.fail_over() is not None
+
+
+def leader_and_writer_are_lost(m: Mischief) -> bool:
+    """On one machine, which stays away until the other two commit and have a leader."""
+    cluster, loss = m.cluster, m.dice.choice(LOSSES)
+    if not cluster.until(lambda: is_complete(cluster), _COMPLETE_S_MAX):
+        m.violations.append(f"not complete after {_COMPLETE_S_MAX:.0f} s without a fault")
+        return False
+    victim = cluster.leader()
+    m.about(victim.name, loss.__name__)
+    if not cluster.bring_writer_to(victim, _GOES_ON_S_MAX):
+        return False
+    with loss(cluster, [victim]):
+        wanted = len(m.ledger.acknowledged) + _COMMITS
+
+        def goes_on() -> bool:
+            return len(m.ledger.acknowledged) >= wanted and cluster.leader() is not victim
+
+        if not cluster.until(goes_on, _GOES_ON_S_MAX):
+            m.violations.append(f"{victim.name} {loss.__name__}: the others do not go on")
+    return True
+
+
+FAULTS: Final[Faults] = [
+    (machine_is_lost, 2),
+    (leader_is_lost, 3),
+    (writer_is_lost, 3),
+    (two_machines_are_lost, 1),
+    (all_machines_are_lost, 1),
+    (two_machines_do_not_hear_each_other, 2),
+    (failover_is_asked_for, 1),
+    (leader_and_writer_are_lost, 4),
+]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.machines.chaos", description=__doc__)
+    parser.add_argument("--encrypted", action="store_true", help="with encryption at rest")
+    options = read_options(parser, FAULTS)
+
+    def make(_prefix: str, undoing: ExitStack) -> ThreeMachines:
+        return ThreeMachines(undoing, options.engine, ("--segment-size", _SEGMENT_SIZE), options.encrypted)
+
+    return play(make, FAULTS, [leader_and_writer_are_lost], options, _OUTPUTS)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
