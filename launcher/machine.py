@@ -27,7 +27,7 @@ from volume.errors import MachineRemoved, VolumeError
 
 log = events.get_logger("machine")
 
-_ANSWER_S: Final = 2.0
+_ANSWER_S: Final = 4.0
 """The control plane answers after a second at the latest."""
 
 _AGAIN_S: Final = 0.25

@@ -99,7 +99,10 @@ class ControlClient:
 
     def status(self, cluster: str = MAIN_VOLUME) -> ClusterStatus:
         """Raises OlderCluster, too."""
-        reply = self._call(pb.StatusRequest(cluster=cluster), pb.StatusReply, QUICK_S_MAX)
+        timeout_s = (
+            CHANGE_S_MAX if self._where.tls or self._where.token else QUICK_S_MAX
+        )  # a leader may change
+        reply = self._call(pb.StatusRequest(cluster=cluster), pb.StatusReply, timeout_s)
         if not reply.HasField("status"):
             raise OlderCluster(_RESTART)
         return reply.status

@@ -155,7 +155,8 @@ def _problems(
 ) -> list[str]:
     spec, problems = folder.load(), []
     assert spec.machine is not None
-    if spec.machine.stage is Stage.FOUNDING or not spec.of_role("endpoints"):
+    is_heard = any(each.name == spec.machine.name and each.state != "silent" for each in status.machines)
+    if spec.machine.stage is Stage.FOUNDING or not (is_heard and spec.of_role("endpoints")):
         return ["its first orders"]
     addresses = {each.id: each.sql or each.address for each in spec.processes}
     for each in _needed(status, spec.machine.name):

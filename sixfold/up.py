@@ -223,6 +223,9 @@ def run(dir: Path, settings: Settings, *, detach: bool) -> None:
     found = status_of(folder)
     for warning in warnings(found):
         console.print(warning, soft_wrap=True)
+    if spec.machine and not found.machines:  # no control plane answers
+        found.endpoint = spec.endpoint
+        found.machines.add(host=spec.machine.host)
     for line in what_next(spec, folder, login_of(found.instances), found):
         console.out(line)
     for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
