@@ -21,7 +21,7 @@ from sixfold.hosts import own_address
 from sixfold.layout import BASE_PORTS, machine_ports
 from sixfold.options import check_has_not_left, control_address
 from sixfold.output import console
-from sixfold.ready import CRASHES_MAX, did_not_start, problem_of, readiness_problem
+from sixfold.ready import CRASHES_MAX, did_not_start, problem_of, readiness_problem, until_others_serve
 from sixfold.region_status import follows
 from sixfold.settings import Settings, is_taken
 from sixfold.stop import running, stop
@@ -124,7 +124,7 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
                 if not problems and _add_readers(client, status, readers):
                     continue
             if not problems:
-                return
+                return until_others_serve(folder, client)
             if status is not None and (broken := _broken(status, machine.name)):
                 return console.out(f"{did_not_start(folder, broken.id, broken.last_exit)}. All others go on.")
             spinner.update(f"waiting for {', '.join(problems)}")
