@@ -198,6 +198,9 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
     lines += [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
     texts = [Text(line, style="red") for line in lines]
     for process in found.processes:
+        if process.role == "etcd" and process.state == "crashed":
+            line = f"etcd does not start on {process.machine}: etcd/log/etcd.stderr in its folder says why."
+            texts.append(Text(line, style="yellow"))
         if process.role == "api" and process.state == "crashed":
             line = (
                 f"The API and the console are off: api/log/api.stderr says why. If another program uses {process.address},"

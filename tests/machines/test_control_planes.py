@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -30,6 +31,10 @@ class Four:
             lambda: self.metadata(names[0]).get("members") == list(names), f"the members {names}", again_s=1
         )
 
+    def logged(self, event):
+        logs = (log for host in self.hosts.values() for log in host.folder.glob("control/log/control.log"))
+        return sum(log.read_text().count(f'"{event}"') for log in logs)
+
     def until_led(self, asked, besides=None):
         return until(lambda: (it := self.metadata(asked).get("leader")) != besides and it, "a leader")
 
@@ -45,17 +50,26 @@ def four():
 
 def test_the_metadata_moves_to_etcd_at_the_third_machine(four):
     four.until_members("m1", "m2", "m3")
+    until(lambda: four.logged("control.stands_by") >= 2, "two control planes that stand by")
     assert four.metadata("m2")["store"] == "etcd"
     assert not list(four.hosts["m1"].folder.glob("control/metadata.db*"))
     assert "etcd on m1, m2 and m3" in four.hosts["m3"].must("status")
 
 
-def test_another_machine_leads_when_the_leader_is_killed(four):
-    leader = four.until_led("m2")
-    print("gap", four.pulse.gap_during(four.hosts[leader].kill))
-    four.until_led("m3" if leader == "m2" else "m2", besides=leader)
-    four.hosts[leader].must("up", "--detach")
-    until(lambda: is_settled(four.hosts[leader], 3), "all machines")
+@pytest.mark.parametrize("fault", ["pause", "cut"])
+def test_another_machine_leads_and_the_old_leader_stands_by(four, fault):
+    host = four.hosts[four.until_led("m2")]
+    leaders, standbys, began_s = (
+        four.logged("control.leads"),
+        four.logged("control.stands_by"),
+        time.monotonic(),
+    )
+    mend = getattr(host, fault)() or host.resume
+    until(lambda: four.logged("control.leads") > leaders, "another leader", again_s=0.05)
+    print(f"{fault}: another leader after {time.monotonic() - began_s:.1f} s")
+    four.pulse.gap_during(mend)
+    until(lambda: four.logged("control.stands_by") > standbys, "the old leader's next start")
+    until(lambda: is_settled(host, 3), "all machines")
     assert not four.pulse.lost()
 
 
