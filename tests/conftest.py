@@ -1,6 +1,7 @@
 """How the suite runs: the order of files, their spread over processes, and the settings of Hypothesis."""
 
 import gc
+import os
 from typing import Any, Final
 
 import pytest
@@ -10,6 +11,9 @@ from xdist.scheduler import LoadFileScheduling
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"
 _SLOW_FIRST: Final = ("tests/testing/", "tests/cluster/", _CLIENTS, "tests/simulation/")
+
+# As in a service. Otherwise gRPC starts its threads again in each fork, and may crash it.
+os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 # On a busy machine any example may be slow, and that is no failure.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])

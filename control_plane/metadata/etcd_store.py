@@ -146,22 +146,25 @@ class EtcdStore:
         return done.succeeded and self.leads()
 
     async def _keep_leading(self, ttl_s: int) -> None:
-        """The lease counts from before each request, so it ends here before it ends in etcd."""
-        beat_s = ttl_s / _BEATS_PER_LEASE
+        """Beats overlap: on a busy machine a late answer still counts, and a lost one holds up no other."""
+        beats: set[asyncio.Task[None]] = set()
         try:
             while self.leads():
-                sent_s = self._clock.monotonic()
-                try:
-                    left_s = await self.client.prolong(self._lease, beat_s)
-                except VolumeBusy:
-                    await self._clock.sleep(_AGAIN_S)
-                    continue
-                if left_s <= 0:
-                    return
-                self._leads_until_s = sent_s + left_s
-                await self._clock.sleep(beat_s)
+                beats.add(beat := asyncio.create_task(self._beat(ttl_s)))
+                beat.add_done_callback(beats.discard)
+                await self._clock.sleep(ttl_s / _BEATS_PER_LEASE)
         finally:
             self._leads_until_s = 0.0
+            for beat in beats:
+                beat.cancel()
+
+    async def _beat(self, ttl_s: int) -> None:
+        """The lease counts from before the request, so it ends here before it ends in etcd. It never begins again."""
+        sent_s = self._clock.monotonic()
+        with suppress(VolumeBusy):
+            left_s = await self.client.prolong(self._lease, ttl_s)
+            if self.leads():
+                self._leads_until_s = max(self._leads_until_s, sent_s + left_s) if left_s > 0 else 0.0
 
     async def close(self) -> None:
         """Another control plane can lead at once."""

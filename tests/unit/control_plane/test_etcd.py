@@ -63,6 +63,15 @@ async def test_a_deposed_leader_writes_nothing(seat):
     assert await new.read() == ({"a": b"1"}, revision)
 
 
+async def test_leading_ends_when_etcd_has_ended_the_lease(seat):
+    store = await connect(seat)
+    leading = await store.lead("one", 2)
+    for each in (await store.client.ask("KV/Range", pb.KeyRange(key=b"leader"), pb.RangeResponse)).kvs:
+        await store.client.ask("Lease/LeaseRevoke", pb.LeaseId(id=each.lease), pb.Empty)
+    await leading
+    assert not store.leads()
+
+
 async def test_a_leader_that_was_paused_answers_nothing_from_memory(seat):
     class Jumping(RealClock):
         ahead_s = 0

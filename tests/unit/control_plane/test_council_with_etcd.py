@@ -1,0 +1,136 @@
+"""The council with real members of etcd. Each machine is two tasks: its seat, and the council's part of a control plane."""
+
+import asyncio
+import shutil
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from control_plane.council import CouncilKeeper
+from control_plane.decisions.joining import change_machine
+from control_plane.decisions.machine_model import CONTROL_PORT, Machine
+from control_plane.leadership import Leadership
+from control_plane.metadata.metadata import Metadata
+from launcher.etcd import hold_seat
+from launcher.etcd_folder import EtcdFolder
+from runtime import certificates
+from runtime.clock import RealClock
+from runtime.socket_transport import SocketTransport
+from runtime.tls import Tls, write_identity
+from runtime.transport import Handlers
+from tests.harness.etcd import certified
+from tests.harness.ports import free_ports
+from volume.errors import VolumeError
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+
+
+class Machines:
+    def __init__(self, path):
+        port, authority = free_ports(20), certificates.make_authority("cluster", time.time())
+        self.all = {
+            f"m{n}": Machine(f"m{n}", f"az{min(n, 3)}", f"127.0.0.{n}", port, n == 1) for n in (1, 2, 3, 4)
+        }
+        self.path, self.tasks, self.down, self.metadata = path, {}, set(), None
+        self.control = ",".join(each.at(CONTROL_PORT) for each in self.all.values())
+        for name in self.all:
+            write_identity(path / name / "tls", authority.certificate, *certified(authority, name))
+
+    async def run_etcd(self, name):
+        while True:
+            await hold_seat(EtcdFolder(self.path / name), Tls.load(self.path / name / "tls"), self.control)
+
+    async def run_control(self, name):
+        while True:
+            deposed = asyncio.Event()
+            life = asyncio.create_task(self.live(name, deposed))
+            life.add_done_callback(lambda _, deposed=deposed: deposed.set())
+            try:
+                await deposed.wait()
+            finally:
+                life.cancel()
+                with suppress(asyncio.CancelledError, VolumeError):
+                    await life
+
+    async def live(self, name, deposed):
+        folder, address = self.path / name, self.all[name].at(CONTROL_PORT)
+        leadership = Leadership(folder / "control", folder, address, RealClock(), deposed.set)
+        transport, server = SocketTransport(Tls.load(folder / "tls")), None
+        try:
+            metadata = Metadata(await leadership.open(asyncio.Event()))
+            await metadata.change(lambda it: replace(it, machines=it.machines or tuple(self.all.values())))
+            keeper = CouncilKeeper(
+                metadata, leadership, lambda: self.all.keys() - self.down, list, RealClock()
+            )
+            leadership.free_address()
+            server, self.metadata = await transport.serve(address, keeper.beside(Handlers())), metadata
+            await keeper.run()
+        finally:
+            await leadership.close()
+            for part in server and server.stop, leadership.etcd and leadership.etcd.close:
+                part and await part()
+
+    async def follow(self):
+        """Start and end the tasks as a machine would its processes."""
+        state = self.metadata and self.metadata.known
+        wanted = {
+            (self.run_control, it.name)
+            for it in (state.machines if state else self.all.values())
+            if it.runs_control
+        }
+        wanted |= {(self.run_etcd, each.machine) for each in (state.council.seats if state else ())}
+        wanted = {each for each in wanted if each[1] not in self.down}
+        for key in self.tasks.keys() - wanted:
+            await self.end(key)
+        for run, name in wanted - self.tasks.keys():
+            self.tasks[run, name] = asyncio.create_task(run(name))
+        for task in self.tasks.values():
+            assert not task.done(), task.exception()
+
+    async def end(self, key):
+        (task := self.tasks.pop(key)).cancel()
+        await asyncio.wait([task])
+
+    async def until(self, condition):
+        while True:
+            await self.follow()
+            with suppress(VolumeError):
+                if self.metadata and condition(await self.metadata.state()):
+                    return
+            await asyncio.sleep(0.1)
+
+    async def until_voters(self, *names):
+        await self.until(
+            lambda it: {(s.machine, s.votes) for s in it.council.seats} == {(n, True) for n in names}
+        )
+
+
+async def test_members_come_go_and_are_replaced(tmp_path):
+    machines = Machines(tmp_path)
+    try:
+        await machines.until_voters("m1", "m2", "m3")
+
+        number = machines.metadata.known.council.seat_of("m3").number
+        await machines.end((machines.run_etcd, "m3"))
+        shutil.rmtree(tmp_path / "m3/etcd/data")
+        await machines.until(
+            lambda it: (seat := it.council.seat_of("m3")) and seat.votes and seat.number != number
+        )
+
+        await machines.metadata.change(lambda state: change_machine(state, "m1", leaving=True))
+        await machines.until_voters("m2", "m3", "m4")
+
+        machines.down = {"m1", "m2", "m3"}
+        await machines.follow()
+        EtcdFolder(tmp_path / "m4").alone.touch()
+        await machines.end((machines.run_etcd, "m4"))
+        await machines.until_voters("m4")
+
+        shutil.rmtree(tmp_path / "m2/etcd")
+        machines.down.remove("m2")
+        await machines.until_voters("m2", "m4")
+    finally:
+        for key in list(machines.tasks):
+            await machines.end(key)
