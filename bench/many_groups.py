@@ -39,7 +39,7 @@ from volume.limits import SEGMENT_SIZE_BYTES
 
 NODES: Final = 100
 GROUPS_PER_VOLUME: Final = 500
-IDLE_ROUNDS: Final = 5
+IDLE_ROUNDS: Final = 4
 LOST: Final = NodeId("s1")
 
 
@@ -130,8 +130,8 @@ async def measure(groups: int, folder: Path) -> list[str]:
 
     idle_s = min([await one_round(IDLE_EVERY_S) for _ in range(IDLE_ROUNDS)])
     lost = len(world.segments.pop(LOST))
-    while observer.silent_s()[LOST] < Patience().unreachable_s - IDLE_EVERY_S:
-        await one_round(IDLE_EVERY_S)
+    for _ in range(2):  # until the node counts as gone
+        await one_round(Patience().unreachable_s / 2)
     rounds = []
     while segments_by_node(await metadata.volumes())[LOST]:
         rounds.append(await one_round(CLUSTER_EVERY_S))
