@@ -9,7 +9,7 @@ import asyncio
 import random
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from clients.machines import MACHINES
 from clients.trust import keep_renewed
@@ -103,7 +103,8 @@ class Reporter:
             MACHINES.ask(self._transport, self._control, report, pb.ReportReply, _ANSWER_S)
         )
         try:
-            await asyncio.wait([asking, self._processes.next_change()], return_when=asyncio.FIRST_COMPLETED)
+            either: list[asyncio.Future[Any]] = [asking, self._processes.next_change()]
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         finally:
             is_outdated = asking.cancel()
         if not is_outdated:

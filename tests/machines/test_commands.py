@@ -5,7 +5,7 @@ import pytest
 from tests.machines.growing import grow
 from tests.machines.hosts import connect, hosts, needs_root, until
 
-pytestmark = [needs_root, pytest.mark.long]
+pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 
 
 def test_commands_work_without_the_first_machine() -> None:
