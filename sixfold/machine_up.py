@@ -21,11 +21,17 @@ from sixfold.hosts import own_address
 from sixfold.layout import BASE_PORTS, machine_ports
 from sixfold.options import check_has_not_left, control_address
 from sixfold.output import console
-from sixfold.ready import CRASHES_MAX, did_not_start, problem_of, readiness_problem, until_others_serve
+from sixfold.ready import (
+    CRASHES_MAX,
+    did_not_start,
+    problem_of,
+    readiness_problem,
+    status_or_none,
+    until_others_serve,
+)
 from sixfold.region_status import follows
 from sixfold.settings import Settings, is_taken
 from sixfold.stop import running, stop
-from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
@@ -116,7 +122,7 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
     with ControlClient(control_address(folder.path)) as client, console.status("starting") as spinner:
         while True:
             _check_alive(folder, process)
-            status = _status(client)
+            status = status_or_none(client)
             if status is None or not status.machines:
                 problems = ["a control plane that answers"]
             else:
@@ -141,13 +147,6 @@ def _check_alive(folder: ClusterFolder, process: pids.Child | None) -> None:
     if process is not None and process.poll() is not None:
         check_machine(folder.load(), Settings())  # it may have learnt that it was removed
         raise did_not_start(folder, MACHINE, f"ended with status {process.returncode}")
-
-
-def _status(client: ControlClient) -> pb.ClusterStatus | None:
-    try:
-        return client.status()
-    except VolumeError:
-        return None
 
 
 def _problems(

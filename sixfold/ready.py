@@ -42,6 +42,15 @@ def look(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.ClusterStatus
             time.sleep(LOOK_EVERY_S)
 
 
+def status_or_none(client: ControlClient) -> pb.ClusterStatus | None:
+    try:
+        return client.status()
+    except NotAllowed:
+        raise
+    except VolumeError:
+        return None
+
+
 def wait_until_ready(
     folder: ClusterFolder, id: str, control: ControlClient, cluster: str = MAIN_VOLUME
 ) -> pb.ClusterStatus:

@@ -30,7 +30,7 @@ from sixfold.locales import parse_locale
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
-from sixfold.ready import did_not_start, problem_of, until_others_serve
+from sixfold.ready import did_not_start, problem_of, status_or_none, until_others_serve
 from sixfold.region_status import follows
 from sixfold.settings import (
     Settings,
@@ -43,10 +43,10 @@ from sixfold.settings import (
     prepare,
 )
 from sixfold.status import status_of, warnings
+from sixfold.staying import stay
 from sixfold.stop import kill_moved, running, stop
 from sixfold.writers import writers_of
 from volume.database import EngineName, Login
-from volume.errors import NotAllowed, VolumeError
 from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
 from volume.writer_group import MEMBERS_MAX
 
@@ -231,7 +231,7 @@ def run(dir: Path, settings: Settings, *, detach: bool) -> None:
     for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
         console.out(line)
     if started and not detach:
-        _stay(folder, spec)
+        stay(folder, spec)
 
 
 def start(folder: ClusterFolder, settings: Settings) -> bool:
@@ -313,7 +313,7 @@ def _already_runs(folder: ClusterFolder) -> bool:
 def _wait_for_control(folder: ClusterFolder, control: pids.Child | None) -> None:
     first, give_up_at = folder.load().ids[0], time.monotonic() + READY_S_MAX
     with ControlClient(control_address(folder.path)) as client:
-        while _status(client) is None:
+        while status_or_none(client) is None:
             if (control is not None and control.poll() is not None) or time.monotonic() >= give_up_at:
                 raise did_not_start(folder, first, "it does not answer")
             client.until_news()
@@ -339,7 +339,7 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
             if control is not None and control.poll() is not None:
                 raise did_not_start(folder, spec.control.id, f"ended with status {control.returncode}")
             problems = {spec.control.id: "starting"}
-            if (found := _status(client)) is not None:
+            if (found := status_or_none(client)) is not None:
                 if spec.awaits_restore:
                     _check_restored(folder, found)
                 CLIENTS[spec.engine].preload()  # this takes a moment, in which the other processes start
@@ -368,15 +368,6 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
             client.until_news()
 
 
-def _status(client: ControlClient) -> pb.ClusterStatus | None:
-    try:
-        return client.status()
-    except NotAllowed:
-        raise
-    except VolumeError:
-        return None
-
-
 def _sql_problem(spec: ClusterSpec) -> str:
     """Why the writer does not answer yet; empty if it does."""
     answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)
@@ -399,38 +390,3 @@ def what_next(
         f"  {how_to_type(Path(sys.argv[0]))} down{where}",
         *lines_to_paste(spec, folder),
     ]
-
-
-def _stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
-    """Show each change of a process, until Ctrl-C or another command stops the cluster."""
-    console.out("Ctrl-C stops it. With --detach it would go on without this command.")
-    try:
-        _watch(folder, spec)
-    except KeyboardInterrupt:
-        console.out("Stopping.")
-        stop(folder, folder.load())
-    if spec.machine and running(folder, folder.load()):
-        stop(folder, folder.load())  # a container's runtime starts it again
-        raise did_not_start(folder, spec.ids[0], "it has crashed, so all other processes were stopped")
-    console.out("Stopped.")
-
-
-def _watch(folder: ClusterFolder, spec: ClusterSpec) -> None:
-    shown: dict[str, str] = {}
-    with ControlClient(control_address(folder.path)) as client, console.status("running") as spinner:
-        while any(pids.find(folder, id) is not None for id in (spec.ids[:1] if spec.machine else spec.ids)):
-            found = _status(client)
-            states = {each.id: each.state for each in found.processes} if found else {"control": "down"}
-            for id, state in states.items():
-                if shown.get(id, "running") != state:
-                    console.out(f"{id} {state}")
-            shown.update(states)
-            spinner.update(_summary(found))
-            time.sleep(1.0)
-
-
-def _summary(found: pb.ClusterStatus | None) -> str:
-    if found is None:
-        return "the control plane does not answer; start it with `sixfold start control`"
-    count = sum(each.state == "running" for each in found.processes)
-    return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops the cluster"

@@ -1,0 +1,47 @@
+"""`sixfold up` and `join` without --detach: the command stays, and its end stops the processes."""
+
+import time
+
+from launcher import pids
+from launcher.local_cluster import ClusterFolder, ClusterSpec
+from proto import status_pb2 as pb
+from sixfold.control_client import ControlClient
+from sixfold.options import control_address
+from sixfold.output import console
+from sixfold.ready import did_not_start, status_or_none
+from sixfold.stop import running, stop
+
+
+def stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
+    """Show each change of a process, until Ctrl-C or another command stops the cluster."""
+    console.out("Ctrl-C stops it. With --detach it would go on without this command.")
+    try:
+        _watch(folder, spec)
+    except KeyboardInterrupt:
+        console.out("Stopping.")
+        stop(folder, folder.load())
+    if spec.machine and running(folder, folder.load()):
+        stop(folder, folder.load())  # a container's runtime starts it again
+        raise did_not_start(folder, spec.ids[0], "it has crashed, so all other processes were stopped")
+    console.out("Stopped.")
+
+
+def _watch(folder: ClusterFolder, spec: ClusterSpec) -> None:
+    shown: dict[str, str] = {}
+    with ControlClient(control_address(folder.path)) as client, console.status("running") as spinner:
+        while any(pids.find(folder, id) is not None for id in (spec.ids[:1] if spec.machine else spec.ids)):
+            found = status_or_none(client)
+            states = {each.id: each.state for each in found.processes} if found else {"control": "down"}
+            for id, state in states.items():
+                if shown.get(id, "running") != state:
+                    console.out(f"{id} {state}")
+            shown.update(states)
+            spinner.update(_summary(found))
+            time.sleep(1.0)
+
+
+def _summary(found: pb.ClusterStatus | None) -> str:
+    if found is None:
+        return "the control plane does not answer; start it with `sixfold start control`"
+    count = sum(each.state == "running" for each in found.processes)
+    return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops {'this machine' if found.machines else 'the cluster'}"
