@@ -8,6 +8,7 @@ from tests.machines.hosts import connect, hosts, needs_root
 
 
 @needs_root
+@pytest.mark.timeout(400)
 def test_a_machine_joins_and_has_the_row() -> None:
     with hosts(2) as (a, b):
         password = found(a)
