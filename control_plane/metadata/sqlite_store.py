@@ -28,10 +28,9 @@ LOCK_TIMEOUT_S: Final = 2.0
 class SqliteStore:
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
-        if not path.exists():  # closing the file would end this process's lock on it
-            path.touch(mode=0o600)
-        path.chmod(0o600)  # it holds secrets; SQLite gives its journal the same mode
         self._db = sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None)
+        if path.exists():  # a database in memory has no file
+            path.chmod(0o600)  # it holds secrets; SQLite gives its journal the same mode
         self._written = asyncio.Event()
         self._leading: asyncio.Future[None] | None = None
         try:
