@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-machines bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-machines bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -51,7 +51,7 @@ image:           ## the image `sixfold`, a whole cluster in one container; BASE=
 recording: $(VENV)/ready   ## record `sixfold demo` for the README
 	@$(BIN)/python -m bench.recording $(ARGS)
 
-compose-up:      ## a cluster in containers: three zones, three instances (needs Docker)
+compose-up:      ## a cluster in containers: three machines in three zones (needs Docker)
 	@deploy/compose-up.sh
 
 compose-test: compose-up $(VENV)/dev-ready ## kill, freeze and cut off containers and whole zones under load
@@ -82,13 +82,17 @@ test-aws: $(VENV)/aws-ready mysql ## Terraform, boto3 and AWS's drivers against 
 	@$(BIN)/python -m tests.aws.terraform
 	@$(BIN)/python -m pytest tests/aws --numprocesses 3 --dist loadfile $(ARGS)
 
+test-kubernetes: $(VENV)/dev-ready ## deploy/kubernetes.yml against a real API server
+	@$(BIN)/python -m tests.containers.kubernetes
+	@$(BIN)/python -m pytest tests/containers/kubernetes.py
+
 test-long: $(VENV)/dev-ready mysql ## the tests that take too long for `make test`
 	@$(BIN)/python -m pytest -m long $(ARGS)
 
 docs: $(VENV)/dev-ready ## write the tables of docs/ that come from the code
 	@$(BIN)/python -m tests.docs_tables
 
-check: fmt-check lint types proto-check test test-aws ## exactly what CI runs
+check: fmt-check lint types proto-check test test-aws test-kubernetes ## exactly what CI runs
 
 fmt: $(VENV)/dev-ready ## format the code
 	@$(BIN)/ruff format . && $(BIN)/ruff check --fix .

@@ -1,6 +1,7 @@
-# Two images, each for linux/amd64 and linux/arm64:
+# Three images, each for linux/amd64 and linux/arm64:
 #   cluster   a whole cluster in one container (docs/container.md); the default
-#   process   one process of docker-compose.yml: the command's first word says which
+#   machine   one machine of several, for Compose and Kubernetes (docs/compose.md, docs/kubernetes.md)
+#   process   one process of docker-compose.processes.yml: the command's first word says which
 ARG BASE=python:3.11-slim-bookworm
 
 # The libraries are installed again only when their list changes, not with our code or the rest of pyproject.toml.
@@ -16,7 +17,7 @@ WORKDIR /opt/sixfold
 COPY . .
 RUN /opt/build/bin/python setup.py --quiet build_ext --inplace && rm -rf build
 
-FROM ${BASE} AS process
+FROM ${BASE} AS programs
 WORKDIR /opt/sixfold
 COPY --from=libraries /needed /tmp/
 RUN python3 -m venv /opt/venv && /opt/venv/bin/python -m pip install --no-cache-dir --requirement /tmp/needed
@@ -24,18 +25,32 @@ COPY db_instance/engines/programs.py /tmp/
 RUN /opt/venv/bin/python /tmp/programs.py
 # Without compiled modules, each new container would compile them. Python's own image comes without any.
 RUN python3 -m compileall -qq -x '/(tests?|site-packages)/' "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
+
+FROM programs AS etcd
+RUN /opt/venv/bin/python /tmp/programs.py --engine etcd /opt/venv/etcd
+
+FROM programs AS process
 COPY --from=code /opt/sixfold .
 RUN python3 -m compileall -q .
 WORKDIR /
 ENV PATH=/opt/venv/bin:$PATH PYTHONPATH=/opt/sixfold
 ENTRYPOINT ["python", "-P", "-m"]
 
-FROM process AS cluster
-RUN printf '#!/bin/sh\nexec /opt/venv/bin/python -P -m sixfold "$@"\n' >/usr/local/bin/sixfold \
-    && chmod +x /usr/local/bin/sixfold \
-    && mkdir /docker-entrypoint-initdb.d /run/postgresql
-ENV PATH=$PATH:/opt/venv/postgresql/bin LANG=C.UTF-8 SIXFOLD_DIR=/data/cluster PGHOST=/run/postgresql PGPORT=5440
-ENV PYTHONPATH=$PYTHONPATH:/opt/sixfold/deploy
+FROM process AS commands
+RUN printf '#!/opt/venv/bin/python -P\nfrom sixfold.cli import main\nmain()\n' >/usr/local/bin/sixfold \
+    && chmod +x /usr/local/bin/sixfold
+ENV PATH=$PATH:/opt/venv/postgresql/bin LANG=C.UTF-8 PYTHONPATH=$PYTHONPATH:/opt/sixfold/deploy
+
+FROM commands AS machine
+COPY --from=etcd /opt/venv/etcd/bin/etcd /opt/venv/etcd/bin/
+ENV SIXFOLD_DIR=/data/machine
+VOLUME /data
+EXPOSE 5440 5441 5450 5457
+ENTRYPOINT ["python", "-P", "-m", "container.machine"]
+
+FROM commands AS cluster
+RUN mkdir /docker-entrypoint-initdb.d /run/postgresql
+ENV SIXFOLD_DIR=/data/cluster PGHOST=/run/postgresql PGPORT=5440
 VOLUME /data
 EXPOSE 5440
 HEALTHCHECK --interval=3s --start-period=10m --retries=5 \

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Start the cluster of docker-compose.yml, wait until it serves, and say what to type next.
+# Start the cluster in containers, wait until it serves, and say what to type next.
 set -eu
 cd "$(dirname "$0")/.."
 compose=deploy/compose.sh
@@ -7,17 +7,26 @@ compose=deploy/compose.sh
 # Build first: `up --build` would look for the image in a registry, for the services that only name it.
 $compose build
 $compose up --detach
-writer="host=172.28.1.11,172.28.2.12,172.28.3.13 port=5440 user=sixfold dbname=main sslmode=require target_session_attrs=read-write"
-echo "waiting for the writer"
-tries=0
-until $compose exec -T db1 /opt/venv/bin/python -c "
+[ "$($compose layout)" = machines ] && first=machine1 || first=db1
+hosts=172.28.1.11,172.28.2.12,172.28.3.13
+writer="host=$hosts port=5440 user=sixfold dbname=main sslmode=require target_session_attrs=read-write"
+echo "waiting for the writer and the three zones"
+give_up=$(($(date +%s) + 300))
+until $compose exec -T $first /opt/venv/bin/python -c "
 import psycopg
-psycopg.connect('$writer', password=open('/run/secrets/password').read().strip(), connect_timeout=5)" 2>/dev/null; do
-    tries=$((tries + 1))
-    [ $tries -lt 60 ] || { echo "no writer after a minute; look at: $compose logs db1" >&2; exit 1; }
+login = dict(password=open('/run/secrets/password').read().strip(), connect_timeout=5)
+psycopg.connect('$writer', **login)
+for host in '$hosts'.split(','):
+    psycopg.connect('$writer', host=host, target_session_attrs='any', **login)" 2>/dev/null; do
+    [ "$(date +%s)" -lt $give_up ] || { echo "not ready after five minutes; look at: $compose logs" >&2; exit 1; }
     sleep 1
 done
 echo "Sixfold runs in containers."
 echo "  PGPASSWORD=\$(cat deploy/password) psql '$writer'"
-echo "  $compose exec control python -m sixfold status --control control:5450"
-echo "  SIXFOLD_CONTROL=172.28.0.10:5450 sixfold clone dev"
+if [ $first = machine1 ]; then
+    echo "  $compose exec machine1 sixfold status"
+    echo "  $compose exec machine1 sixfold clone dev"
+else
+    echo "  $compose exec control python -m sixfold status --control control:5450"
+    echo "  SIXFOLD_CONTROL=172.28.0.10:5450 sixfold clone dev"
+fi

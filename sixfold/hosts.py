@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import typer
 
-from control_plane.decisions.machine_model import ZONE_NAMES
+from control_plane.decisions.machine_model import ZONE_NAMES, is_full_name
 from runtime.addresses import PORT_MAX, address_at, is_loopback
 from sixfold.errors import CommandFailed
 
@@ -50,11 +50,15 @@ def resolve(host: str) -> list[str]:
 
 
 def own_address(host: str) -> str:
-    """The IP address at which other machines reach this one under that name. Raises CommandFailed."""
+    """The address at which other machines reach this one. Raises CommandFailed.
+
+    A name with a domain stays a name if it means only this machine, so the IP address may change at a restart. Any other
+    name becomes an IP address: other machines may not know it.
+    """
     found = resolve(host)
     reachable = [each for each in found if not is_loopback(each) and not ip_address(each).is_unspecified]
-    if own := next(filter(_is_own, reachable), None):
-        return own
+    if own := [each for each in reachable if _is_own(each)]:
+        return host if own == found and is_full_name(host) else own[0]
     named = host if found == [host] else f"{host} ({', '.join(found)})"
     why = "is no address of this machine" if reachable else "is no address at which others reach this machine"
     raise CommandFailed(f"{named} {why}: give --listen one of those that `hostname -I` prints")

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from control_plane.decisions import machine_places as places
 from control_plane.decisions.growth import tidy
-from control_plane.decisions.machine_model import ZONE_NAMES, JoinToken, Machine, SharedSettings
+from control_plane.decisions.machine_model import ZONE_NAMES, JoinToken, Machine, SharedSettings, is_full_name
 from control_plane.decisions.model import Instance
 from control_plane.decisions.profiles import KEPT_NAMES
 from control_plane.decisions.rules import put_endpoints, put_nodes
@@ -124,10 +124,14 @@ def _check_zone(az: str) -> None:
 
 
 def _checked_host(host: str) -> str:
+    if is_full_name(host):
+        return host
     try:
         address = ip_address(host)
     except ValueError:
-        raise InvalidRequest(f"{host[:80]!r} is no IP address; --listen takes one such as 10.0.0.2") from None
+        raise InvalidRequest(
+            f"{host[:80]!r} is no IP address or full name; --listen takes 10.0.0.2 or db2.example.com"
+        ) from None
     if address.is_unspecified or address.is_multicast:
         raise InvalidRequest(f"other machines cannot reach {host}; give --listen this machine's own address")
     return str(address)

@@ -1,5 +1,6 @@
 """What the metadata keeps about the machines of a cluster that listens beyond loopback."""
 
+import re
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,6 +11,11 @@ ZONE_NAMES: Final = ("az1", "az2", "az3")
 
 CONTROL_PORT: Final = 10
 """Counted from the base port."""
+
+
+def is_full_name(host: str) -> bool:
+    """Is this a DNS name with a domain, such as db1.example.com? A machine may have one instead of an IP address."""
+    return len(host) <= 253 and bool(re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62}\.)+[a-z][a-z0-9-]{0,62}", host))
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,15 @@ _ADDRESS_S: Final = 10.0
 _POLL_S: Final = 0.02
 
 
+def ip_address_of(host: str) -> str:
+    """An engine listens at an IP address, but a machine may be known by its name. Raises EngineError."""
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise EngineError(f"find the IP address of {host}: {error}") from error
+    return str(min(found, key=lambda each: each[0])[4][0])  # IPv4 first
+
+
 async def until_free(addresses: tuple[str, ...], port: int, clock: Clock) -> None:
     """Raises EngineError if another program keeps one of the addresses."""
     deadline_s = clock.monotonic() + _ADDRESS_S

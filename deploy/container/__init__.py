@@ -1,1 +1,1 @@
-"""The entry point of the container that holds a whole cluster (docs/container.md)."""
+"""The entry points of the containers: a whole cluster (docs/container.md), or one machine (docs/compose.md)."""

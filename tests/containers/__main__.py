@@ -1,6 +1,6 @@
 """`python -m tests.containers`: torments the cluster that `make compose-up` has started, and judges it by a ledger.
 
-Each fault hits the writer's container, then all containers of the writer's zone. A line for each tells how long it took
+Each fault hits the writer's container, then all containers of the writer's zone, if it has several. A line for each tells how long it took
 until the next commit was acknowledged, and whether every row is as the clients were told.
 """
 
@@ -46,9 +46,13 @@ def docker(*words: str) -> str:
     return subprocess.run(["docker", *words], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
+def compose(*words: str) -> str:
+    return subprocess.check_output([_DEPLOY / "compose.sh", *words], text=True)
+
+
 def containers() -> list[Container]:
     """The containers of this cluster, and no others of this machine."""
-    ids = subprocess.check_output([_DEPLOY / "compose.sh", "ps", "-q"], text=True).split()
+    ids = compose("ps", "-q").split()
     found = []
     for each in json.loads(docker("inspect", *ids)):
         ((network, about),) = each["NetworkSettings"]["Networks"].items()
@@ -62,9 +66,23 @@ class Fault(NamedTuple):
     end: Callable[[Container], object]
 
 
+def has_machines() -> bool:
+    return compose("layout").strip() == "machines"
+
+
+def control_from_host() -> dict[str, str]:
+    """The variables with which the command line on the host reaches the cluster."""
+    if not has_machines():
+        return {"SIXFOLD_CONTROL": "172.28.0.10:5450"}
+    make = ("token", "make", "compose-test", "--right", "administer", "--lifetime", "1 hour", "--json")
+    token = json.loads(compose("exec", "-T", "machine1", "sixfold", *make))["token"]
+    return {"SIXFOLD_CONTROL": ",".join(_HOSTS), "SIXFOLD_TOKEN": token}
+
+
 def _signal(name: str, container: Container) -> None:
-    """To the service itself, which is the only child of the container's first process; nothing if it has ended."""
-    script = f"kill -{name} $(cat /proc/1/task/1/children) || true"
+    """To a whole machine. Else to the service, the only child of the container's first process, unless it has ended."""
+    whom = "-1" if has_machines() else "$(cat /proc/1/task/1/children)"
+    script = f"kill -{name} {whom} || true"
     docker("exec", container.id, "sh", "-c", script)
 
 
@@ -161,7 +179,7 @@ def main() -> int:
     print(f"seed {found.seed}", flush=True)
     dice = random.Random(found.seed)
     until(all_serve)
-    try_commands((_DEPLOY / "password").read_text().strip())
+    try_commands({**control_from_host(), "PGPASSWORD": (_DEPLOY / "password").read_text().strip()})
     until(all_serve)
     with connect() as connection:
         connection.execute("DROP TABLE IF EXISTS account, ledger")
@@ -170,7 +188,7 @@ def main() -> int:
     wrong = 0
     chosen = {found.fault: FAULTS[found.fault]} if found.fault else FAULTS
     for name, fault in [*chosen.items()] * found.rounds:
-        for whole_zone in (False, True):
+        for whole_zone in (True,) if has_machines() else (False, True):
             took_s = play(ledger, fault, dice, whole_zone=whole_zone)
             verdict = ledger.judge()
             wrong += not verdict

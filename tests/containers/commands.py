@@ -6,9 +6,9 @@ import sys
 from datetime import UTC, datetime
 
 
-def try_commands(password: str) -> None:
+def try_commands(variables: dict[str, str]) -> None:
     def sixfold(*words: str) -> str:
-        environment = {**os.environ, "SIXFOLD_CONTROL": "172.28.0.10:5450", "PGPASSWORD": password}
+        environment = os.environ | variables
         printed = subprocess.check_output(
             [sys.executable, "-m", "sixfold", *words], env=environment, text=True
         )

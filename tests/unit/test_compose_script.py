@@ -31,3 +31,25 @@ def test_the_modern_compose_comes_first(
     result = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True)
     assert result.returncode == status
     assert (result.stdout + result.stderr).startswith(said)
+
+
+@pytest.mark.parametrize(
+    ("volume", "wish", "file"),
+    [
+        ("deploy_control", "", "docker-compose.processes.yml"),
+        ("deploy_az1", "", "docker-compose.yml"),
+        ("deploy_az1", "processes", "docker-compose.processes.yml"),
+        ("deploy_control", "machines", "docker-compose.yml"),
+    ],
+)
+def test_the_volumes_of_the_old_layout_keep_their_file(
+    tmp_path: Path, volume: str, wish: str, file: str
+) -> None:
+    (tmp_path / "dirname").symlink_to(shutil.which("dirname"))
+    (tmp_path / "docker").write_text(f'#!/bin/sh\n[ "$5" = {volume} ] && echo {volume} || echo "$3"\n')
+    (tmp_path / "docker").chmod(0o755)
+    environment = {"PATH": str(tmp_path), "SIXFOLD_COMPOSE": wish}
+    assert (
+        subprocess.check_output([_DEPLOY / "compose.sh", "ps"], env=environment, text=True)
+        == f"{_DEPLOY / file}\n"
+    )

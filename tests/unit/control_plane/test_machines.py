@@ -178,6 +178,8 @@ def test_a_token_admits_one_machine_for_an_hour():
     [
         ("az4", "10.0.0.2", "", "no zone"),
         ("az2", "here", "", "no IP address"),
+        ("az2", "10.0.0.256", "", "no IP address"),
+        ("az2", "db2.example.com", "m1", "in use"),
         ("az2", "0.0.0.0", "", "cannot reach"),
         ("az2", "10.0.0.1", "", "is the machine m1 already"),
         ("az2", "10.0.0.2", "m1", "in use"),

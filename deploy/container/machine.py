@@ -1,0 +1,128 @@
+"""The entry point of a container that is one machine of several. It becomes `sixfold up` or `sixfold join`.
+
+The first of SIXFOLD_MACHINES founds the cluster and invites the others. It never founds a second cluster: after the loss
+of its volume, clients would find an empty database at its address.
+"""
+
+import argparse
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, NoReturn
+
+from container import invitations
+from launcher.local_cluster import CONTROL_PORTS, ClusterFolder
+from runtime.objects import write_privately
+from sixfold.layout import BASE_PORT
+
+_PASSWORD_FILE: Final = Path("/run/secrets/password")
+_WAIT_S_MAX: Final = 600.0
+"""Then the container ends, and its runtime starts it again."""
+
+_CONNECT_S: Final = 1.0
+_AGAIN_S: Final = 1.0
+
+
+def main() -> NoReturn:
+    given, up_options = _parser().parse_known_args()
+    machines = os.environ.get("SIXFOLD_MACHINES", "").replace(",", " ").split()
+    if not machines:
+        sys.exit("sixfold: set SIXFOLD_MACHINES to the machines' addresses, as their --listen has them")
+    folder = ClusterFolder(Path(os.environ["SIXFOLD_DIR"]))
+    place = [f"--{name.replace('_', '-')}={value}" for name, value in vars(given).items() if value]
+    _until(lambda: _is_own(given.listen), f"{given.listen} to be an address of this container")
+    if not folder.exists():
+        if not invitations.may_found(given.listen, machines, invitations.FOLDER, _answers):
+            _join(given.listen, machines, place)
+        if _PASSWORD_FILE.exists():
+            folder.make()
+            write_privately(folder.password_file, _PASSWORD_FILE.read_bytes())
+    if given.listen == machines[0] and os.fork() == 0:
+        _invite_others(machines)
+    os.execvp("sixfold", ["sixfold", "up", *place, *up_options])
+
+
+def _parser() -> argparse.ArgumentParser:
+    """The options that `up` and `join` both take."""
+    parser = argparse.ArgumentParser(
+        prog="sixfold-machine",
+        description=__doc__,
+        epilog="Other options go to `sixfold up`.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("--az", required=True, help="az1, az2 or az3")
+    parser.add_argument(
+        "--listen", required=True, metavar="ADDRESS", help="an IP address or a name that stays"
+    )
+    parser.add_argument(
+        "--api", metavar="ADDRESS", help="for AWS's tools and the console; by default loopback"
+    )
+    parser.add_argument("--master-key-file", metavar="FILE", help="encrypt; the same key on all machines")
+    parser.add_argument("--master-key-command", metavar="COMMAND", help="or a command that prints that key")
+    return parser
+
+
+def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoReturn:
+    token, others = invitations.FOLDER / address, [each for each in machines if each != address]
+    print(
+        f"This volume is empty, so {address} joins the cluster. If it was a member before, run on another machine:\n"
+        f"  sixfold leave {address} --lost --stand-ins && python -m container.invitations {address}",
+        flush=True,
+    )
+    _until(token.exists, f"an invitation in {token}")
+    _until(lambda: any(map(_answers, others)), f"a control plane on {' or '.join(others)}")
+    other = next(filter(_answers, others), others[0])
+    os.execvp("sixfold", ["sixfold", "join", other, *place, "--token-file", str(token)])
+
+
+def _invite_others(machines: Sequence[str]) -> NoReturn:
+    """Runs beside `sixfold up`, until each other machine has had an invitation."""
+    missing, complaint = [each for each in machines[1:] if not (invitations.FOLDER / each).exists()], ""
+    while missing:
+        time.sleep(_AGAIN_S)
+        try:
+            if _answers(machines[0]):
+                invitations.invite(missing)
+                break
+        except (OSError, subprocess.CalledProcessError) as error:
+            if complaint != (complaint := invitations.explain(error)):
+                print(complaint, file=sys.stderr, flush=True)
+            time.sleep(5 * _AGAIN_S)
+    sys.exit()
+
+
+def _until(condition: Callable[[], bool], what: str) -> None:
+    give_up_s = time.monotonic() + _WAIT_S_MAX
+    if not condition():
+        print(f"Waiting for {what}.", flush=True)
+    while not condition():
+        if time.monotonic() > give_up_s:
+            sys.exit(f"sixfold: waited {_WAIT_S_MAX:.0f} s in vain for {what}")
+        time.sleep(_AGAIN_S)
+
+
+def _answers(machine: str) -> bool:
+    try:
+        socket.create_connection((machine, BASE_PORT + CONTROL_PORTS[0]), _CONNECT_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def _is_own(address: str) -> bool:
+    """After a restart, a name may still lead to the container's former address."""
+    try:
+        family, *_, place = socket.getaddrinfo(address, 0, type=socket.SOCK_STREAM)[0]
+        with socket.socket(family) as probe:
+            probe.bind(place)
+    except OSError:
+        return False
+    return True
+
+
+if __name__ == "__main__":
+    main()
