@@ -13,8 +13,11 @@ HOST: Final = "127.0.0.1"
 class Side(Protocol):
     """One of the databases that are compared."""
 
-    name: str
-    dsn: str
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def dsn(self) -> str: ...
 
     def pids(self) -> list[int]:
         """The processes whose trees are this database."""

@@ -132,7 +132,8 @@ class Audit:
 
 def _line(attempt: Attempt, room: Room, result: str, reason: str = "") -> AuditLine:
     who, address, via, what = attempt
-    return AuditLine(0, room, *map(printable, (who.name, who.key_id, address, via, what, result, reason)))
+    name, token, address, via, what = map(printable, (who.name, who.key_id, address, via, what))
+    return AuditLine(0, room, name, token, address, via, what, printable(result), printable(reason))
 
 
 def _log(line: AuditLine) -> None:

@@ -54,7 +54,7 @@ def action_of(method: str, request: bytes) -> Act:
 def in_words(method: str, request: bytes) -> str:
     """As in "Control/Failover to=db2 cluster=main"."""
     try:
-        found = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))  # type: ignore[no-untyped-call]
+        found = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))
         message = GetMessageClass(found.input_type).FromString(request)
     except (KeyError, DecodeError):
         return short_name(method)

@@ -46,7 +46,8 @@ class MeterHistory:
         self._series: dict[SeriesName, tuple[_Rows, _Rows]] = {}
 
     def add(self, name: SeriesName, sample: Figures) -> None:
-        fine, minutes = self._series.pop(name, None) or (deque(maxlen=_FINE_MAX), deque(maxlen=_MINUTES_MAX))
+        known = self._series.pop(name, None)
+        fine, minutes = known or (deque(maxlen=_FINE_MAX), deque(maxlen=_MINUTES_MAX))
         self._series[name] = fine, minutes
         _add(fine, sample, STEP_S)
         _add(minutes, sample, 60)

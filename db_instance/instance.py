@@ -79,7 +79,7 @@ class DbInstance:
             self.tally,
             self._on_change,
             self.tuning,
-            config.tls and Identity(config.tls, config.id, host_and_port(config.sql)[0]),
+            Identity(config.tls, config.id, host_and_port(config.sql)[0]) if config.tls else None,
         )
 
     @property

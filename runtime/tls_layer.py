@@ -134,7 +134,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
             room, filled, size = len(buffer), 0, -1
             try:
                 while more and filled < room:
-                    size = cast(int, read(room - filled, buffer[filled:] if filled else buffer))  # type: ignore[arg-type]
+                    size = cast(int, read(room - filled, buffer[filled:] if filled else buffer))
                     filled += size
                     more = size > 0 and (incoming.pending > 0 or filled == room)
             except ssl.SSLWantReadError:
@@ -177,7 +177,8 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
     def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
         """In pieces: OpenSSL's buffer would be cleared and copied again and again while it grows."""
         sealed = []
-        for part in map(memoryview, () if self._socket.is_closing() else parts):
+        for whole in () if self._socket.is_closing() else parts:
+            part = memoryview(whole)
             while part:
                 part = part[self._tls.write(part[:_PIECE_BYTES]) :]
                 sealed.append(self._outgoing.read())

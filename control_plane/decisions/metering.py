@@ -193,8 +193,8 @@ def _surplus(names: Iterable[str], existing: Collection[str]) -> list[str]:
 
 def _sum(usage: Usage, more: Usage) -> Usage:
     sums = {name: getattr(usage, name) + value for name, value in as_object(more).items()}
-    instances = _merged(sums["instances"])
-    return Usage(**sums | {"month": usage.month, "cluster": usage.cluster, "instances": instances})
+    sums.update(month=usage.month, cluster=usage.cluster, instances=_merged(sums["instances"]))
+    return Usage(**sums)
 
 
 def _merged(times: Iterable[InstanceTime]) -> tuple[InstanceTime, ...]:

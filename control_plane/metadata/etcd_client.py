@@ -51,9 +51,10 @@ class EtcdClient:
 
     async def prolong(self, lease: int, timeout_s: float) -> int:
         """Returns for how many seconds the lease lasts from now on; 0 if it is over."""
-        call: grpc.aio.UnaryStreamCall[bytes, bytes] = self._channel.unary_stream(
+        keep_alive: grpc.aio.UnaryStreamMultiCallable[bytes, bytes] = self._channel.unary_stream(
             "/etcdserverpb.Lease/LeaseKeepAlive"
-        )(pb.LeaseId(id=lease).SerializeToString(), timeout=timeout_s)
+        )
+        call = keep_alive(pb.LeaseId(id=lease).SerializeToString(), timeout=timeout_s)
         try:
             async for answer in call:
                 return pb.LeaseResponse.FromString(answer).ttl

@@ -12,7 +12,7 @@ _SEALED: Final = b"\1"
 
 class ValueSealing:
     def __init__(self, key: Key | None) -> None:
-        self._sealer = key and Sealer(key.derive(b"metadata"))
+        self._sealer = Sealer(key.derive(b"metadata")) if key else None
 
     def seal(self, changed: dict[str, bytes | None]) -> dict[str, bytes | None]:
         if (sealer := self._sealer) is None:
