@@ -55,10 +55,8 @@ def join_s(cluster: ThreeMachines, host: Host) -> float:
             return False
         nodes = {each["id"] for each in status["nodes"] if each["address"].startswith(f"{host.address}:")}
         there = [each for each in status["segments"] if each["node"] in nodes]
-        return (
-            sum(each["state"] == "ok" and not each["reason"] for each in there)
-            == 2 * status["volume"]["groups"]
-        )
+        full = sum(each["state"] == "ok" and not each["reason"] for each in there)
+        return bool(full == 2 * status["volume"]["groups"])
 
     settle(cluster)
     began_s = time.monotonic()
@@ -136,7 +134,7 @@ def main() -> int:
     parser = parser_of("bench.machines", __doc__)
     parser.add_argument("--only", choices=PARTS, action="append", help="may be repeated")
     parser.add_argument("--size", type=parse_size, default="1GB", help="of the table (default %(default)s)")
-    parser.add_argument("--losses", type=int, default=3, help="of each kind (default %(default)s)")
+    parser.add_argument("--losses", type=int, default=2, help="of each kind (default %(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="of TPC-B (default %(default)s)")
     parser.add_argument("--seconds", type=int, default=3, help="of each turn (default %(default)s)")
     parser.add_argument("--keep-logs", type=Path, metavar="DIR", help="copy the three machines' logs there")
