@@ -13,11 +13,15 @@ writer="host=$hosts port=5440 user=sixfold dbname=main sslmode=require target_se
 echo "waiting for the writer and the three zones"
 give_up=$(($(date +%s) + 300))
 until $compose exec -T $first /opt/venv/bin/python -c "
-import psycopg
+import json, psycopg, subprocess
 login = dict(password=open('/run/secrets/password').read().strip(), connect_timeout=5)
 psycopg.connect('$writer', **login)
 for host in '$hosts'.split(','):
-    psycopg.connect('$writer', host=host, target_session_attrs='any', **login)" 2>/dev/null; do
+    psycopg.connect('$writer', host=host, target_session_attrs='any', **login)
+if '$first' == 'machine1':  # only then may any zone be lost
+    status = json.loads(subprocess.check_output(['sixfold', 'status', '--json']))
+    assert len(status['metadata']['members']) >= 3
+    assert not any(each['segments_to_move'] for each in status['machines'])" 2>/dev/null; do
     [ "$(date +%s)" -lt $give_up ] || { echo "not ready after five minutes; look at: $compose logs" >&2; exit 1; }
     sleep 1
 done

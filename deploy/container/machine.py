@@ -23,6 +23,7 @@ _PASSWORD_FILE: Final = Path("/run/secrets/password")
 _WAIT_S_MAX: Final = 600.0
 """Then the container ends, and its runtime starts it again."""
 
+_GIVE_WAY_S: Final = 20.0
 _CONNECT_S: Final = 1.0
 _AGAIN_S: Final = 1.0
 
@@ -75,8 +76,17 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
     )
     _until(token.exists, f"an invitation in {token}")
     _until(lambda: any(map(_answers, others)), f"a control plane on {' or '.join(others)}")
+    if address in machines[2:]:
+        _give_way_to(machines[machines.index(address) - 1])
     other = next(filter(_answers, others), others[0])
     os.execvp("sixfold", ["sixfold", "join", other, *place, "--token-file", str(token)])
+
+
+def _give_way_to(machine: str) -> None:
+    """Machines and instances get their numbers as they arrive. So m2 and db2 are in az2, unless that one is late."""
+    give_up_s = time.monotonic() + _GIVE_WAY_S
+    while not _answers(machine, BASE_PORT) and time.monotonic() < give_up_s:
+        time.sleep(_AGAIN_S)
 
 
 def _invite_others(machines: Sequence[str]) -> NoReturn:
@@ -105,9 +115,9 @@ def _until(condition: Callable[[], bool], what: str) -> None:
         time.sleep(_AGAIN_S)
 
 
-def _answers(machine: str) -> bool:
+def _answers(machine: str, port: int = BASE_PORT + CONTROL_PORTS[0]) -> bool:
     try:
-        socket.create_connection((machine, BASE_PORT + CONTROL_PORTS[0]), _CONNECT_S).close()
+        socket.create_connection((machine, port), _CONNECT_S).close()
     except OSError:
         return False
     return True
