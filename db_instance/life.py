@@ -13,7 +13,6 @@ from db_instance.config import InstanceConfig
 from db_instance.engines.engine import Activity, Engine, EngineError, Kind, Place
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.engines.listening import ip_address_of
 from db_instance.orders import Orders, Role
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.start_pages import StartPages
@@ -120,7 +119,7 @@ class Life(ABC):
             make_durable=served.files.flush,
             local=config.dir,
             lease=around.lease,
-            addresses=tuple(ip_address_of(host_and_port(address)[0]) for address in addresses),
+            addresses=tuple(host_and_port(address)[0] for address in addresses),
             port=host_and_port(config.sql)[1],
             owner=served.owner,
             password=config.password,

@@ -17,8 +17,12 @@ _ADDRESS_S: Final = 10.0
 _POLL_S: Final = 0.02
 
 
-def ip_address_of(host: str) -> str:
-    """An engine listens at an IP address, but a machine may be known by its name. Raises EngineError."""
+def ip_addresses_of(hosts: tuple[str, ...]) -> tuple[str, ...]:
+    """An engine listens at IP addresses, but a machine may be known by its name. Raises EngineError."""
+    return tuple(map(_ip_address_of, hosts))
+
+
+def _ip_address_of(host: str) -> str:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:

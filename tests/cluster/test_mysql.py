@@ -87,7 +87,8 @@ def test_a_new_user_inherits_the_limits_and_internal_accounts_admit_no_client(my
     ):
         app.query("UPDATE mysql.user SET Super_priv = 'Y'")
     for user in ("root", "sixfold_replica"):
-        with pytest.raises(pymysql.Error, match="1045"):
+        # For an account that does not exist, MySQL pretends a random plugin. That may be one which is not loaded.
+        with pytest.raises(pymysql.Error, match=r"1045|1524"):
             pymysql.connect(host="127.0.0.1", port=mysql.port, user=user)
 
 

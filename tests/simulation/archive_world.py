@@ -41,6 +41,8 @@ _COMMITS_PER_GROUP: Final = 70
 class _MetadataView:
     """What the second uploader knows: the last state that the control plane had. It changes nothing."""
 
+    key = None
+
     def __init__(self, world: "ArchiveWorld") -> None:
         self._world = world
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from db_instance.engines.engine import Ended, EngineError, Place, buffer_mib
 from db_instance.engines.identity import AUTHORITY
-from db_instance.engines.listening import until_free
+from db_instance.engines.listening import ip_addresses_of, until_free
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
 from db_instance.engines.mysql.settings import GATE, PLACES, options, with_defaults
@@ -60,7 +60,7 @@ class Mysqld:
         place, folder = self._place, self._sandbox.folder
         self.of_role = fixed
         if listens:
-            await until_free(place.addresses, place.port, self._clock)
+            await until_free(ip_addresses_of(place.addresses), place.port, self._clock)
         self._gate.unlink(missing_ok=True)
         os.mkfifo(self._gate, 0o600)
         os.chown(self._gate, *place.owner)
@@ -78,7 +78,7 @@ class Mysqld:
             **self._sandbox.binaries.settings,
             **FIXED,
             **PLACES,
-            "bind_address": ",".join(place.addresses),
+            "bind_address": ",".join(ip_addresses_of(place.addresses)),
             "report_host": place.addresses[0],
             "port": str(place.port),
             "skip_networking": "OFF" if listens else "ON",

@@ -27,7 +27,7 @@ from db_instance.engines.engine import (
     Wishes,
 )
 from db_instance.engines.identity import AUTHORITY
-from db_instance.engines.listening import listens, peer_process, until_free
+from db_instance.engines.listening import ip_addresses_of, listens, peer_process, until_free
 from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres import copies
 from db_instance.engines.postgres.admin import set_own_password
@@ -234,13 +234,13 @@ class Postgres:
 
     async def _start_server(self, fixed: Mapping[str, str]) -> EngineProcess:
         place, folder = self._place, self._sandbox.folder
-        await until_free(place.addresses, place.port, self._clock)
+        await until_free(ip_addresses_of(place.addresses), place.port, self._clock)
         if place.identity is not None:
             place.identity.write(folder.write)
         if alters_ssl(await self._data.altered()):
             folder.make_certificate()
         chosen = {"ssl": "on", **self._settings} if place.identity else self._settings
-        options = folder.write_settings(place.addresses, place.port, chosen, fixed)
+        options = folder.write_settings(ip_addresses_of(place.addresses), place.port, chosen, fixed)
         if await self._has_new_icu():
             self._precautions.enter_context(folder.clients_refused())
         server = shlex.join([self._binaries.program("postgres"), "-D", DATA, *options])
@@ -303,7 +303,7 @@ class Postgres:
         if self.ended.done():
             raise self._sandbox.did_not_start(self.ended.result())
         server = await self._complete_start()
-        for address in self._place.addresses:
+        for address in ip_addresses_of(self._place.addresses):
             # One look may miss a socket while other programs open and close theirs.
             if not any(listens(server, address, self._place.port) for _ in range(3)):
                 raise EngineError(

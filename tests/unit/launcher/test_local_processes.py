@@ -350,9 +350,13 @@ class _Idle:
 
     async def act(self) -> None: ...
 
+    async def forget_ended(self) -> None: ...
+
     @property
     def windows(self) -> "_Idle":
         return self
+
+    leases = windows
 
     def answering(self) -> frozenset[NodeId]:
         return frozenset()

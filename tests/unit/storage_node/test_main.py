@@ -17,7 +17,9 @@ def _free() -> str:
 
 
 def _arguments(folder: Path, listen: str, metrics: str) -> argparse.Namespace:
-    return argparse.Namespace(id="s1", az="az1", dir=folder, listen=listen, metrics=metrics)
+    return argparse.Namespace(
+        id="s1", az="az1", dir=folder, listen=listen, metrics=metrics, tls=None, encryption=None
+    )
 
 
 async def _until_up(metrics: str) -> None:
