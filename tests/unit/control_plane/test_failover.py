@@ -17,8 +17,8 @@ from control_plane.failover import Failover
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.observer import Observer
+from control_plane.own_machine import OwnMachine
 from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
-from launcher.local_processes import LocalProcesses
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.transport import Handlers, Server, Stream
@@ -111,7 +111,7 @@ class Network:
 
 
 class Cluster:
-    def __init__(self, folder: Path, local: LocalProcesses | None = None) -> None:
+    def __init__(self, folder: Path, local: OwnMachine | None = None) -> None:
         self.network = Network()
         self._local = local or no_machines()
         self.metadata = Metadata(SqliteStore(folder / "metadata.db"))
@@ -277,7 +277,7 @@ async def test_it_goes_on_after_an_error(tmp_path: Path) -> None:
     control = ProcessSpec("control", "control", "", "127.0.0.1:1", "127.0.0.1:2")
     folder = ClusterFolder(tmp_path)
     folder.save(ClusterSpec("main", 1 << 20, 5440, "127.0.0.1:5440", (control,)))
-    cluster = Cluster(tmp_path, LocalProcesses(folder, RealClock(), random.Random(1)))
+    cluster = Cluster(tmp_path, OwnMachine(folder, RealClock(), random.Random(1)))
     await cluster.metadata.create_volume(MAIN_VOLUME, 1 << 20)
     await cluster.add("db1")
     missing = folder.spec_file.rename(tmp_path / "elsewhere")

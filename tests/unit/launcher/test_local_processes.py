@@ -20,11 +20,11 @@ from control_plane.decisions.model import NodeId
 from control_plane.gauges import Gauges
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.own_machine import OwnMachine
 from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import Supervisor
 from launcher import local_processes, pids
 from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
-from launcher.local_processes import LocalProcesses
 from launcher.plan import ProcessFacts, Wanted
 from proto import control_pb2 as pb
 from runtime.clock import RealClock
@@ -60,8 +60,8 @@ class World:
         self.programs = {each.id: WAIT for each in SPEC.processes}
         self.local = self.control_plane()
 
-    def control_plane(self) -> LocalProcesses:
-        return LocalProcesses(self.folder, RealClock(), random.Random(1), self._command)
+    def control_plane(self) -> OwnMachine:
+        return OwnMachine(self.folder, RealClock(), random.Random(1), self._command)
 
     def _command(self, folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
         words = [sys.executable, "-S", "-E", "-c", self.programs[process.id]]
