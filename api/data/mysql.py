@@ -24,6 +24,9 @@ _CANCEL_S: Final = 2
 _ROWS_AT_ONCE: Final = 200
 _CLIENT_ERRORS: Final = range(2000, 3000)
 _SHUTDOWN: Final = 1053
+_NO_PLUGIN: Final = 1524
+"""For an account that does not exist, MySQL pretends a random plugin. That may be one which is not loaded."""
+
 _REFUSALS: Final = (1044, 1045, 1049, 1102, 1130, 1820, 1862, 3118, 3159, 3955)
 """Errors of a login that another try would meet again: the password, the account's state, or the database."""
 
@@ -42,6 +45,9 @@ async def connect(account: Account) -> "MysqlSession":
     try:
         return MysqlSession(await _log_in(account, f"DO GET_LOCK('{lock}', 0)"), account, lock)
     except (aiomysql.Error, OSError) as error:
+        if error.args and error.args[0] == _NO_PLUGIN:
+            denied = f"Access denied for user '{account.user}'; Error code: 1045; SQLState: 28000"
+            raise ApiError("DatabaseErrorException", denied) from None
         if error.args and error.args[0] in _REFUSALS:
             raise ApiError("DatabaseErrorException", _words(error)) from None
         raise unavailable(str(error.args[-1] if error.args else "no connection")) from None

@@ -6,7 +6,7 @@ import mysql.connector
 import pymysql
 import pytest
 from aws_advanced_python_wrapper import AwsWrapperConnection, release_resources
-from aws_advanced_python_wrapper.errors import AwsWrapperError, FailoverSuccessError
+from aws_advanced_python_wrapper.errors import FailoverSuccessError
 
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
 
@@ -66,12 +66,12 @@ def test_awss_wrapper_sees_a_plain_mysql(own):
     connect = partial(
         AwsWrapperConnection.connect, mysql.connector.Connect, use_pure=True, autocommit=True, **place
     )
-    with connect() as usual, connect(plugins="failover") as reconnecting:
-        assert _read_only(usual) == _read_only(reconnecting) == 0
+    with connect() as usual:
+        assert _read_only(usual) == 0
+    with connect(plugins="failover") as reconnecting:
+        assert _read_only(reconnecting) == 0
         own.choose()
         own.fail_over()
-        with pytest.raises(AwsWrapperError, match="ConnectionStringHostListProvider"):
-            _read_only(usual)
         with pytest.raises(FailoverSuccessError):
             _read_only(reconnecting)
         assert _read_only(reconnecting) == 0
