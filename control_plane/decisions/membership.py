@@ -244,7 +244,7 @@ class _Planner:
         for slot, why in suspects.items():
             if (step := self._repair(volume, group, slot, why)) is not None:
                 return step
-        if not changing and not suspects and self._moves < MOVES_AT_ONCE:
+        if not suspects and self._moves < MOVES_AT_ONCE:
             return self._move(volume, group)
         return None
 
@@ -352,8 +352,8 @@ class _Planner:
     # Moves
 
     def _move(self, volume: PlacedVolume, group: Group) -> Begin | None:
-        """Move a healthy segment to a better node: one of a group at a time, and only while the whole group is well."""
-        if len(group.voters) < COPIES or not (unsettled := self._unsettled(group)):
+        """Move a healthy segment to a better node, but only while the whole group is well."""
+        if len(group.voters) < COPIES or not (unsettled := self._movable(group)):
             return None
         if not all(self._is_well(volume, group, member) for member in group.voters):
             return None
@@ -367,6 +367,16 @@ class _Planner:
                 self._load[member.node] -= 1
                 return Begin(volume, group, member.slot, target, Reason.MOVE, why)
         return None
+
+    def _movable(self, group: Group) -> list[SlotHolder]:
+        """One member of a group moves at a time. Two drained members of a zone move together, as when a machine joins."""
+        if not group.replacements:
+            return self._unsettled(group)
+        first, *others = group.replacements
+        if others or first.reason is not Reason.MOVE or (leaving := group.voter_of(first.slot)) is None:
+            return []
+        drained = [each for each in group.voters if each != leaving and self._nodes[each.node].draining]
+        return [each for each in drained if self._nodes[each.node].az == self._nodes[leaving.node].az]
 
     def _unsettled(self, group: Group) -> list[SlotHolder]:
         """The members that may have a better place. The search for one looks at all nodes, so it must be rare."""

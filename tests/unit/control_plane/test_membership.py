@@ -459,6 +459,12 @@ def test_moves(why: str, seen: Scene, expected: list[str]) -> None:
     assert seen.plan() == expected
 
 
+def test_two_drained_members_of_a_zone_move_together() -> None:
+    seen = scene("a b c d e>g f", g="az3", h="az3", i="az1")
+    assert replace(seen, draining={"e", "f"}).plan() == ["pg0: h for f (move: f is drained)"]
+    assert replace(seen, draining={"e", "a"}).plan() == ["pg0: tell 1"]
+
+
 def test_few_segments_go_elsewhere_without_need_at_a_time() -> None:
     many = [_SIX] * (MOVES_AT_ONCE + 3)
     begun = _drained("f", scene(*many, g="az3", h="az3")).plan()
