@@ -140,7 +140,7 @@ async def _send_cancel_request(address: str, request: bytes) -> None:
                 await reader.read(1)
 
 
-def _keep_probing(connection: socket.socket) -> None:
+def keep_probing(connection: socket.socket) -> None:
     with suppress(OSError):  # it has ended already
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in _KEEPALIVE.items():
@@ -254,7 +254,7 @@ class Relay:
             server.transport.close()
         else:
             if not is_loopback(host):
-                _keep_probing(server.transport.get_extra_info("socket"))
+                keep_probing(server.transport.get_extra_info("socket"))
             client.join(server)
         return True
 

@@ -1,0 +1,194 @@
+"""One connection of a gateway, to a client or to an engine.
+
+A login reads it with `await`. Later a callback gets the data, because a task for each statement would cost too much.
+"""
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Final, cast
+
+from endpoints.relay import keep_probing
+from runtime.addresses import host_and_port, is_loopback
+from runtime.tls_layer import TlsLayer
+
+_CONNECT_S: Final = 1.0
+_UNREAD_BYTES_MAX: Final = 256 * 1024
+_DECRYPTED: Final = memoryview(bytearray(64 * 1024))
+"""All connections share it: ten thousand buffers would be too much."""
+
+
+class Wire(asyncio.Protocol):
+    transport: asyncio.Transport
+
+    def __init__(self, on_open: Callable[["Wire"], None] | None = None) -> None:
+        self.unread = bytearray()
+        self.is_lost = False
+        self.has_tls = False
+        self._on_open = on_open
+        self._on_data: Callable[[bytes], None] = self._keep
+        self._on_lost: Callable[[], None] | None = None
+        self._source: Wire | None = None
+        self._is_slow = False
+        self._arrival: asyncio.Future[None] | None = None
+
+    @property
+    def host(self) -> str:
+        """The peer's address; empty if the peer has gone."""
+        return str((self.transport.get_extra_info("peername") or ("",))[0])
+
+    async def peek(self, size: int) -> bytes:
+        """The next bytes, which stay unread. Raises ConnectionError. The caller limits the size and the time."""
+        while len(self.unread) < size:
+            await self._more()
+        return bytes(self.unread[:size])
+
+    async def read(self, size: int) -> bytes:
+        data = await self.peek(size)
+        del self.unread[:size]
+        return data
+
+    def write(self, data: bytes) -> None:
+        if not self.transport.is_closing():
+            self.transport.write(data)
+
+    def follow(self, on_data: Callable[[bytes], None], on_lost: Callable[[], None]) -> None:
+        """From now on these functions get all data, the unread data first, and the end."""
+        self._on_data, self._on_lost = on_data, on_lost
+        data, self.unread = bytes(self.unread), bytearray()
+        self.resume()
+        if data:
+            on_data(data)
+        if self.is_lost and self._on_lost is on_lost:
+            on_lost()
+
+    def unfollow(self) -> None:
+        """Data waits for `read` again."""
+        self._on_data, self._on_lost = self._keep, None
+
+    def pair(self, other: "Wire") -> None:
+        """While one of the two is slow to take data, the other one is not read."""
+        self._source, other._source = other, self
+        for each in (self, other):
+            if each._is_slow:
+                each.pause_writing()
+
+    def pipe(self, other: "Wire") -> None:
+        """Pass all bytes on in both directions, until one of the two ends."""
+        self.follow(other.write, other.close)
+        other.follow(self.write, self.close)
+        self.pair(other)
+
+    def pause(self) -> None:
+        if not self.transport.is_closing():
+            self.transport.pause_reading()
+
+    def resume(self) -> None:
+        if not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    def close(self) -> None:
+        """What was written is still sent."""
+        self.transport.close()
+
+    def abort(self) -> None:
+        if not self.is_lost:
+            self.transport.abort()
+
+    async def start_tls(self, context: ssl.SSLContext) -> None:
+        """As a server or a client, whatever the context is for. Unread bytes count as the start of the handshake."""
+        below, early, self.unread = self.transport, bytes(self.unread), bytearray()
+        if below.is_closing():
+            raise ConnectionResetError("the connection has ended")
+        layer = TlsLayer(context, _AboveTls(self), self._on_tls)
+        below.set_protocol(layer)
+        layer.connection_made(below)
+        self.transport = layer
+        layer.feed(early)
+        while not self.has_tls:
+            await self._more()
+
+    def _on_tls(self, layer: TlsLayer) -> None:
+        self.has_tls = True
+        self._wake_reader()
+
+    async def _more(self) -> None:
+        if self.is_lost:
+            raise ConnectionResetError("the connection has ended")
+        self.resume()
+        self._arrival = asyncio.get_running_loop().create_future()
+        await self._arrival
+
+    def _keep(self, data: bytes) -> None:
+        self.unread += data
+        if len(self.unread) > _UNREAD_BYTES_MAX:
+            self.pause()
+        self._wake_reader()
+
+    def _wake_reader(self) -> None:
+        if self._arrival is not None and not self._arrival.done():
+            self._arrival.set_result(None)
+
+    # For the event loop
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's are no subclass
+        if self._on_open is not None:
+            self._on_open(self)
+
+    def data_received(self, data: bytes) -> None:
+        self._on_data(data)
+
+    def pause_writing(self) -> None:
+        self._is_slow = True
+        if self._source is not None:
+            self._source.pause()
+
+    def resume_writing(self) -> None:
+        self._is_slow = False
+        if self._source is not None:
+            self._source.resume()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.is_lost = True
+        self._wake_reader()
+        if self._source is not None and self._source._source is self:
+            self._source.resume()
+        if self._on_lost is not None:
+            self._on_lost()
+
+
+class _AboveTls(asyncio.BufferedProtocol):
+    def __init__(self, wire: Wire) -> None:
+        self._wire = wire
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return _DECRYPTED
+
+    def buffer_updated(self, size: int) -> None:
+        self._wire.data_received(_DECRYPTED[:size].tobytes())
+
+    def pause_writing(self) -> None:
+        self._wire.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._wire.resume_writing()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._wire.connection_lost(error)
+
+
+async def wire_to(address: str, client_host: str) -> Wire:
+    """A connection to an engine, for a client at this address. Raises OSError.
+
+    Engines ask for no password on loopback, so a remote client never gets there.
+    """
+    host, port = host_and_port(address)
+    if is_loopback(host) and not is_loopback(client_host):
+        raise PermissionError("the writer listens on loopback, and serves only clients of its own machine")
+    async with asyncio.timeout(_CONNECT_S):
+        _, wire = await asyncio.get_running_loop().create_connection(Wire, host, port)
+    if not is_loopback(host):
+        keep_probing(cast(socket.socket, wire.transport.get_extra_info("socket")))
+    return wire
