@@ -5,7 +5,8 @@ from typing import Final, NamedTuple
 from clients.service import Service
 from proto import control_pb2 as pb
 from runtime.transport import Transport
-from volume.endpoint import Endpoint, Target, spread_called
+from volume.database import EngineName, engine_called
+from volume.endpoint import ClusterRoute, Endpoint, Target, spread_called
 
 CONTROL: Final = Service(pb.DESCRIPTOR)
 
@@ -17,16 +18,21 @@ class Routes(NamedTuple):
     version: int
     endpoints: list[Endpoint]
     targets: list[Target]
+    clusters: tuple[ClusterRoute, ...] = ()
+    wants_report: bool = False
+    """The control plane has no report of the gateway that has asked."""
 
 
 async def endpoints_after(
-    transport: Transport, control: str, known_version: int, wait_s: float = _WAIT_S
+    transport: Transport, control: str, known_version: int, wait_s: float = _WAIT_S, gateway: str = ""
 ) -> Routes:
     """Return all endpoints and instances once there is a newer version, or after `wait_s`. Raises VolumeError.
 
-    `known_version` 0: return them at once.
+    `known_version` 0: return them at once. `gateway`: the caller's id, if holds must wait for it.
     """
-    request = pb.GetEndpointsRequest(known_version=known_version, wait_ms=round(1000 * wait_s))
+    request = pb.GetEndpointsRequest(
+        known_version=known_version, wait_ms=round(1000 * wait_s), gateway=gateway
+    )
     reply = await CONTROL.ask(transport, control, request, pb.GetEndpointsReply, wait_s + _MARGIN_S)
     return Routes(
         reply.version,
@@ -38,8 +44,20 @@ async def endpoints_after(
                 tuple(each.besides),
                 each.cluster,
                 spread_called(each.spread),
+                each.gateway,
+                engine_called(each.engine or EngineName.POSTGRES),
             )
             for each in reply.endpoint
         ],
-        [Target(each.instance, each.sql, each.writes, each.serves, each.cluster) for each in reply.target],
+        [
+            Target(it.instance, it.sql, it.writes, it.serves, it.cluster, it.term, it.address, it.leaving)
+            for it in reply.target
+        ],
+        tuple(
+            ClusterRoute(
+                it.name, it.paused, tuple(it.quiet_clients), it.hold, it.pausing, it.may_pause, it.stopped
+            )
+            for it in reply.cluster
+        ),
+        reply.wants_report,
     )

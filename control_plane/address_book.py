@@ -1,7 +1,7 @@
 """Which addresses lead to which instances: what the endpoints' process (endpoints/) and `sixfold endpoints` ask for."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -9,13 +9,24 @@ from control_plane.decisions.machine_places import endpoint_at, port_of
 from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
-from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, Endpoint, Spread, Target
+from runtime.addresses import address_at, host_and_port
+from volume.endpoint import (
+    GATEWAY_ENDPOINT,
+    GATEWAY_PORT,
+    PRIMARY_REGION,
+    WRITER_ENDPOINT,
+    ClusterRoute,
+    Endpoint,
+    Spread,
+    Target,
+)
 from volume.ids import MAIN_VOLUME
 from volume.regions import Charter
 
 
 class AddressBook:
-    def __init__(self, metadata: Metadata) -> None:
+    def __init__(self, metadata: Metadata, base_port: Callable[[], int] = int) -> None:
+        self._base_port = base_port
         self.version = 1
         """Grows with every change."""
         self._targets: dict[str, tuple[Target, ...]] = {}
@@ -47,16 +58,43 @@ class AddressBook:
         return [target for of_cluster in self._targets.values() for target in of_cluster]
 
     async def endpoints(self) -> list[Endpoint]:
-        """The endpoints that need a relay."""
+        """The endpoints that need a relay or a gateway."""
         found, state = [], await self._metadata.state()
         for each in state.endpoints:
             if each.name != WRITER_ENDPOINT or state.has_group(each.cluster):
                 found.append(each)
             elif each.cluster == MAIN_VOLUME and self._primary:
                 found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
-            elif state.machines:
-                found.append(replace(each, spread=Spread.WRITER))
+            else:
+                found += self._to_writer(state, replace(each, spread=Spread.WRITER))
+        return [
+            it if it.cluster == PRIMARY_REGION else replace(it, engine=state.engine_of(it.cluster))
+            for it in found
+        ]
+
+    def _to_writer(self, state: State, endpoint: Endpoint) -> list[Endpoint]:
+        """The cluster endpoint unless the writer listens there, and the gateway's own port."""
+        has_gateway = state.profile(endpoint.cluster).capacity.has_gateway
+        found = [replace(endpoint, gateway=has_gateway)] if has_gateway or state.machines else []
+        # On several machines all clusters share their hosts.
+        if (base_port := self._base_port()) and (endpoint.cluster == MAIN_VOLUME or not state.machines):
+            address = address_at(host_and_port(endpoint.address)[0], base_port + GATEWAY_PORT)
+            found.append(replace(endpoint, name=GATEWAY_ENDPOINT, address=address, gateway=True))
         return found
+
+    async def routes(self) -> list[ClusterRoute]:
+        state = await self._metadata.state()
+        return [
+            ClusterRoute(
+                name,
+                record.profile.paused,
+                record.profile.capacity.quiet_clients,
+                may_pause=record.profile.capacity.pauses,
+                stopped=record.profile.stopped,
+            )
+            for name, record in state.named().items()
+            if state.is_cluster(name)
+        ]
 
     async def writer_address(self, cluster: str) -> str:
         """The cluster endpoint. Without one, the present writer's own address; empty if there is no writer."""

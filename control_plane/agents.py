@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from archive.envelope import wrap
 from archive.recipes import Recipe
+from clients.capacity import capacity_message
 from clients.instance import INSTANCE, group_message, options_message
 from clients.regions import standing_message
 from clients.storage import StorageClient
@@ -195,6 +196,7 @@ class Agents:
             restarts=instance.restarts,
             sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in orders.setup.siblings],
             reached_at=orders.setup.reached_at,
+            capacity=capacity_message(orders.setup.capacity),
             known_version=known_version,
             wait_ms=round(1000 * wait_s),
             database=instance_pb2.Database(

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable
 
+from clients.capacity import capacity_message, scaling_message
 from control_plane.decisions.kept_history import forkable_from, time_of
 from control_plane.decisions.model import Instance, InstanceReport, SegmentReport
 from control_plane.decisions.state import State, VolumeRecord
@@ -54,6 +55,9 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         stopped=profile.stopped,
         stopping=profile.halting,
         deleting=profile.deleting,
+        paused=profile.paused,
+        capacity=capacity_message(profile.capacity),
+        scaling=scaling_message(profile.scaling) if profile.scaling else None,
         window_s=volume.window_s,
         readable_since_s=time_of(forkable_from(volume, segments), record.moments) or 0,
         endpoint=addresses.get(WRITER_ENDPOINT, ""),

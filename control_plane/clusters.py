@@ -52,7 +52,7 @@ class Clusters:
         clock: Clock,
     ) -> None:
         self.forks: Final = forks
-        self.directory: Final = AddressBook(metadata)
+        self.directory: Final = AddressBook(metadata, lambda: machines.first_port)
         self._agents = agents
         self._metadata = metadata
         self._observer = observer

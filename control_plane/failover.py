@@ -119,7 +119,9 @@ class Failover:
                 self.trouble = why
         if history:
             await self._tell(history, instances, await self._metadata.state())
-            self._directory.update(self._cluster, self._lookout.targets(instances, history[0].writer))
+            self._directory.update(
+                self._cluster, self._lookout.targets(instances, history[0].writer, history[0].term)
+            )
             await self._note_first_service(instances)
 
     async def _note_first_service(self, instances: Sequence[Instance]) -> None:

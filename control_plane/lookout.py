@@ -44,9 +44,11 @@ class Lookout:
     def candidates(self, instances: Sequence[Instance]) -> list[Candidate]:
         return [self._candidate(instance) for instance in instances]
 
-    def targets(self, instances: Sequence[Instance], writer: str) -> list[Target]:
+    def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
         return [
-            Target(each.id, each.sql, each.id == writer, self._serves(each.id), each.cluster)
+            Target(
+                each.id, each.sql, each.id == writer, self._serves(each.id), each.cluster, term, each.address
+            )
             for each in instances
         ]
 

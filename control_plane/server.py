@@ -208,7 +208,12 @@ class ControlServer:
                 writes=target.writes,
                 serves=target.serves,
                 cluster=target.cluster,
+                term=target.term,
+                address=target.address,
+                leaving=target.leaving,
             )
+        for route in await directory.routes():
+            reply.cluster.add(**asdict(route))
         return reply
 
     async def set_endpoint(self, request: pb.SetEndpointRequest) -> None:

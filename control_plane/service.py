@@ -14,6 +14,7 @@ from control_plane.agents import Agents
 from control_plane.audit import Audit
 from control_plane.backup.backups import Backups
 from control_plane.backup.edge import BackupEdge
+from control_plane.capacity_edge import CapacityEdge
 from control_plane.cluster_edge import ClusterEdge
 from control_plane.clusters import Clusters
 from control_plane.config import Config
@@ -136,6 +137,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     handlers = RestoreEdge(restores).beside(
         meter_edge.beside(cluster_edge.beside(machine_edge.beside(control.handlers()), EndpointEdge(upkeep)))
     )
+    handlers = CapacityEdge(upkeep).beside(handlers)
     council = CouncilKeeper(metadata, leadership, fleet.heard, fleet.wake, clock) if fleet else None
     handlers = council.beside(handlers) if council else handlers
     audit = Audit(metadata, clock, registry)

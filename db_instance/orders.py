@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from db_instance.engines.engine import Wishes
+from volume.capacity import NO_CAPACITY, Capacity
 from volume.database import NO_DATABASE, Database
 from volume.options import NO_OPTIONS, Options, Sibling
 from volume.writer_group import GroupOrders
@@ -40,6 +41,7 @@ class Orders:
     """When this grows, the engine starts again."""
     siblings: tuple[Sibling, ...] = ()
     reached_at: tuple[str, ...] = ()
+    capacity: Capacity = NO_CAPACITY
 
     def wishes_for(self, instance: str) -> Wishes:
         # Of several writers only one makes accounts: the same statement on two members would conflict.

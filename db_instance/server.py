@@ -3,6 +3,7 @@
 import asyncio
 import os
 
+from clients.capacity import capacity_from
 from clients.instance import INSTANCE, group_from, options_from
 from clients.regions import standing_from
 from db_instance.engines.engine import EngineError
@@ -61,6 +62,7 @@ class InstanceService:
                 request.restarts,
                 tuple(Sibling(each.name, each.host) for each in request.sibling),
                 tuple(request.reached_at),
+                capacity_from(request.capacity),
             )
         )
         if request.writer_serves and isinstance(self._instance.life, Reader):

@@ -22,10 +22,11 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from proto import capacity_pb2 as proto_dot_capacity__pb2
 from proto import control_pb2 as proto_dot_control__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/clusters.proto\x12\x10sixfold.clusters\x1a\x13proto/control.proto\"\r\n\x0b\x43hangeReply\"\xad\x01\n\x07Options\x12\x39\n\x08settings\x18\x01 \x03(\x0b\x32\'.sixfold.clusters.Options.SettingsEntry\x12&\n\x05\x61\x64min\x18\x02 \x01(\x0b\x32\x17.sixfold.clusters.Admin\x12\x0e\n\x06tokens\x18\x03 \x01(\x08\x1a/\n\rSettingsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"9\n\x05\x41\x64min\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x03 \x01(\t\"\x11\n\x0f\x44\x65scribeRequest\";\n\rDescribeReply\x12*\n\x07\x63luster\x18\x01 \x03(\x0b\x32\x19.sixfold.clusters.Cluster\"\xd7\x03\n\x07\x43luster\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x65ngine\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\x04\x12\x13\n\x0bis_snapshot\x18\x04 \x01(\x08\x12\r\n\x05ready\x18\x05 \x01(\x08\x12\x0e\n\x06source\x18\x06 \x01(\t\x12\x11\n\tcreated_s\x18\x07 \x01(\x01\x12\x10\n\x08moment_s\x18\x08 \x01(\x01\x12\x11\n\texpires_s\x18\t \x01(\x01\x12\x0f\n\x07stopped\x18\n \x01(\x08\x12\x10\n\x08window_s\x18\x0b \x01(\x04\x12\x18\n\x10readable_since_s\x18\x0c \x01(\x01\x12\x10\n\x08\x65ndpoint\x18\r \x01(\t\x12\x17\n\x0freader_endpoint\x18\x0e \x01(\t\x12*\n\x07options\x18\x0f \x01(\x0b\x32\x19.sixfold.clusters.Options\x12,\n\x08instance\x18\x10 \x03(\x0b\x32\x1a.sixfold.clusters.Instance\x12\x10\n\x08stopping\x18\x14 \x01(\x08\x12\x10\n\x08\x64\x65leting\x18\x15 \x01(\x08\x12\x39\n\x0f\x63ustom_endpoint\x18\x1e \x03(\x0b\x32 .sixfold.clusters.CustomEndpoint\x12\x11\n\tencrypted\x18( \x01(\x08\"\xe3\x01\n\x08Instance\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02\x61z\x18\x02 \x01(\t\x12\x0c\n\x04tier\x18\x03 \x01(\r\x12\x0b\n\x03sql\x18\x04 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x0e\n\x06writes\x18\x06 \x01(\x08\x12\x0e\n\x06serves\x18\x07 \x01(\x08\x12\x12\n\nhas_served\x18\x08 \x01(\x08\x12\x12\n\nrestarting\x18\t \x01(\x08\x12\x10\n\x08\x61pplying\x18\n \x01(\x08\x12\x15\n\rneeds_restart\x18\x0b \x03(\t\x12\x0f\n\x07\x66\x61ilure\x18\x0c \x01(\t\x12\x0f\n\x07leaving\x18\r \x01(\x08\"W\n\x06Record\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04json\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\x04\x12\x0f\n\x07\x63luster\x18\x04 \x01(\t\x12\x10\n\x08instance\x18\x05 \x01(\t\"\x96\x02\n\x12MakeClusterRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x65ngine\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12#\n\x02\x61t\x18\x04 \x01(\x0b\x32\x17.sixfold.control.Moment\x12\x0c\n\x04port\x18\x05 \x01(\r\x12\r\n\x05ttl_s\x18\x06 \x01(\x04\x12\x10\n\x08window_s\x18\x07 \x01(\x04\x12*\n\x07options\x18\x08 \x01(\x0b\x32\x19.sixfold.clusters.Options\x12(\n\x06record\x18\t \x03(\x0b\x32\x18.sixfold.clusters.Record\x12\x13\n\x0bwith_writer\x18\n \x01(\x08\x12\x13\n\x0bown_options\x18\x0b \x01(\x08\"M\n\x10MakeClusterReply\x12\'\n\x06landed\x18\x01 \x01(\x0b\x32\x17.sixfold.control.Moment\x12\x10\n\x08instance\x18\x02 \x01(\t\"]\n\x13MakeSnapshotRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12(\n\x06record\x18\x03 \x03(\x0b\x32\x18.sixfold.clusters.Record\"\xe2\x03\n\x14\x43hangeClusterRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x41\n\x08settings\x18\x02 \x01(\x0b\x32/.sixfold.clusters.ChangeClusterRequest.Settings\x12\x15\n\x08password\x18\x03 \x01(\tH\x00\x88\x01\x01\x12\x13\n\x06tokens\x18\x04 \x01(\x08H\x01\x88\x01\x01\x12\x14\n\x07stopped\x18\x05 \x01(\x08H\x02\x88\x01\x01\x12\x12\n\x05ttl_s\x18\x06 \x01(\x04H\x03\x88\x01\x01\x12\x15\n\x08window_s\x18\x07 \x01(\x04H\x04\x88\x01\x01\x12\x11\n\x04port\x18\x08 \x01(\rH\x05\x88\x01\x01\x12(\n\x06record\x18\t \x03(\x0b\x32\x18.sixfold.clusters.Record\x12\x0c\n\x04user\x18\n \x01(\t\x1a}\n\x08Settings\x12\x45\n\x03\x61ll\x18\x01 \x03(\x0b\x32\x38.sixfold.clusters.ChangeClusterRequest.Settings.AllEntry\x1a*\n\x08\x41llEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x0b\n\t_passwordB\t\n\x07_tokensB\n\n\x08_stoppedB\x08\n\x06_ttl_sB\x0b\n\t_window_sB\x07\n\x05_port\"\x86\x01\n\x13MakeInstanceRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02\x61z\x18\x03 \x01(\t\x12\x11\n\x04tier\x18\x04 \x01(\rH\x00\x88\x01\x01\x12(\n\x06record\x18\x05 \x03(\x0b\x32\x18.sixfold.clusters.RecordB\x07\n\x05_tier\"|\n\x15\x43hangeInstanceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\x04tier\x18\x02 \x01(\rH\x00\x88\x01\x01\x12\x0f\n\x07restart\x18\x03 \x01(\x08\x12(\n\x06record\x18\x04 \x03(\x0b\x32\x18.sixfold.clusters.RecordB\x07\n\x05_tier\"#\n\x13\x44ropInstanceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"^\n\x0e\x43ustomEndpoint\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04only\x18\x03 \x03(\t\x12\x0f\n\x07\x62\x65sides\x18\x04 \x03(\t\x12\x0e\n\x06spread\x18\x05 \x01(\t\"\x83\x01\n\x12PutEndpointRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x32\n\x08\x65ndpoint\x18\x02 \x01(\x0b\x32 .sixfold.clusters.CustomEndpoint\x12(\n\x06record\x18\x03 \x03(\x0b\x32\x18.sixfold.clusters.Record\"^\n\x13\x44ropEndpointRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12(\n\x06record\x18\x03 \x03(\x0b\x32\x18.sixfold.clusters.Record\"#\n\x11GetRecordsRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\";\n\x0fGetRecordsReply\x12(\n\x06record\x18\x01 \x03(\x0b\x32\x18.sixfold.clusters.Record\"=\n\x11PutRecordsRequest\x12(\n\x06record\x18\x01 \x03(\x0b\x32\x18.sixfold.clusters.Record\"#\n\x10GetEventsRequest\x12\x0f\n\x07since_s\x18\x01 \x01(\x01\"8\n\x0eGetEventsReply\x12&\n\x05\x65vent\x18\x01 \x03(\x0b\x32\x17.sixfold.clusters.Event\"Y\n\x05\x45vent\x12\x0e\n\x06time_s\x18\x01 \x01(\x01\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\x10\n\x08\x63\x61tegory\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t2\x91\x08\n\x08\x43lusters\x12N\n\x08\x44\x65scribe\x12!.sixfold.clusters.DescribeRequest\x1a\x1f.sixfold.clusters.DescribeReply\x12W\n\x0bMakeCluster\x12$.sixfold.clusters.MakeClusterRequest\x1a\".sixfold.clusters.MakeClusterReply\x12Y\n\x0cMakeSnapshot\x12%.sixfold.clusters.MakeSnapshotRequest\x1a\".sixfold.clusters.MakeClusterReply\x12V\n\rChangeCluster\x12&.sixfold.clusters.ChangeClusterRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\x0cMakeInstance\x12%.sixfold.clusters.MakeInstanceRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12X\n\x0e\x43hangeInstance\x12\'.sixfold.clusters.ChangeInstanceRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\x0c\x44ropInstance\x12%.sixfold.clusters.DropInstanceRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12R\n\x0bPutEndpoint\x12$.sixfold.clusters.PutEndpointRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\x0c\x44ropEndpoint\x12%.sixfold.clusters.DropEndpointRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\nGetRecords\x12#.sixfold.clusters.GetRecordsRequest\x1a!.sixfold.clusters.GetRecordsReply\x12P\n\nPutRecords\x12#.sixfold.clusters.PutRecordsRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12Q\n\tGetEvents\x12\".sixfold.clusters.GetEventsRequest\x1a .sixfold.clusters.GetEventsReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/clusters.proto\x12\x10sixfold.clusters\x1a\x14proto/capacity.proto\x1a\x13proto/control.proto\"\r\n\x0b\x43hangeReply\"\xad\x01\n\x07Options\x12\x39\n\x08settings\x18\x01 \x03(\x0b\x32\'.sixfold.clusters.Options.SettingsEntry\x12&\n\x05\x61\x64min\x18\x02 \x01(\x0b\x32\x17.sixfold.clusters.Admin\x12\x0e\n\x06tokens\x18\x03 \x01(\x08\x1a/\n\rSettingsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"9\n\x05\x41\x64min\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x03 \x01(\t\"\x11\n\x0f\x44\x65scribeRequest\";\n\rDescribeReply\x12*\n\x07\x63luster\x18\x01 \x03(\x0b\x32\x19.sixfold.clusters.Cluster\"\xc1\x04\n\x07\x43luster\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x65ngine\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\x04\x12\x13\n\x0bis_snapshot\x18\x04 \x01(\x08\x12\r\n\x05ready\x18\x05 \x01(\x08\x12\x0e\n\x06source\x18\x06 \x01(\t\x12\x11\n\tcreated_s\x18\x07 \x01(\x01\x12\x10\n\x08moment_s\x18\x08 \x01(\x01\x12\x11\n\texpires_s\x18\t \x01(\x01\x12\x0f\n\x07stopped\x18\n \x01(\x08\x12\x10\n\x08window_s\x18\x0b \x01(\x04\x12\x18\n\x10readable_since_s\x18\x0c \x01(\x01\x12\x10\n\x08\x65ndpoint\x18\r \x01(\t\x12\x17\n\x0freader_endpoint\x18\x0e \x01(\t\x12*\n\x07options\x18\x0f \x01(\x0b\x32\x19.sixfold.clusters.Options\x12,\n\x08instance\x18\x10 \x03(\x0b\x32\x1a.sixfold.clusters.Instance\x12\x10\n\x08stopping\x18\x14 \x01(\x08\x12\x10\n\x08\x64\x65leting\x18\x15 \x01(\x08\x12\x39\n\x0f\x63ustom_endpoint\x18\x1e \x03(\x0b\x32 .sixfold.clusters.CustomEndpoint\x12\x11\n\tencrypted\x18( \x01(\x08\x12,\n\x08\x63\x61pacity\x18\x32 \x01(\x0b\x32\x1a.sixfold.capacity.Capacity\x12*\n\x07scaling\x18\x33 \x01(\x0b\x32\x19.sixfold.capacity.Scaling\x12\x0e\n\x06paused\x18\x34 \x01(\x08\"\xe3\x01\n\x08Instance\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02\x61z\x18\x02 \x01(\t\x12\x0c\n\x04tier\x18\x03 \x01(\r\x12\x0b\n\x03sql\x18\x04 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x0e\n\x06writes\x18\x06 \x01(\x08\x12\x0e\n\x06serves\x18\x07 \x01(\x08\x12\x12\n\nhas_served\x18\x08 \x01(\x08\x12\x12\n\nrestarting\x18\t \x01(\x08\x12\x10\n\x08\x61pplying\x18\n \x01(\x08\x12\x15\n\rneeds_restart\x18\x0b \x03(\t\x12\x0f\n\x07\x66\x61ilure\x18\x0c \x01(\t\x12\x0f\n\x07leaving\x18\r \x01(\x08\"W\n\x06Record\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04json\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\x04\x12\x0f\n\x07\x63luster\x18\x04 \x01(\t\x12\x10\n\x08instance\x18\x05 \x01(\t\"\xc4\x02\n\x12MakeClusterRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x65ngine\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12#\n\x02\x61t\x18\x04 \x01(\x0b\x32\x17.sixfold.control.Moment\x12\x0c\n\x04port\x18\x05 \x01(\r\x12\r\n\x05ttl_s\x18\x06 \x01(\x04\x12\x10\n\x08window_s\x18\x07 \x01(\x04\x12*\n\x07options\x18\x08 \x01(\x0b\x32\x19.sixfold.clusters.Options\x12(\n\x06record\x18\t \x03(\x0b\x32\x18.sixfold.clusters.Record\x12\x13\n\x0bwith_writer\x18\n \x01(\x08\x12\x13\n\x0bown_options\x18\x0b \x01(\x08\x12,\n\x08\x63\x61pacity\x18\x0c \x01(\x0b\x32\x1a.sixfold.capacity.Capacity\"M\n\x10MakeClusterReply\x12\'\n\x06landed\x18\x01 \x01(\x0b\x32\x17.sixfold.control.Moment\x12\x10\n\x08instance\x18\x02 \x01(\t\"]\n\x13MakeSnapshotRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12(\n\x06record\x18\x03 \x03(\x0b\x32\x18.sixfold.clusters.Record\"\x90\x04\n\x14\x43hangeClusterRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x41\n\x08settings\x18\x02 \x01(\x0b\x32/.sixfold.clusters.ChangeClusterRequest.Settings\x12\x15\n\x08password\x18\x03 \x01(\tH\x00\x88\x01\x01\x12\x13\n\x06tokens\x18\x04 \x01(\x08H\x01\x88\x01\x01\x12\x14\n\x07stopped\x18\x05 \x01(\x08H\x02\x88\x01\x01\x12\x12\n\x05ttl_s\x18\x06 \x01(\x04H\x03\x88\x01\x01\x12\x15\n\x08window_s\x18\x07 \x01(\x04H\x04\x88\x01\x01\x12\x11\n\x04port\x18\x08 \x01(\rH\x05\x88\x01\x01\x12(\n\x06record\x18\t \x03(\x0b\x32\x18.sixfold.clusters.Record\x12\x0c\n\x04user\x18\n \x01(\t\x12,\n\x08\x63\x61pacity\x18\x0b \x01(\x0b\x32\x1a.sixfold.capacity.Capacity\x1a}\n\x08Settings\x12\x45\n\x03\x61ll\x18\x01 \x03(\x0b\x32\x38.sixfold.clusters.ChangeClusterRequest.Settings.AllEntry\x1a*\n\x08\x41llEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x0b\n\t_passwordB\t\n\x07_tokensB\n\n\x08_stoppedB\x08\n\x06_ttl_sB\x0b\n\t_window_sB\x07\n\x05_port\"\x86\x01\n\x13MakeInstanceRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02\x61z\x18\x03 \x01(\t\x12\x11\n\x04tier\x18\x04 \x01(\rH\x00\x88\x01\x01\x12(\n\x06record\x18\x05 \x03(\x0b\x32\x18.sixfold.clusters.RecordB\x07\n\x05_tier\"|\n\x15\x43hangeInstanceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\x04tier\x18\x02 \x01(\rH\x00\x88\x01\x01\x12\x0f\n\x07restart\x18\x03 \x01(\x08\x12(\n\x06record\x18\x04 \x03(\x0b\x32\x18.sixfold.clusters.RecordB\x07\n\x05_tier\"#\n\x13\x44ropInstanceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"^\n\x0e\x43ustomEndpoint\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04only\x18\x03 \x03(\t\x12\x0f\n\x07\x62\x65sides\x18\x04 \x03(\t\x12\x0e\n\x06spread\x18\x05 \x01(\t\"\x83\x01\n\x12PutEndpointRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x32\n\x08\x65ndpoint\x18\x02 \x01(\x0b\x32 .sixfold.clusters.CustomEndpoint\x12(\n\x06record\x18\x03 \x03(\x0b\x32\x18.sixfold.clusters.Record\"^\n\x13\x44ropEndpointRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12(\n\x06record\x18\x03 \x03(\x0b\x32\x18.sixfold.clusters.Record\"#\n\x11GetRecordsRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\";\n\x0fGetRecordsReply\x12(\n\x06record\x18\x01 \x03(\x0b\x32\x18.sixfold.clusters.Record\"=\n\x11PutRecordsRequest\x12(\n\x06record\x18\x01 \x03(\x0b\x32\x18.sixfold.clusters.Record\"#\n\x10GetEventsRequest\x12\x0f\n\x07since_s\x18\x01 \x01(\x01\"8\n\x0eGetEventsReply\x12&\n\x05\x65vent\x18\x01 \x03(\x0b\x32\x17.sixfold.clusters.Event\"Y\n\x05\x45vent\x12\x0e\n\x06time_s\x18\x01 \x01(\x01\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\x10\n\x08\x63\x61tegory\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t2\x91\x08\n\x08\x43lusters\x12N\n\x08\x44\x65scribe\x12!.sixfold.clusters.DescribeRequest\x1a\x1f.sixfold.clusters.DescribeReply\x12W\n\x0bMakeCluster\x12$.sixfold.clusters.MakeClusterRequest\x1a\".sixfold.clusters.MakeClusterReply\x12Y\n\x0cMakeSnapshot\x12%.sixfold.clusters.MakeSnapshotRequest\x1a\".sixfold.clusters.MakeClusterReply\x12V\n\rChangeCluster\x12&.sixfold.clusters.ChangeClusterRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\x0cMakeInstance\x12%.sixfold.clusters.MakeInstanceRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12X\n\x0e\x43hangeInstance\x12\'.sixfold.clusters.ChangeInstanceRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\x0c\x44ropInstance\x12%.sixfold.clusters.DropInstanceRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12R\n\x0bPutEndpoint\x12$.sixfold.clusters.PutEndpointRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\x0c\x44ropEndpoint\x12%.sixfold.clusters.DropEndpointRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12T\n\nGetRecords\x12#.sixfold.clusters.GetRecordsRequest\x1a!.sixfold.clusters.GetRecordsReply\x12P\n\nPutRecords\x12#.sixfold.clusters.PutRecordsRequest\x1a\x1d.sixfold.clusters.ChangeReply\x12Q\n\tGetEvents\x12\".sixfold.clusters.GetEventsRequest\x1a .sixfold.clusters.GetEventsReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,60 +37,60 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_OPTIONS_SETTINGSENTRY']._serialized_options = b'8\001'
   _globals['_CHANGECLUSTERREQUEST_SETTINGS_ALLENTRY']._loaded_options = None
   _globals['_CHANGECLUSTERREQUEST_SETTINGS_ALLENTRY']._serialized_options = b'8\001'
-  _globals['_CHANGEREPLY']._serialized_start=63
-  _globals['_CHANGEREPLY']._serialized_end=76
-  _globals['_OPTIONS']._serialized_start=79
-  _globals['_OPTIONS']._serialized_end=252
-  _globals['_OPTIONS_SETTINGSENTRY']._serialized_start=205
-  _globals['_OPTIONS_SETTINGSENTRY']._serialized_end=252
-  _globals['_ADMIN']._serialized_start=254
-  _globals['_ADMIN']._serialized_end=311
-  _globals['_DESCRIBEREQUEST']._serialized_start=313
-  _globals['_DESCRIBEREQUEST']._serialized_end=330
-  _globals['_DESCRIBEREPLY']._serialized_start=332
-  _globals['_DESCRIBEREPLY']._serialized_end=391
-  _globals['_CLUSTER']._serialized_start=394
-  _globals['_CLUSTER']._serialized_end=865
-  _globals['_INSTANCE']._serialized_start=868
-  _globals['_INSTANCE']._serialized_end=1095
-  _globals['_RECORD']._serialized_start=1097
-  _globals['_RECORD']._serialized_end=1184
-  _globals['_MAKECLUSTERREQUEST']._serialized_start=1187
-  _globals['_MAKECLUSTERREQUEST']._serialized_end=1465
-  _globals['_MAKECLUSTERREPLY']._serialized_start=1467
-  _globals['_MAKECLUSTERREPLY']._serialized_end=1544
-  _globals['_MAKESNAPSHOTREQUEST']._serialized_start=1546
-  _globals['_MAKESNAPSHOTREQUEST']._serialized_end=1639
-  _globals['_CHANGECLUSTERREQUEST']._serialized_start=1642
-  _globals['_CHANGECLUSTERREQUEST']._serialized_end=2124
-  _globals['_CHANGECLUSTERREQUEST_SETTINGS']._serialized_start=1931
-  _globals['_CHANGECLUSTERREQUEST_SETTINGS']._serialized_end=2056
-  _globals['_CHANGECLUSTERREQUEST_SETTINGS_ALLENTRY']._serialized_start=2014
-  _globals['_CHANGECLUSTERREQUEST_SETTINGS_ALLENTRY']._serialized_end=2056
-  _globals['_MAKEINSTANCEREQUEST']._serialized_start=2127
-  _globals['_MAKEINSTANCEREQUEST']._serialized_end=2261
-  _globals['_CHANGEINSTANCEREQUEST']._serialized_start=2263
-  _globals['_CHANGEINSTANCEREQUEST']._serialized_end=2387
-  _globals['_DROPINSTANCEREQUEST']._serialized_start=2389
-  _globals['_DROPINSTANCEREQUEST']._serialized_end=2424
-  _globals['_CUSTOMENDPOINT']._serialized_start=2426
-  _globals['_CUSTOMENDPOINT']._serialized_end=2520
-  _globals['_PUTENDPOINTREQUEST']._serialized_start=2523
-  _globals['_PUTENDPOINTREQUEST']._serialized_end=2654
-  _globals['_DROPENDPOINTREQUEST']._serialized_start=2656
-  _globals['_DROPENDPOINTREQUEST']._serialized_end=2750
-  _globals['_GETRECORDSREQUEST']._serialized_start=2752
-  _globals['_GETRECORDSREQUEST']._serialized_end=2787
-  _globals['_GETRECORDSREPLY']._serialized_start=2789
-  _globals['_GETRECORDSREPLY']._serialized_end=2848
-  _globals['_PUTRECORDSREQUEST']._serialized_start=2850
-  _globals['_PUTRECORDSREQUEST']._serialized_end=2911
-  _globals['_GETEVENTSREQUEST']._serialized_start=2913
-  _globals['_GETEVENTSREQUEST']._serialized_end=2948
-  _globals['_GETEVENTSREPLY']._serialized_start=2950
-  _globals['_GETEVENTSREPLY']._serialized_end=3006
-  _globals['_EVENT']._serialized_start=3008
-  _globals['_EVENT']._serialized_end=3097
-  _globals['_CLUSTERS']._serialized_start=3100
-  _globals['_CLUSTERS']._serialized_end=4141
+  _globals['_CHANGEREPLY']._serialized_start=85
+  _globals['_CHANGEREPLY']._serialized_end=98
+  _globals['_OPTIONS']._serialized_start=101
+  _globals['_OPTIONS']._serialized_end=274
+  _globals['_OPTIONS_SETTINGSENTRY']._serialized_start=227
+  _globals['_OPTIONS_SETTINGSENTRY']._serialized_end=274
+  _globals['_ADMIN']._serialized_start=276
+  _globals['_ADMIN']._serialized_end=333
+  _globals['_DESCRIBEREQUEST']._serialized_start=335
+  _globals['_DESCRIBEREQUEST']._serialized_end=352
+  _globals['_DESCRIBEREPLY']._serialized_start=354
+  _globals['_DESCRIBEREPLY']._serialized_end=413
+  _globals['_CLUSTER']._serialized_start=416
+  _globals['_CLUSTER']._serialized_end=993
+  _globals['_INSTANCE']._serialized_start=996
+  _globals['_INSTANCE']._serialized_end=1223
+  _globals['_RECORD']._serialized_start=1225
+  _globals['_RECORD']._serialized_end=1312
+  _globals['_MAKECLUSTERREQUEST']._serialized_start=1315
+  _globals['_MAKECLUSTERREQUEST']._serialized_end=1639
+  _globals['_MAKECLUSTERREPLY']._serialized_start=1641
+  _globals['_MAKECLUSTERREPLY']._serialized_end=1718
+  _globals['_MAKESNAPSHOTREQUEST']._serialized_start=1720
+  _globals['_MAKESNAPSHOTREQUEST']._serialized_end=1813
+  _globals['_CHANGECLUSTERREQUEST']._serialized_start=1816
+  _globals['_CHANGECLUSTERREQUEST']._serialized_end=2344
+  _globals['_CHANGECLUSTERREQUEST_SETTINGS']._serialized_start=2151
+  _globals['_CHANGECLUSTERREQUEST_SETTINGS']._serialized_end=2276
+  _globals['_CHANGECLUSTERREQUEST_SETTINGS_ALLENTRY']._serialized_start=2234
+  _globals['_CHANGECLUSTERREQUEST_SETTINGS_ALLENTRY']._serialized_end=2276
+  _globals['_MAKEINSTANCEREQUEST']._serialized_start=2347
+  _globals['_MAKEINSTANCEREQUEST']._serialized_end=2481
+  _globals['_CHANGEINSTANCEREQUEST']._serialized_start=2483
+  _globals['_CHANGEINSTANCEREQUEST']._serialized_end=2607
+  _globals['_DROPINSTANCEREQUEST']._serialized_start=2609
+  _globals['_DROPINSTANCEREQUEST']._serialized_end=2644
+  _globals['_CUSTOMENDPOINT']._serialized_start=2646
+  _globals['_CUSTOMENDPOINT']._serialized_end=2740
+  _globals['_PUTENDPOINTREQUEST']._serialized_start=2743
+  _globals['_PUTENDPOINTREQUEST']._serialized_end=2874
+  _globals['_DROPENDPOINTREQUEST']._serialized_start=2876
+  _globals['_DROPENDPOINTREQUEST']._serialized_end=2970
+  _globals['_GETRECORDSREQUEST']._serialized_start=2972
+  _globals['_GETRECORDSREQUEST']._serialized_end=3007
+  _globals['_GETRECORDSREPLY']._serialized_start=3009
+  _globals['_GETRECORDSREPLY']._serialized_end=3068
+  _globals['_PUTRECORDSREQUEST']._serialized_start=3070
+  _globals['_PUTRECORDSREQUEST']._serialized_end=3131
+  _globals['_GETEVENTSREQUEST']._serialized_start=3133
+  _globals['_GETEVENTSREQUEST']._serialized_end=3168
+  _globals['_GETEVENTSREPLY']._serialized_start=3170
+  _globals['_GETEVENTSREPLY']._serialized_end=3226
+  _globals['_EVENT']._serialized_start=3228
+  _globals['_EVENT']._serialized_end=3317
+  _globals['_CLUSTERS']._serialized_start=3320
+  _globals['_CLUSTERS']._serialized_end=4361
 # @@protoc_insertion_point(module_scope)

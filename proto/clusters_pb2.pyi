@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import capacity_pb2 as _capacity_pb2
 from proto import control_pb2 as _control_pb2
 import builtins as _builtins
 import sys
@@ -175,6 +176,9 @@ class Cluster(_message.Message):
     DELETING_FIELD_NUMBER: _builtins.int
     CUSTOM_ENDPOINT_FIELD_NUMBER: _builtins.int
     ENCRYPTED_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
+    SCALING_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -199,12 +203,19 @@ class Cluster(_message.Message):
     """its processes are still ending, for a stop or for another port"""
     deleting: _builtins.bool
     encrypted: _builtins.bool
+    paused: _builtins.bool
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
     def instance(self) -> _containers.RepeatedCompositeFieldContainer[Global___Instance]: ...
     @_builtins.property
     def custom_endpoint(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustomEndpoint]: ...
+    @_builtins.property
+    def capacity(self) -> _capacity_pb2.Capacity: ...
+    @_builtins.property
+    def scaling(self) -> _capacity_pb2.Scaling:
+        """not set: off"""
+
     def __init__(
         self,
         *,
@@ -228,10 +239,13 @@ class Cluster(_message.Message):
         deleting: _builtins.bool = ...,
         custom_endpoint: _abc.Iterable[Global___CustomEndpoint] | None = ...,
         encrypted: _builtins.bool = ...,
+        capacity: _capacity_pb2.Capacity | None = ...,
+        scaling: _capacity_pb2.Scaling | None = ...,
+        paused: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options", "scaling", b"scaling"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -354,6 +368,7 @@ class MakeClusterRequest(_message.Message):
     RECORD_FIELD_NUMBER: _builtins.int
     WITH_WRITER_FIELD_NUMBER: _builtins.int
     OWN_OPTIONS_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     """of an empty one"""
@@ -376,6 +391,10 @@ class MakeClusterRequest(_message.Message):
 
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    @_builtins.property
+    def capacity(self) -> _capacity_pb2.Capacity:
+        """a copy has nothing of its source's"""
+
     def __init__(
         self,
         *,
@@ -390,10 +409,11 @@ class MakeClusterRequest(_message.Message):
         record: _abc.Iterable[Global___Record] | None = ...,
         with_writer: _builtins.bool = ...,
         own_options: _builtins.bool = ...,
+        capacity: _capacity_pb2.Capacity | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "options", b"options"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "engine", b"engine", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "engine", b"engine", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -503,6 +523,7 @@ class ChangeClusterRequest(_message.Message):
     PORT_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     password: _builtins.str
     tokens: _builtins.bool
@@ -518,6 +539,8 @@ class ChangeClusterRequest(_message.Message):
     def settings(self) -> Global___ChangeClusterRequest.Settings: ...
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    @_builtins.property
+    def capacity(self) -> _capacity_pb2.Capacity: ...
     def __init__(
         self,
         *,
@@ -531,10 +554,11 @@ class ChangeClusterRequest(_message.Message):
         port: _builtins.int | None = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
         user: _builtins.str = ...,
+        capacity: _capacity_pb2.Capacity | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "password", b"password", "port", b"port", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "password", b"password", "port", b"port", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "name", b"name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "name", b"name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__password: _TypeAlias = _typing.Literal["password"]  # noqa: Y015
     _WhichOneofArgType__password: _TypeAlias = _typing.Literal["_password", b"_password"]  # noqa: Y015

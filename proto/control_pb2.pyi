@@ -978,18 +978,22 @@ class GetEndpointsRequest(_message.Message):
 
     KNOWN_VERSION_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
+    GATEWAY_FIELD_NUMBER: _builtins.int
     known_version: _builtins.int
     """0: answer at once"""
     wait_ms: _builtins.int
+    gateway: _builtins.str
+    """set by a process with gateways: holds wait for it while it keeps asking"""
     def __init__(
         self,
         *,
         known_version: _builtins.int = ...,
         wait_ms: _builtins.int = ...,
+        gateway: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["known_version", b"known_version", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gateway", b"gateway", "known_version", b"known_version", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1004,25 +1008,73 @@ class GetEndpointsReply(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    WANTS_REPORT_FIELD_NUMBER: _builtins.int
     version: _builtins.int
+    wants_report: _builtins.bool
+    """the control plane has no report of this gateway"""
     @_builtins.property
     def endpoint(self) -> _containers.RepeatedCompositeFieldContainer[Global___Endpoint]: ...
     @_builtins.property
     def target(self) -> _containers.RepeatedCompositeFieldContainer[Global___Target]: ...
+    @_builtins.property
+    def cluster(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterRoute]: ...
     def __init__(
         self,
         *,
         version: _builtins.int = ...,
         endpoint: _abc.Iterable[Global___Endpoint] | None = ...,
         target: _abc.Iterable[Global___Target] | None = ...,
+        cluster: _abc.Iterable[Global___ClusterRoute] | None = ...,
+        wants_report: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "target", b"target", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "endpoint", b"endpoint", "target", b"target", "version", b"version", "wants_report", b"wants_report"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetEndpointsReply: _TypeAlias = GetEndpointsReply  # noqa: Y015
+
+@_typing.final
+class ClusterRoute(_message.Message):
+    """volume/endpoint.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
+    QUIET_CLIENTS_FIELD_NUMBER: _builtins.int
+    HOLD_FIELD_NUMBER: _builtins.int
+    PAUSING_FIELD_NUMBER: _builtins.int
+    MAY_PAUSE_FIELD_NUMBER: _builtins.int
+    STOPPED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    paused: _builtins.bool
+    hold: _builtins.int
+    pausing: _builtins.bool
+    may_pause: _builtins.bool
+    stopped: _builtins.bool
+    @_builtins.property
+    def quiet_clients(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        paused: _builtins.bool = ...,
+        quiet_clients: _abc.Iterable[_builtins.str] | None = ...,
+        hold: _builtins.int = ...,
+        pausing: _builtins.bool = ...,
+        may_pause: _builtins.bool = ...,
+        stopped: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold", b"hold", "may_pause", b"may_pause", "name", b"name", "paused", b"paused", "pausing", b"pausing", "quiet_clients", b"quiet_clients", "stopped", b"stopped"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterRoute: _TypeAlias = ClusterRoute  # noqa: Y015
 
 @_typing.final
 class Endpoint(_message.Message):
@@ -1036,12 +1088,17 @@ class Endpoint(_message.Message):
     BESIDES_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
     SPREAD_FIELD_NUMBER: _builtins.int
+    GATEWAY_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     address: _builtins.str
     cluster: _builtins.str
     """it leads to this cluster's instances only"""
     spread: _builtins.str
     """"readers": never to the writer; "all": to the writer like to a reader"""
+    gateway: _builtins.bool
+    """only in answers, as is the next field"""
+    engine: _builtins.str
     @_builtins.property
     def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """if not empty, it leads to these instances only"""
@@ -1059,10 +1116,12 @@ class Endpoint(_message.Message):
         besides: _abc.Iterable[_builtins.str] | None = ...,
         cluster: _builtins.str = ...,
         spread: _builtins.str = ...,
+        gateway: _builtins.bool = ...,
+        engine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "besides", b"besides", "cluster", b"cluster", "name", b"name", "only", b"only", "spread", b"spread"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "besides", b"besides", "cluster", b"cluster", "engine", b"engine", "gateway", b"gateway", "name", b"name", "only", b"only", "spread", b"spread"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1079,12 +1138,20 @@ class Target(_message.Message):
     WRITES_FIELD_NUMBER: _builtins.int
     SERVES_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    LEAVING_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     sql: _builtins.str
     """where its engine listens"""
     writes: _builtins.bool
     serves: _builtins.bool
     cluster: _builtins.str
+    term: _builtins.int
+    address: _builtins.str
+    """where it answers requests"""
+    leaving: _builtins.bool
+    """it gets no new connections"""
     def __init__(
         self,
         *,
@@ -1093,10 +1160,13 @@ class Target(_message.Message):
         writes: _builtins.bool = ...,
         serves: _builtins.bool = ...,
         cluster: _builtins.str = ...,
+        term: _builtins.int = ...,
+        address: _builtins.str = ...,
+        leaving: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "instance", b"instance", "serves", b"serves", "sql", b"sql", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster", b"cluster", "instance", b"instance", "leaving", b"leaving", "serves", b"serves", "sql", b"sql", "term", b"term", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

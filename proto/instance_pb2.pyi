@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import capacity_pb2 as _capacity_pb2
 from proto import regions_pb2 as _regions_pb2
 import builtins as _builtins
 import sys
@@ -58,6 +59,7 @@ class AttendRequest(_message.Message):
     RESTARTS_FIELD_NUMBER: _builtins.int
     SIBLING_FIELD_NUMBER: _builtins.int
     REACHED_AT_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """grows with each new writer: orders of an older term are ignored"""
     writer: _builtins.str
@@ -95,6 +97,8 @@ class AttendRequest(_message.Message):
     def reached_at(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """HOST:PORT of each endpoint and instance of the cluster: an IAM token must name one"""
 
+    @_builtins.property
+    def capacity(self) -> _capacity_pb2.Capacity: ...
     def __init__(
         self,
         *,
@@ -114,10 +118,11 @@ class AttendRequest(_message.Message):
         restarts: _builtins.int = ...,
         sibling: _abc.Iterable[Global___Sibling] | None = ...,
         reached_at: _abc.Iterable[_builtins.str] | None = ...,
+        capacity: _capacity_pb2.Capacity | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "group", b"group", "options", b"options"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -877,6 +882,8 @@ class StatusReply(_message.Message):
     NEEDS_RESTART_FIELD_NUMBER: _builtins.int
     OPTIONS_PROBLEM_FIELD_NUMBER: _builtins.int
     RESTARTS_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
+    BUSY_WITH_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first orders"""
@@ -924,6 +931,8 @@ class StatusReply(_message.Message):
     """what the engine did not take, and why"""
     restarts: _builtins.int
     """of the orders under which the engine that serves has started"""
+    busy_with: _builtins.str
+    """what a pause would interrupt, besides `connections`"""
     @_builtins.property
     def node(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeSeen]: ...
     @_builtins.property
@@ -945,6 +954,10 @@ class StatusReply(_message.Message):
     @_builtins.property
     def needs_restart(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """settings that wait for the next start of the engine"""
+
+    @_builtins.property
+    def capacity(self) -> Global___CapacityStatus:
+        """only in a cluster with a maximum"""
 
     def __init__(
         self,
@@ -983,14 +996,43 @@ class StatusReply(_message.Message):
         needs_restart: _abc.Iterable[_builtins.str] | None = ...,
         options_problem: _builtins.str = ...,
         restarts: _builtins.int = ...,
+        capacity: Global___CapacityStatus | None = ...,
+        busy_with: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class CapacityStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACUS_FIELD_NUMBER: _builtins.int
+    LIMITED_FIELD_NUMBER: _builtins.int
+    WHY_NOT_FIELD_NUMBER: _builtins.int
+    acus: _builtins.float
+    limited: _builtins.str
+    """"cpu and memory", "cpu", or "" if nothing is"""
+    why_not: _builtins.str
+    """why not both are limited"""
+    def __init__(
+        self,
+        *,
+        acus: _builtins.float = ...,
+        limited: _builtins.str = ...,
+        why_not: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acus", b"acus", "limited", b"limited", "why_not", b"why_not"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CapacityStatus: _TypeAlias = CapacityStatus  # noqa: Y015
 
 @_typing.final
 class Counts(_message.Message):

@@ -16,7 +16,14 @@ from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.region_status import follows
-from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, Spread
+from volume.endpoint import (
+    GATEWAY_ENDPOINT,
+    READER_ENDPOINT,
+    SAME_PORT_READER_ENDPOINT,
+    WRITER_ENDPOINT,
+    Endpoint,
+    Spread,
+)
 from volume.ids import MAIN_VOLUME
 
 ADDED_PORTS: Final = range(2, 10)
@@ -103,7 +110,11 @@ def _table(cluster: str, client: ControlClient) -> Table:
         "cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer
     )
     for endpoint in endpoints:
-        if endpoint.cluster == cluster and endpoint.name not in (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT):
+        if endpoint.cluster == cluster and endpoint.name not in (
+            WRITER_ENDPOINT,
+            SAME_PORT_READER_ENDPOINT,
+            GATEWAY_ENDPOINT,
+        ):
             members = [each for each in in_order(endpoint, here, {}) if each.serves]
             readers = members if endpoint.spread is Spread.ALL else readers_or_writer(members)
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")

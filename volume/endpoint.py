@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from volume.database import EngineName
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
@@ -13,6 +14,12 @@ SAME_PORT_READER_ENDPOINT: Final = "~reader"
 
 WRITER_ENDPOINT: Final = "~writer"
 """The name of the cluster endpoint. The writer listens there itself. Only a writer group needs a relay there."""
+
+GATEWAY_ENDPOINT: Final = "~gateway"
+"""The gateway's own port, which every cluster with one writer has. It is not in the metadata."""
+
+GATEWAY_PORT: Final = 39
+"""Counted from the base port."""
 
 BUILT_IN_ENDPOINTS: Final = (WRITER_ENDPOINT, READER_ENDPOINT, SAME_PORT_READER_ENDPOINT)
 CUSTOM_ENDPOINTS_MAX: Final = 8
@@ -51,6 +58,9 @@ class Endpoint:
     cluster: str = MAIN_VOLUME
     """The endpoint leads to this cluster's instances only."""
     spread: Spread = Spread.READERS_FIRST
+    gateway: bool = False
+    """A gateway listens there, not a relay. This and `engine` are set only in the address book."""
+    engine: EngineName = EngineName.POSTGRES
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,3 +73,26 @@ class Target:
     writes: bool
     serves: bool
     cluster: str = MAIN_VOLUME
+    term: int = 0
+    """Of the newest appointment. A connection to the writer of an older term is worthless."""
+    address: str = ""
+    """Where the instance answers requests (proto/instance.proto)."""
+    leaving: bool = False
+    """It gets no new connections, and ends when its sessions have left."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterRoute:
+    """What gateways and relays must know about a cluster."""
+
+    name: str
+    paused: bool = False
+    """Its instances do not run. A client wakes it (proto/capacity.proto)."""
+    quiet_clients: tuple[str, ...] = ()
+    hold: int = 0
+    """Not 0 while the writer is about to end on purpose, and until the next one serves. Each hold has another number."""
+    pausing: bool = False
+    """The hold is for a pause. No session is ended for it, and one that is in use or cannot move calls it off."""
+    may_pause: bool = False
+    stopped: bool = False
+    """No writer will come, so no client should wait for one."""

@@ -101,6 +101,7 @@ _BY_ACTION: Final = {
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
         " DropEndpoint PutRecords",
+        "Capacities": "SetCapacity SetScaling Wake",
         "Regions": "Switchover LimitLag Promote Leave",
     },
     Act.INSPECT: {"Rights": "ListTokens GetAudit"},
@@ -119,6 +120,7 @@ _BY_ACTION: Final = {
         "Rights": "GetKey Note ActFor",
         "Machines": "Report",
         "Council": "TakeSeat",
+        "Capacities": "ReportGateway",
     },
     Act.MEET: {"Regions": "Meet"},
     Act.JOIN: {"Machines": "Join"},

@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import Final, NewType
 
 from proto import instance_pb2
+from volume.capacity import NO_CAPACITY, Capacity, Scaling
 from volume.database import Database, EngineName
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import MIB, TIER_USUAL
@@ -91,10 +92,18 @@ class Profile:
     halting: bool = False
     """Its processes must end, and may not have ended yet."""
     deleting: bool = False
+    capacity: Capacity = NO_CAPACITY
+    scaling: Scaling | None = None
+    paused: bool = False
+    """Its instances do not run until a client comes."""
+    paused_s: float = 0.0
+    """When it last paused."""
+    woken_s: float = 0.0
+    woken_by: str = ""
 
     @property
     def runs(self) -> bool:
-        return not (self.stopped or self.halting or self.deleting)
+        return not (self.stopped or self.paused or self.halting or self.deleting)
 
     def is_over(self, now_s: float) -> bool:
         return self.deleting or 0 < self.expires_s <= now_s
@@ -325,6 +334,7 @@ class Setup:
     options: Options = NO_OPTIONS
     siblings: tuple[Sibling, ...] = ()
     reached_at: tuple[str, ...] = ()
+    capacity: Capacity = NO_CAPACITY
 
 
 @dataclass(frozen=True, slots=True)

@@ -171,4 +171,5 @@ def setup_of(state: State, name: str) -> Setup:
         state.profile(name).options,
         tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
         (*endpoints, *(each.sql for each in instances), *named),
+        state.profile(name).capacity,
     )

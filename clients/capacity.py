@@ -1,0 +1,35 @@
+"""Asks the control plane about capacity. proto/capacity.proto says what each request means."""
+
+from dataclasses import asdict, replace
+from typing import Any, Final
+
+from clients.service import Service
+from proto import capacity_pb2 as pb
+from volume.capacity import NO_CAPACITY, Capacity, Load, Scaling
+from volume.errors import InvalidRequest
+
+CAPACITIES: Final = Service(pb.DESCRIPTOR)
+
+
+def capacity_message(capacity: Capacity) -> pb.Capacity:
+    return pb.Capacity(**asdict(capacity) | {"quiet_clients": pb.Capacity.Names(all=capacity.quiet_clients)})
+
+
+def capacity_from(told: pb.Capacity, before: Capacity = NO_CAPACITY) -> Capacity:
+    """What the message does not set is as in `before`."""
+    changes: dict[str, Any] = {field.name: value for field, value in told.ListFields()}
+    if told.HasField("quiet_clients"):
+        changes["quiet_clients"] = tuple(told.quiet_clients.all)
+    return replace(before, **changes)
+
+
+def scaling_message(scaling: Scaling) -> pb.Scaling:
+    return pb.Scaling(**asdict(scaling))
+
+
+def scaling_from(told: pb.Scaling) -> Scaling:
+    """Raises InvalidRequest."""
+    if told.load not in list(Load):
+        raise InvalidRequest(f"readers cannot follow {told.load[:40]!r}: choose {' or '.join(Load)}")
+    cooldowns = told.out_cooldown_s, told.in_cooldown_s
+    return Scaling(told.min_readers, told.max_readers, Load(told.load), told.target, *cooldowns)

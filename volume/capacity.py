@@ -1,0 +1,82 @@
+"""What a cluster may use, and when it pauses. Pure. docs/capacity.md and docs/pause.md say what the values mean to users."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from volume.errors import InvalidRequest
+
+ACU_STEP: Final = 0.5
+ACUS_MAX: Final = 256.0
+PAUSE_AFTER_S: Final = 300
+PAUSE_AFTER_S_MAX: Final = 24 * 3600
+QUIET_CLIENTS_MAX: Final = 32
+NAME_BYTES_MAX: Final = 63
+
+
+@dataclass(frozen=True, slots=True)
+class Capacity:
+    gateway: bool = False
+    """An operator wants the gateway at the cluster endpoint. `has_gateway` says whether it is there."""
+    min_acu: float = ACU_STEP
+    """0: the cluster pauses."""
+    max_acu: float = 0.0
+    """0: nothing is limited."""
+    pause_after_s: int = PAUSE_AFTER_S
+    quiet_clients: tuple[str, ...] = ()
+    """Names of applications that do not wake the cluster."""
+
+    @property
+    def pauses(self) -> bool:
+        return self.min_acu == 0
+
+    @property
+    def has_gateway(self) -> bool:
+        return self.gateway or self.pauses
+
+    @property
+    def is_limited(self) -> bool:
+        return self.max_acu > 0
+
+
+NO_CAPACITY: Final = Capacity()
+
+
+def check_capacity(capacity: Capacity) -> None:
+    """Raises InvalidRequest."""
+    for acus in (capacity.min_acu, capacity.max_acu):
+        if not 0 <= acus <= ACUS_MAX or acus % ACU_STEP:
+            raise InvalidRequest(f"{acus:g} ACUs: choose from 0 to {ACUS_MAX:g}, in steps of {ACU_STEP}")
+    if capacity.is_limited and capacity.min_acu > capacity.max_acu:
+        raise InvalidRequest(
+            f"the minimum of {capacity.min_acu:g} ACUs is above the maximum of {capacity.max_acu:g}"
+        )
+    if capacity.min_acu > ACU_STEP and not capacity.is_limited:
+        raise InvalidRequest(f"a minimum of {capacity.min_acu:g} ACUs needs a maximum, too")
+    if not 1 <= capacity.pause_after_s <= PAUSE_AFTER_S_MAX:
+        raise InvalidRequest("a cluster pauses after at least one second, and at most one day")
+    names = capacity.quiet_clients
+    if len(names) > QUIET_CLIENTS_MAX or not all(0 < len(it.encode()) <= NAME_BYTES_MAX for it in names):
+        raise InvalidRequest(
+            f"a cluster has up to {QUIET_CLIENTS_MAX} quiet clients, with names of 1 to {NAME_BYTES_MAX} bytes"
+        )
+
+
+class Load(StrEnum):
+    """What the number of readers follows."""
+
+    CPU = "cpu"
+    CONNECTIONS = "connections"
+
+
+@dataclass(frozen=True, slots=True)
+class Scaling:
+    """Readers by load."""
+
+    min_readers: int = 0
+    max_readers: int = 0
+    load: Load = Load.CPU
+    target: float = 70.0
+    """The mean of the readers: in percent, or in connections."""
+    out_cooldown_s: int = 60
+    in_cooldown_s: int = 300
