@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-recovery bench-cold bench-failover bench-forks bench-backup bench-machines bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-failover bench-forks bench-backup bench-machines bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -154,6 +154,9 @@ bench-mysql: $(VENV)/dev-ready ## compare with MySQL and two semi-synchronous re
 
 bench-idle: $(VENV)/dev-ready ## measure the processor time of an idle cluster
 	@$(BIN)/python -m bench.idle $(ARGS)
+
+bench-acus: $(VENV)/dev-ready ## draw capacity against a load that comes and goes, into docs/capacity.png
+	@$(BIN)/python -m bench.acus $(ARGS)
 
 bench-recovery: $(VENV)/dev-ready ## measure the time from kill -9 of the writer to the next commit
 	@$(BIN)/python -m bench.recovery $(ARGS)

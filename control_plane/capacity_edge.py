@@ -2,6 +2,7 @@
 
 from clients.capacity import CAPACITIES, capacity_from, scaling_from
 from control_plane.decisions.rules import change_profile
+from control_plane.decisions.scaling import set_scaling
 from control_plane.decisions.state import State
 from control_plane.upkeep import Upkeep
 from proto import capacity_pb2 as pb
@@ -30,9 +31,7 @@ class CapacityEdge:
     async def set_scaling(self, request: pb.SetScalingRequest) -> None:
         name = request.cluster or MAIN_VOLUME
         scaling = scaling_from(request.scaling) if request.HasField("scaling") else None
-        await uninterrupted(
-            self._upkeep.change(name, lambda state: change_profile(state, name, scaling=scaling))
-        )
+        await uninterrupted(self._upkeep.change(name, lambda state: set_scaling(state, name, scaling)))
 
     async def wake(self, request: pb.WakeRequest) -> None:
         pass

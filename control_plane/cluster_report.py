@@ -96,4 +96,5 @@ def _instance(state: State, instance: Instance, report: InstanceReport, *, serve
         needs_restart=report.needs_restart if runs else (),
         failure=report.failure or report.options_problem,
         leaving=instance.leaving,
+        scaled=instance.scaled,
     )

@@ -47,7 +47,14 @@ class Lookout:
     def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
         return [
             Target(
-                each.id, each.sql, each.id == writer, self._serves(each.id), each.cluster, term, each.address
+                each.id,
+                each.sql,
+                each.id == writer,
+                self._serves(each.id),
+                each.cluster,
+                term,
+                each.address,
+                leaving=bool(each.dismissed_s) and each.id != writer,
             )
             for each in instances
         ]

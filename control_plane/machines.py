@@ -89,6 +89,7 @@ async def start_instance(
     *,
     id: str = "",
     finish: Rule = unchanged,
+    scaled: bool = False,
 ) -> Instance:
     """Place an instance, record it together with `finish`, and then start it."""
     async with machines.placing:
@@ -104,7 +105,9 @@ async def start_instance(
         check_runs(state, cluster)
         wish = Instance(id, az, "", tier=tier, cluster=cluster, engine=state.engine_of(cluster))
         with _as_refusal():
-            placed = replace(machines.place(wish, state.instances, state.endpoints), is_new=True)
+            placed = replace(
+                machines.place(wish, state.instances, state.endpoints), is_new=True, scaled=scaled
+            )
         machines.start(placed, (await metadata.change(record)).profile(cluster))
         return placed
 

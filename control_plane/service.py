@@ -46,6 +46,7 @@ from control_plane.regions import Regions
 from control_plane.repairs import Repairs
 from control_plane.restore_edge import RestoreEdge
 from control_plane.restores import Restores
+from control_plane.scaling import Scaler
 from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import Supervisor
 from control_plane.trust import RegionTransport, adopt_authority
@@ -158,6 +159,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         supervisor.run(),
         clusters.run(),
         upkeep.run(),
+        Scaler(metadata, observer, clusters, upkeep, machines, clock).run(),
         restores.run(),
         backups.run(),
         meter.run(),

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from db_instance.capacity.governor import Governor
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, Kind
 from db_instance.engines.identity import Identity
@@ -51,6 +52,7 @@ class DbInstance:
     ) -> None:
         self.config = config
         self.local_cache = LocalCache(cache_files, config.local_cache_bytes)
+        self.governor = Governor(str(config.dir))
         self.tally = Tally(clock, cpu_s)
         self.orders = Orders()
         """The newest ones."""
@@ -80,6 +82,7 @@ class DbInstance:
             self._on_change,
             self.tuning,
             config.tls and Identity(config.tls, config.id, host_and_port(config.sql)[0]),
+            self.governor,
         )
 
     @property
@@ -108,6 +111,7 @@ class DbInstance:
         if orders.term >= self.orders.term and orders != self.orders:
             self.orders = orders
             self.tuning.take(orders.wishes_for(self.config.id), orders.restarts)
+            self.governor.take(orders.capacity)
             self._ordered.set()
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:
@@ -131,6 +135,7 @@ class DbInstance:
         except (EngineError, CannotMount) as error:
             self._failure_file.write_text(str(error))
             raise
+        await self.governor.close()
         await self.local_cache.close()
 
     async def try_start(self, files: Mapping[str, bytes]) -> None:

@@ -5,10 +5,11 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from clients.rights import People
+from db_instance.capacity.governor import Governor
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import Activity, Engine, EngineError, Kind, Place
 from db_instance.engines.identity import Identity
@@ -50,6 +51,7 @@ class Surroundings:
     """Called when `phase` has changed."""
     tuning: Tuning
     identity: Identity | None = None
+    governor: Governor = field(default_factory=Governor)
 
 
 class Life(ABC):
@@ -131,6 +133,7 @@ class Life(ABC):
             key_file=config.key_file,
             people=People(around.transport, config.control),
             scratch=served.scratch,
+            memory_bytes=around.governor.least_bytes,
         )
 
     async def until_engine_ended(self) -> None:
@@ -147,6 +150,14 @@ class Life(ABC):
 
     async def watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         """Return when the engine or one of `others` has ended. Raises the error that ended it."""
+        around = self.around
+        # Without a lease the engine is being killed, and a failover may wait for its end.
+        governing = around.governor.govern(
+            lambda: self.serves and around.lease.until_s > around.clock.monotonic(), around.clock
+        )
+        await until_first_ends(self._watch(engine, others), governing)
+
+    async def _watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         watched: list[asyncio.Future[Any]] = [engine.ended, *others]
         done: set[asyncio.Future[Any]] = set()
         while not done:

@@ -21,6 +21,11 @@ class _InstanceCollector:
     def collect(self) -> Iterator[Metric]:
         yield from memory_metrics()
         yield from _cache_metrics(self._instance.local_cache)
+        if (governor := self._instance.governor).acus:
+            yield GaugeMetricFamily("sixfold_acus", "Present capacity, with `--max-acu`", value=governor.acus)
+            yield GaugeMetricFamily(
+                "sixfold_acus_limit", "1 while a cgroup enforces the capacity", value=bool(governor.limited)
+            )
         if (life := self._instance.life) is None:
             return
         activity = life.activity

@@ -110,7 +110,8 @@ class InstanceService:
         """Write a checkpoint before another instance takes over. That instance then has little WAL to repeat."""
         life = self._instance.life
         if isinstance(life, Writer) and life.serves and life.engine is not None:
-            await life.engine.checkpoint()
+            with self._instance.governor.unlimited():
+                await life.engine.checkpoint()
             return pb.CheckpointReply(start_files=await life.engine.start_files())
         return pb.CheckpointReply()
 
@@ -154,6 +155,9 @@ class InstanceService:
             options_problem=instance.tuning.applied.problem,
             restarts=instance.tuning.restarts,
         )
+        if (governor := instance.governor).acus:
+            reply.capacity.acus = governor.acus
+            reply.capacity.limited, reply.capacity.why_not = governor.limited, governor.why_not
         if (life := instance.life) is not None:
             reply.serves = instance.serves
             reply.connections = life.activity.connections

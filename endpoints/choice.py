@@ -12,7 +12,7 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
     failover they come last, because one of them may serve before its next report. A writer group has no failover.
 
     An endpoint that names its instances leads to the writer only if it names the writer. `spread` may leave the writer
-    out, or let it count as a reader.
+    out, or let it count as a reader. A leaving reader is the last choice.
     """
     of_cluster = [each for each in targets if each.cluster == endpoint.cluster]
     writers = [each for each in of_cluster if each.writes]
@@ -31,6 +31,7 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
         chosen,
         key=lambda each: (
             not each.serves,
+            each.leaving,
             each.writes and spares_writer,
             connections.get(each.id, 0),
             each.id,
@@ -40,5 +41,7 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
 
 def readers_or_writer(targets: Iterable[Target]) -> list[Target]:
     """The readers that serve clients; if there are none, the writer."""
-    serving = [each for each in targets if each.serves]
+    serving = [each for each in targets if each.serves and not each.leaving] or [
+        it for it in targets if it.serves
+    ]
     return [each for each in serving if not each.writes] or serving

@@ -268,6 +268,7 @@ class Instance(_message.Message):
     NEEDS_RESTART_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
     LEAVING_FIELD_NUMBER: _builtins.int
+    SCALED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     az: _builtins.str
     tier: _builtins.int
@@ -285,6 +286,8 @@ class Instance(_message.Message):
     """why its engine did not start, or did not take the options"""
     leaving: _builtins.bool
     """it is being dropped"""
+    scaled: _builtins.bool
+    """scaling has added it"""
     @_builtins.property
     def needs_restart(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """settings that wait for the next start of its engine"""
@@ -305,10 +308,11 @@ class Instance(_message.Message):
         needs_restart: _abc.Iterable[_builtins.str] | None = ...,
         failure: _builtins.str = ...,
         leaving: _builtins.bool = ...,
+        scaled: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "applying", b"applying", "az", b"az", "failure", b"failure", "has_served", b"has_served", "leaving", b"leaving", "name", b"name", "needs_restart", b"needs_restart", "restarting", b"restarting", "serves", b"serves", "sql", b"sql", "tier", b"tier", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "applying", b"applying", "az", b"az", "failure", b"failure", "has_served", b"has_served", "leaving", b"leaving", "name", b"name", "needs_restart", b"needs_restart", "restarting", b"restarting", "scaled", b"scaled", "serves", b"serves", "sql", b"sql", "tier", b"tier", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -454,6 +454,8 @@ class Instance(_message.Message):
     FAILURE_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
     REPORT_FIELD_NUMBER: _builtins.int
+    SCALED_FIELD_NUMBER: _builtins.int
+    LEAVING_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     az: _builtins.str
     address: _builtins.str
@@ -462,6 +464,10 @@ class Instance(_message.Message):
     """from its last answer, however old"""
     state: _builtins.str
     """as in the report, or "no answer" """
+    scaled: _builtins.bool
+    """scaling has added it"""
+    leaving: _builtins.bool
+    """it gets no new connections, and ends when its sessions have left"""
     @_builtins.property
     def report(self) -> _instance_pb2.StatusReply:
         """only while it answers"""
@@ -476,10 +482,12 @@ class Instance(_message.Message):
         failure: _builtins.str = ...,
         state: _builtins.str = ...,
         report: _instance_pb2.StatusReply | None = ...,
+        scaled: _builtins.bool = ...,
+        leaving: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "az", b"az", "failure", b"failure", "id", b"id", "report", b"report", "state", b"state", "tier", b"tier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "az", b"az", "failure", b"failure", "id", b"id", "leaving", b"leaving", "report", b"report", "scaled", b"scaled", "state", b"state", "tier", b"tier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

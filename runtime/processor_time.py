@@ -1,6 +1,7 @@
 """The processor time of this process and its descendants."""
 
 import os
+from collections.abc import Iterator
 from typing import Final
 
 _GENERATIONS: Final = 4
@@ -11,10 +12,33 @@ def family_cpu_s() -> float:
     return _ticks(str(os.getpid()), _GENERATIONS) / os.sysconf("SC_CLK_TCK")
 
 
+def engine_cpu_s() -> float:
+    """Of an instance's engine alone."""
+    return sum(_ticks(pid, 1) for pid in _engines()) / os.sysconf("SC_CLK_TCK")
+
+
+def engine_processes() -> Iterator[int]:
+    """All processes of an instance's engine. A process's children are looked up after the caller has dealt with it."""
+    waiting = _engines()
+    while waiting:
+        pid = waiting.pop()
+        yield int(pid)
+        waiting += _children(pid)
+
+
+def _engines() -> list[str]:
+    inits = [init for watchdog in _children(str(os.getpid())) for init in _children(watchdog)]
+    return [engine for init in inits for engine in _children(init)]
+
+
+def _children(pid: str) -> list[str]:
+    return _read(f"/proc/{pid}/task/{pid}/children").decode().split()
+
+
 def _ticks(pid: str, generations: int) -> int:
     """The list of children is read last. So a child that ends meanwhile is missed once, and never counted twice."""
     own = sum(map(int, _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[11:15]))
-    children = _read(f"/proc/{pid}/task/{pid}/children").decode().split() if generations else []
+    children = _children(pid) if generations else []
     return own + sum(_ticks(child, generations - 1) for child in children)
 
 

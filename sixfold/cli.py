@@ -29,6 +29,7 @@ COMMANDS: Final = {
     "Readers and failover": {
         "instances": ["add-reader", "remove-reader", "failover", "events"],
         "endpoints": ["endpoints"],
+        "autoscale": ["autoscale"],
     },
     "Copies and the past": {
         "clusters": ["create", "clone", "backtrack", "snapshot", "delete", "window"],

@@ -19,6 +19,7 @@ from launcher.local_cluster import ClusterFolder, ProcessSpec
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from proto.archive_pb2 import BackupStatus
+from sixfold.capacity_status import capacity_notes
 from sixfold.control_client import ControlClient
 from sixfold.machine_status import machine_notes, machines_table, metadata_line
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
@@ -213,6 +214,7 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
             " (`sixfold certificate`), then run `sixfold secure`."
         )
         texts.append(Text(line, style="yellow"))
+    texts += capacity_notes(found.instances)
     texts += machine_notes(found.machines)
     texts += region_notes(found.regions)
     texts += _restore_lines(found.restore)

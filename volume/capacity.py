@@ -5,7 +5,10 @@ from enum import StrEnum
 from typing import Final
 
 from volume.errors import InvalidRequest
+from volume.limits import GIB
 
+CORES_PER_ACU: Final = 0.25
+BYTES_PER_ACU: Final = 2 * GIB
 ACU_STEP: Final = 0.5
 ACUS_MAX: Final = 256.0
 PAUSE_AFTER_S: Final = 300

@@ -84,7 +84,10 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _Told:
     was, now = old.profile, new.profile
     if was.stopped != now.stopped:
         yield "availability", f"The cluster was {'stopped' if now.stopped else 'started'}"
+    if was.scaled_s != now.scaled_s:
+        yield "notification", now.scaled_how
     for what, before, after in (
+        ("scaling of readers was", was.scaling, now.scaling),
         ("settings were", was.options.settings, now.options.settings),
         ("admin's password was", was.options.admin, now.options.admin),
         ("use of IAM tokens was", was.options.tokens, now.options.tokens),

@@ -70,6 +70,10 @@ class Instance:
     """It was placed, and has not answered clients yet."""
     leaving: bool = False
     """It is being dropped."""
+    scaled: bool = False
+    """Scaling has added it, and may remove it."""
+    dismissed_s: float = 0.0
+    """Since then it gets no new connections, because scaling wants to remove it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +98,9 @@ class Profile:
     deleting: bool = False
     capacity: Capacity = NO_CAPACITY
     scaling: Scaling | None = None
+    scaled_s: float = 0.0
+    scaled_how: str = ""
+    """When scaling took its last step, and which one."""
     paused: bool = False
     """Its instances do not run until a client comes."""
     paused_s: float = 0.0

@@ -150,9 +150,8 @@ def restart_instance(state: State, id: str) -> State:
 def as_configured(state: State, configured: Instance) -> Instance:
     """An instance from cluster.json or the command line, with what only the metadata knows about it."""
     known = next((each for each in state.instances if each.id == configured.id), configured)
-    return replace(
-        configured, tier=known.tier, restarts=known.restarts, is_new=known.is_new, leaving=known.leaving
-    )
+    kept = ("tier", "restarts", "is_new", "leaving", "scaled", "dismissed_s")
+    return replace(configured, **{name: getattr(known, name) for name in kept})
 
 
 def setup_of(state: State, name: str) -> Setup:

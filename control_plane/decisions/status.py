@@ -188,6 +188,7 @@ def _instance(view: StatusSources, instance: Instance) -> pb.Instance:
     row = pb.Instance(
         id=instance.id, az=instance.az, address=instance.address, tier=instance.tier, state="no answer"
     )
+    row.scaled, row.leaving = instance.scaled, bool(instance.dismissed_s)
     if (seen := view.instance_reports.get(instance.id)) is not None:
         row.failure = seen.report.failure
         if _is_reachable(view, instance.id):

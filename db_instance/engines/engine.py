@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
@@ -12,6 +12,7 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
+from runtime.memory import usable_bytes
 from volume.database import Login, StaleIndex
 from volume.limits import GIB, MIB
 from volume.options import NO_OPTIONS, Options, Sibling
@@ -143,6 +144,8 @@ class Place:
     """An encrypted folder for all temporary files, instead of one in `local`. The instance must not look into it."""
     keeps_password: bool = False
     """A writer gives `password` to the user at each start. The database may come from loopback, or from a backup."""
+    memory_bytes: int = field(default_factory=usable_bytes)
+    """The engine sizes its buffers by this."""
 
 
 def buffer_mib(memory_bytes: int) -> int:

@@ -19,7 +19,6 @@ from db_instance.engines.mysql.settings import GATE, PLACES, options, with_defau
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.process import EngineProcess
 from runtime.clock import Clock
-from runtime.memory import usable_bytes
 from volume.mysql_settings import FILES, FIXED
 
 _CERTIFICATE: Final = {
@@ -32,10 +31,10 @@ _REFUSED_S: Final = 10.0
 """How long MySQL may refuse its instance's first connection."""
 
 
-def of_machine() -> dict[str, str]:
+def of_machine(place: Place) -> dict[str, str]:
     """Defaults that depend on memory and processors."""
     return {
-        "innodb_buffer_pool_size": f"{buffer_mib(usable_bytes())}M",
+        "innodb_buffer_pool_size": f"{buffer_mib(place.memory_bytes)}M",
         "replica_parallel_workers": str(min(max(len(os.sched_getaffinity(0)) // 2, 1), 4)),
     }
 
@@ -69,7 +68,7 @@ class Mysqld:
             identity.write(folder.write)
         settings = {
             "plugin_load": "",  # first, because it drops the plugins that an earlier `plugin_load_add` has named
-            **of_machine(),
+            **of_machine(place),
             **(_CERTIFICATE if identity else {}),
             **{
                 name: folder.copy(name, value) if name in FILES else value

@@ -88,7 +88,7 @@ class Mysql:
         self._options.prepare(wishes)
 
     async def apply(self, wishes: Wishes) -> Applied:
-        return await self._options.apply(wishes, with_defaults({**of_machine(), **self._of_copy}))
+        return await self._options.apply(wishes, with_defaults({**of_machine(self._place), **self._of_copy}))
 
     async def initialise(self) -> None:
         if not await self._data.replica_password():

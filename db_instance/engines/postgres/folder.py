@@ -18,6 +18,7 @@ from volume.postgres_settings import FILES
 class PostgresFolder(LocalFolder):
     def __init__(self, path: Path, owner: Owner) -> None:
         super().__init__(path, owner)
+        self.memory_bytes = usable_bytes()
         self._access = Logins()
         self._rules = "pg_hba.conf", ""
         """The file with the rules for logins, and its text without the options."""
@@ -51,7 +52,7 @@ class PostgresFolder(LocalFolder):
         `chosen`: settings that the user has given with --set. `fixed`: settings that override them.
         """
         remote = not all(ip_address(address).is_loopback for address in addresses)
-        defaults = configuration({**DEFAULTS, "shared_buffers": f"{buffer_mib(usable_bytes())}MB"})
+        defaults = configuration({**DEFAULTS, "shared_buffers": f"{buffer_mib(self.memory_bytes)}MB"})
         defaults += "".join(configuration({"include_if_exists": name}) for name in (OPTIONS_FILE, HOLD_FILE))
         # The file on the volume contains what `initdb` has found out, such as the time zone.
         self.write("postgresql.conf", f"include = '{DATA}/postgresql.conf'\n{defaults}".encode())

@@ -87,6 +87,7 @@ class Postgres:
         self._sandbox = PostgresSandbox(
             binaries, place.volume, place.local, place.owner, place.lease, place.device
         )
+        self._sandbox.folder.memory_bytes = place.memory_bytes
         self._sessions = Sessions(self._sandbox.folder, self._data, place.port, binaries.major)
         self._monitor = Monitor(self._sessions, clock)
         self.shipping: Final = WalShipping(self._data, self._sandbox, Monitor(self._sessions, clock))

@@ -124,6 +124,7 @@ def test_a_cluster_without_a_volume_has_a_status_too() -> None:
 
 def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> None:
     known = {"id": "w1", "az": "az1", "address": "h:5460", "tier": view().instances[0].tier, "failure": ""}
+    known |= {"scaled": False, "leaving": False}
     assert shown(view(instance_ago_s=SILENT))["instances"] == [{**known, "state": "no answer"}]
     (answering,) = shown(view())["instances"]
     assert answering.keys() - known.keys() == {
@@ -141,6 +142,7 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
         ),
         "local_cache",
         "member",
+        "capacity",
     }
     assert answering["login"] == {"user": "sixfold", "database": "main"}
 

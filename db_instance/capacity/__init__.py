@@ -1,0 +1,1 @@
+"""Gives the engine as much processor time and memory as its load needs, between a minimum and a maximum."""

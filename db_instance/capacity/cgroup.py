@@ -1,0 +1,146 @@
+"""A cgroup for one instance's engine, below the cgroup that the instance is in. No other cgroup is changed.
+
+All methods may wait for the kernel, and the kernel may wait for the instance's mount. So call them in a thread.
+"""
+
+import errno
+import os
+import subprocess
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from volume.capacity import BYTES_PER_ACU, CORES_PER_ACU
+
+PERIOD_US: Final = 100_000
+_NEARLY_FULL: Final = 0.95
+
+_CLEANER: Final = """trap "" HUP INT TERM; read -r line; group=$1; shift
+while [ $# -gt 0 ]; do echo "$2" > "$group/$1"; shift 2; done
+tries=0; until rmdir "$group" || [ ! -d "$group" ] || [ $((tries += 1)) -gt 600 ]; do sleep 0.1; done"""
+"""Waits for the end of its input, and so of the instance. Then it lifts the limits, so that the engine ends quickly, and
+removes the cgroup."""
+
+
+class NoCgroup(Exception):
+    """The message says why the engine cannot be limited."""
+
+
+class Home(NamedTuple):
+    """The cgroup that this process is in."""
+
+    folder: Path
+    version: int
+    has_memory: bool = False
+
+
+class Pressure(NamedTuple):
+    throttled_periods: int = 0
+    refaults: int = 0
+    """Pages that were dropped and read again. Both counts only grow."""
+    fixed_bytes: int = 0
+    is_full: bool = False
+
+
+def find_home(proc: Path = Path("/proc/self")) -> Home:
+    """Raises NoCgroup, OSError."""
+    lines = (line.split(":", 2) for line in (proc / "cgroup").read_text().splitlines())
+    paths = {controller: path for _, controllers, path in lines for controller in controllers.split(",")}
+    version, path = (1, paths["cpu"]) if "cpu" in paths else (2, paths.get("", ""))
+    for line in (proc / "mountinfo").read_text().splitlines():
+        root, point = line.split()[3:5]
+        kind, *_, options = line.partition(" - ")[2].split()
+        fits = kind == "cgroup2" if version == 2 else kind == "cgroup" and "cpu" in options.split(",")
+        if fits and Path(path).is_relative_to(root) and ".." not in Path(path).parts:
+            folder = Path(point) / Path(path).relative_to(root)
+            return Home(folder, 1) if version == 1 else _home_in_v2(folder)
+    raise NoCgroup("no cgroup with the controller `cpu` is mounted")
+
+
+def _home_in_v2(folder: Path) -> Home:
+    handed_down = (folder / "cgroup.subtree_control").read_text().split()
+    if "cpu" not in handed_down:
+        raise NoCgroup(f"{folder}/cgroup.subtree_control lacks `cpu`")
+    return Home(folder, 2, "memory" in handed_down)
+
+
+class Cgroup:
+    def __init__(self, home: Home, name: str) -> None:
+        """Make the cgroup, without limits. `name`: the same for each process of one instance. Raises OSError."""
+        self.home: Final = home
+        self.folder: Final = home.folder / f"{name}-{os.getpid()}"
+        for left in home.folder.glob(f"{name}-*"):  # their cleaners were killed, too
+            with suppress(OSError):
+                left.rmdir()
+        lifted = [word for pair in self._limits(None).items() for word in pair]
+        self._cleaner = subprocess.Popen(
+            ["/bin/sh", "-c", _CLEANER, "sixfold-cgroup", self.folder, *lifted],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd="/",
+            start_new_session=True,
+        )
+        try:
+            self.folder.mkdir(exist_ok=True)
+        except OSError:
+            self._cleaner.communicate()
+            raise
+
+    def admit(self, processes: Iterable[int]) -> None:
+        """Their later children are in the cgroup, too."""
+        kind = self.folder / "cgroup.type"
+        if self.home.version == 2 and kind.read_text().strip() == "domain invalid":
+            self._write(kind.name, "threaded")  # the only kind below a cgroup that has processes itself
+        for process in processes:
+            with suppress(ProcessLookupError):
+                self._write("cgroup.procs", str(process))
+
+    def limit(self, acus: float | None) -> None:
+        """None lifts the limits."""
+        for name, value in self._limits(acus).items():
+            self._write(name, value)
+
+    def _limits(self, acus: float | None) -> dict[str, str]:
+        quota_us = round(acus * CORES_PER_ACU * PERIOD_US) if acus else None
+        if self.home.version == 1:  # its limit of memory would kill the engine instead of slowing it down
+            return {"cpu.cfs_quota_us": str(quota_us or -1)}
+        memory = {"memory.high": str(round(acus * BYTES_PER_ACU)) if acus else "max"}
+        return {"cpu.max": f"{quota_us or 'max'} {PERIOD_US}", **(memory if self.home.has_memory else {})}
+
+    def pressure(self, acus: float) -> Pressure:
+        throttled = self._counts("cpu.stat").get("nr_throttled", 0)
+        if not self.home.has_memory:
+            return Pressure(throttled)
+        memory = self._counts("memory.stat")
+        return Pressure(
+            throttled,
+            memory.get("workingset_refault_file", 0),
+            memory.get("anon", 0) + memory.get("shmem", 0),
+            int((self.folder / "memory.current").read_text()) >= _NEARLY_FULL * acus * BYTES_PER_ACU,
+        )
+
+    def close(self) -> None:
+        """Let the cleaner remove the cgroup, as soon as the engine has ended."""
+        assert self._cleaner.stdin is not None
+        self._cleaner.stdin.close()
+        with suppress(subprocess.TimeoutExpired):
+            self._cleaner.wait(1.0)
+
+    def _counts(self, name: str) -> dict[str, int]:
+        lines = (self.folder / name).read_text().splitlines()
+        return {key: int(value) for key, value in map(str.split, lines)}
+
+    def _write(self, name: str, value: str) -> None:
+        # With O_NONBLOCK, newer kernels let the engine itself give back the memory above a lower limit.
+        file = os.open(self.folder / name, os.O_WRONLY | os.O_TRUNC | os.O_NONBLOCK)
+        try:
+            os.write(file, value.encode())
+        except OSError as error:
+            # Version 1 refuses a quota above that of a cgroup further up, which then is the limit.
+            if name != "cpu.cfs_quota_us" or error.errno != errno.EINVAL:
+                raise
+            os.write(file, b"-1")
+        finally:
+            os.close(file)

@@ -1,0 +1,153 @@
+"""Measures the engine once a second, and sets its limits by the rule.
+
+Only the engine is limited, and only while it serves clients. So its start, its recovery and its end run at full speed. The
+instance with its mount and its lease, and the watchdog, stay outside the cgroup.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Home, NoCgroup, Pressure, find_home
+from db_instance.capacity.rule import Demand, Rule
+from runtime.clock import Clock
+from runtime.events import get_logger
+from runtime.memory import usable_bytes
+from runtime.processor_time import engine_cpu_s, engine_processes
+from volume.capacity import ACU_STEP, BYTES_PER_ACU, Capacity
+
+events = get_logger("instance")
+
+_LOOK_S: Final = 1.0
+
+
+class Governor:
+    def __init__(self, instance: str = "", find: Callable[[], Home] = find_home) -> None:
+        """`instance`: a text that no other instance of this machine has."""
+        self.limited = ""
+        """ "cpu and memory", "cpu", or empty."""
+        self.why_not = ""
+        """Why the engine, or only its memory, is not limited."""
+        self._name = f"sixfold-{hashlib.sha256(instance.encode(errors='replace')).hexdigest()[:12]}"
+        self._find = find
+        self._capacity = Capacity()
+        self._rule = Rule()
+        self._has_range = asyncio.Event()
+        self._exemptions = 0
+        self._thread = ThreadPoolExecutor(1, "cgroup")
+        """Only this thread touches the cgroup, so the changes keep their order."""
+        self._cgroup: Cgroup | None = None
+        self._written: float | None = None
+
+    @property
+    def acus(self) -> float:
+        """0 in a cluster without a maximum."""
+        return self._rule.acus if self._capacity.max_acu else 0.0
+
+    @property
+    def least_bytes(self) -> int:
+        """The memory that the engine can always count on."""
+        least = round(max(self._capacity.min_acu, ACU_STEP) * BYTES_PER_ACU)
+        return min(least, usable_bytes()) if self._capacity.max_acu else usable_bytes()
+
+    def take(self, capacity: Capacity) -> None:
+        self._capacity = capacity
+        self._rule.set_range(capacity.min_acu, capacity.max_acu)
+        if capacity.max_acu:
+            self._has_range.set()
+        else:
+            self._has_range.clear()
+
+    @contextmanager
+    def unlimited(self) -> Iterator[None]:
+        """For work that a failover waits for."""
+        self._exemptions += 1
+        self._lift()
+        try:
+            yield
+        finally:
+            self._exemptions -= 1
+
+    async def govern(self, serves: Callable[[], bool], clock: Clock) -> None:
+        """Limit one run of the engine, until cancelled."""
+        while True:
+            await self._has_range.wait()
+            try:
+                await self._follow_load(serves, clock)
+            finally:
+                self._lift()
+
+    async def _follow_load(self, serves: Callable[[], bool], clock: Clock) -> None:
+        """The first second has no limit. So a new writer begins with the capacity that its clients need."""
+        in_thread, rule = asyncio.get_running_loop().run_in_executor, self._rule
+        await in_thread(self._thread, self._enclose)
+        then_s, (used_s, before) = clock.monotonic(), await in_thread(self._thread, self._measure)
+        while self._capacity.max_acu:
+            await clock.sleep(_LOOK_S)
+            now_s, (cpu_s, now) = clock.monotonic(), await in_thread(self._thread, self._measure)
+            if is_due := serves() and not self._exemptions and bool(self._capacity.max_acu):
+                rule.take(_load(now_s - then_s, cpu_s - used_s, before, now), now_s)
+            await in_thread(self._thread, self._limit, rule.acus if is_due else None)
+            then_s, used_s, before = now_s, max(used_s, cpu_s), now
+
+    def _lift(self) -> None:
+        if self._cgroup is not None:
+            self._thread.submit(self._limit, None)
+
+    async def close(self) -> None:
+        if self._cgroup is not None:
+            await asyncio.get_running_loop().run_in_executor(self._thread, self._cgroup.close)
+
+    # In the thread
+
+    def _enclose(self) -> None:
+        try:
+            self._cgroup = self._cgroup or Cgroup(self._find(), self._name)
+            if not any(engine_processes()):
+                raise NoCgroup("/proc does not list the engine's processes")
+            self._cgroup.admit(engine_processes())
+        except (NoCgroup, OSError) as error:
+            self._give_up(error)
+        else:
+            self.limited = "cpu and memory" if self._cgroup.home.has_memory else "cpu"
+            self.why_not = _why_no_memory(self._cgroup.home)
+
+    def _measure(self) -> tuple[float, Pressure]:
+        if self._cgroup is not None and self.limited:
+            with suppress(OSError):
+                return engine_cpu_s(), self._cgroup.pressure(self._rule.acus)
+        return engine_cpu_s(), Pressure()
+
+    def _limit(self, acus: float | None) -> None:
+        acus = acus if self.limited else None
+        if self._cgroup is not None and acus != self._written:
+            self._written = acus
+            try:
+                self._cgroup.limit(acus)
+            except OSError as error:
+                self._give_up(error)
+
+    def _give_up(self, error: Exception) -> None:
+        """The engine's next run tries again."""
+        self.limited, self.why_not = "", str(error)
+        if isinstance(error, OSError):
+            self.why_not = f"{error.filename or 'its cgroup'}: {error.strerror}"
+        events.warning("capacity.not_limited", reason=self.why_not)
+
+
+def _load(seconds: float, cpu_s: float, before: Pressure, now: Pressure) -> Demand:
+    return Demand(
+        max(cpu_s, 0.0) / seconds,
+        (now.throttled_periods - before.throttled_periods) * PERIOD_US / 1e6 / max(seconds, _LOOK_S),
+        now.fixed_bytes,
+        now.is_full and now.refaults > before.refaults,
+    )
+
+
+def _why_no_memory(home: Home) -> str:
+    if home.version == 1:
+        return "this machine has cgroup v1"
+    return "" if home.has_memory else f"{home.folder}/cgroup.subtree_control lacks `memory`"

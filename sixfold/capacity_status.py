@@ -1,0 +1,33 @@
+"""What `sixfold status` says about ACUs and about readers that scaling has added."""
+
+from collections.abc import Sequence
+
+from rich.text import Text
+
+from proto import status_pb2 as pb
+
+
+def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
+    alike: dict[tuple[str, str], list[str]] = {}
+    for each in instances:
+        if (capacity := each.report.capacity).acus:
+            acus = f"{each.id} {capacity.acus:g} ACU{'' if capacity.acus == 1 else 's'}"
+            alike.setdefault((capacity.limited, capacity.why_not), []).append(acus)
+    notes = [
+        Text(
+            f"capacity: {', '.join(acus)}{_how(limited, why)}", style="yellow" if why and not limited else ""
+        )
+        for (limited, why), acus in alike.items()
+    ]
+    if added := [each.id for each in instances if each.scaled]:
+        notes.append(Text(f"added by scaling: {', '.join(added)}", style="dim"))
+    leaving = (each.id for each in instances if each.leaving)
+    return notes + [
+        Text(f"{id} is leaving: it ends when its sessions have left.", style="dim") for id in leaving
+    ]
+
+
+def _how(limited: str, why_not: str) -> str:
+    if not why_not:
+        return ""
+    return f"; memory is not limited: {why_not}" if limited else f"; not limited: {why_not}"

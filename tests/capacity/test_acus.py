@@ -1,0 +1,90 @@
+"""ACUs on a real cluster of each engine."""
+
+import threading
+import urllib.request
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from db_instance.capacity.cgroup import find_home
+from launcher.local_cluster import ClusterFolder
+from sixfold.testing.cluster import wait_until
+from sixfold.testing.drivers import rows
+from sixfold.testing.temporary import temporary_cluster
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+
+WORK = {
+    "postgres": "SELECT count(*) FROM generate_series(1, 50000)",
+    "mysql": "SELECT benchmark(50000, md5('x'))",
+}
+BUFFERS = {
+    "postgres": "SELECT pg_size_bytes(current_setting('shared_buffers'))",
+    "mysql": "SELECT @@innodb_buffer_pool_size",
+}
+
+
+@contextmanager
+def load_on(cluster):
+    over = threading.Event()
+
+    def work():
+        with cluster.connect() as session:
+            while not over.is_set():
+                rows(session, WORK[cluster.engine])
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
+
+
+def capacity_of(cluster):
+    return cluster.status()["instances"][0].get("capacity") or {}
+
+
+def cgroup_of(cluster, home):
+    pid = cluster.writer()["pid"]
+    wait_until(lambda: list(home.glob(f"sixfold-*-{pid}")), "the cgroup")
+    return next(home.glob(f"sixfold-*-{pid}"))
+
+
+def quota_us(group):
+    (file,) = (each for each in (group / "cpu.max", group / "cpu.cfs_quota_us") if each.exists())
+    return file.read_text().split()[0]
+
+
+@pytest.mark.parametrize("engine", ["postgres", "mysql"])
+def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind(engine):
+    with temporary_cluster("--engine", engine, "--readers", "0", "--max-acu", "1") as cluster:
+        wait_until(lambda: any(map(capacity_of(cluster).get, ("limited", "why_not"))), "a verdict")
+        if not capacity_of(cluster)["limited"]:
+            assert "not limited: " in cluster.run("status")
+            pytest.skip(capacity_of(cluster)["why_not"])
+        group = cgroup_of(cluster, home := find_home().folder)
+        with cluster.connect() as session:
+            assert rows(session, BUFFERS[engine])[0][0] == 128 << 20
+            with load_on(cluster):
+                wait_until(lambda: quota_us(group) == "25000", "the maximum")
+                wait_until(lambda: "nr_throttled 0" not in (group / "cpu.stat").read_text(), "throttling")
+                assert "db1 1 ACU" in cluster.run("status")
+                cluster.run("capacity", "--max", "2")
+                wait_until(lambda: quota_us(group) == "50000", "the new maximum")
+            metrics = ClusterFolder(cluster.folder).load().process("db1").metrics
+            assert b"sixfold_acus 2.0" in urllib.request.urlopen(f"http://{metrics}/metrics").read()
+            pid = cluster.writer()["pid"]
+            watchdogs = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+            for each in (pid, *watchdogs):
+                assert group.name not in Path(f"/proc/{each}/cgroup").read_text()
+            assert rows(session, "SELECT 1")
+        cluster.kill_writer()
+        wait_until(lambda: not group.exists(), "the removal of the killed instance's cgroup")
+        group = cgroup_of(cluster, home)
+        wait_until(lambda: quota_us(group) not in ("-1", "max"), "a limit")
+        cluster.run("capacity", "--max", "0")
+        wait_until(lambda: quota_us(group) in ("-1", "max"), "the end of the limit")
+    wait_until(lambda: not group.exists(), "the removal of the cgroup")

@@ -1,0 +1,73 @@
+"""Readers by load on a real cluster of each engine."""
+
+import json
+import os
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from sixfold.errors import CommandFailed
+from sixfold.testing.cluster import wait_until
+from sixfold.testing.drivers import DRIVERS, rows
+from sixfold.testing.temporary import temporary_cluster
+from tests.capacity.test_acus import load_on
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+
+QUICKLY = ("--out-cooldown", "2s", "--in-cooldown", "2s")
+
+
+def instances(cluster):
+    return {each["id"]: each for each in cluster.status()["instances"]}
+
+
+def until(cluster, id, field, value):
+    wait_until(lambda: instances(cluster).get(id, {}).get(field) == value, f"{field} {value} of {id}")
+
+
+def reader_session(cluster):
+    return DRIVERS[cluster.engine].connect(cluster.url.replace(f":{cluster.port}", f":{cluster.port + 1}"))
+
+
+def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane():
+    with temporary_cluster("--readers", "1") as cluster, ExitStack() as first:
+        with pytest.raises(CommandFailed, match="above the maximum"):
+            cluster.run("autoscale", "--min-readers", "3", "--max-readers", "2")
+        cluster.run("autoscale", "--max-readers", "2", "--target", "connections 3", *QUICKLY)
+        for _ in range(4):
+            first.enter_context(reader_session(cluster))
+        until(cluster, "db3", "state", "ok")
+        assert (instances(cluster)["db3"]["tier"], instances(cluster)["db3"]["scaled"]) == (15, True)
+        with reader_session(cluster) as staying:
+            until(cluster, "db3", "connections", 1)
+            first.close()
+            until(cluster, "db3", "leaving", True)
+            assert "db3 is leaving" in cluster.run("status")
+            (control,) = (each for each in cluster.status()["processes"] if each["role"] == "control")
+            os.kill(control["pid"], signal.SIGKILL)
+            cluster.run("up", "--detach")
+            until(cluster, "db3", "leaving", True)
+            with reader_session(cluster), reader_session(cluster):
+                until(cluster, "db2", "connections", 2)
+            assert rows(staying, "SELECT 1")
+        wait_until(lambda: set(instances(cluster)) == {"db1", "db2"}, "the end of db3")
+        events = cluster.run("events", "--all")
+        assert all(
+            each in events for each in ("adds a reader", "lets db3 leave", "db3: its sessions have left")
+        )
+
+        cluster.run("stop-cluster", "main")
+        cluster.run("autoscale", "--min-readers", "2")
+        assert json.loads(cluster.run("autoscale", "--json"))["added"] == []
+        cluster.run("start-cluster", "main")
+        until(cluster, "db3", "state", "ok")
+        assert "Scaling is off" in cluster.run("autoscale", "off")
+
+
+def test_mysql_gets_its_first_reader_by_cpu_and_loses_it_again():
+    with temporary_cluster("--engine", "mysql", "--readers", "0", "--max-acu", "1") as cluster:
+        cluster.run("autoscale", "--max-readers", "1", "--target", "cpu 50%", *QUICKLY)
+        with load_on(cluster):
+            until(cluster, "db2", "state", "ok")
+        wait_until(lambda: set(instances(cluster)) == {"db1"}, "the end of db2")

@@ -1,0 +1,114 @@
+"""The rule for ACUs, and the files of cgroups. Ordinary folders stand in for the kernel's."""
+
+import pytest
+
+from db_instance.capacity.cgroup import Cgroup, Home, NoCgroup, Pressure, find_home
+from db_instance.capacity.rule import Demand, Rule
+from volume.limits import GIB
+
+IDLE = Demand(0.0)
+
+
+def course(loads, least=0.5, most=16):
+    rule = Rule()
+    rule.set_range(least, most)
+    found = []
+    for second, load in enumerate(loads):
+        rule.take(load, second)
+        found.append(rule.acus)
+    return found
+
+
+@pytest.mark.parametrize("load", [Demand(0.0, throttled=0.2), Demand(0.0, lacks_cache=True)])
+def test_capacity_doubles_each_second_while_the_engine_is_held_back(load):
+    assert course([load] * 7, most=12) == [1, 2, 4, 8, 12, 12, 12]
+
+
+def test_capacity_covers_the_use_at_once_and_then_stays():
+    assert set(course([Demand(0.99)] * 100)) == {5}
+    assert set(course([Demand(0.09, throttled=0.1)] * 100)) == {0.5}
+
+
+def test_capacity_falls_only_after_half_a_minute_and_in_small_steps():
+    found = course([Demand(3.2)] + [IDLE] * 200, least=2)
+    assert set(found[:30]) == {16}
+    assert found[30:45:5] == [14.5, 13.5, 12.5] and found[34] == 14.5
+    assert found[-1] == 2
+
+
+def test_an_engine_that_is_held_back_at_the_maximum_keeps_it():
+    assert set(course([Demand(0.0, lacks_cache=True), IDLE] * 50, most=1)) == {1}
+
+
+def test_capacity_stays_above_the_memory_that_cannot_be_taken_back():
+    assert course([Demand(3.2)] + [Demand(0.0, fixed_bytes=3 * GIB)] * 300)[-1] == 2
+
+
+def test_a_new_range_counts_at_once_and_a_cluster_that_pauses_has_half_an_acu():
+    rule = Rule()
+    for least, most, acus in ((4, 8, 4), (0, 2, 2), (0, 0.5, 0.5)):
+        rule.set_range(least, most)
+        assert rule.acus == acus
+
+
+def proc_with(folder, cgroups, *mounts):
+    (folder / "cgroup").write_text(cgroups)
+    (folder / "mountinfo").write_text("".join(f"1 2 0:3 {each}\n" for each in mounts))
+    return folder
+
+
+def test_version_1_is_found_beside_an_empty_version_2_and_in_a_container(tmp_path):
+    proc = proc_with(
+        tmp_path,
+        "3:cpuset:/\n2:cpu,cpuacct:/docker/7/inner\n0::/\n",
+        "/ /c/unified rw - cgroup2 cgroup2 rw",
+        "/ /c/cpuset rw - cgroup cgroup rw,cpuset",
+        "/docker/7 /c/cpu ro shared:1 - cgroup cgroup rw,cpu,cpuacct",
+    )
+    assert (str(find_home(proc).folder), find_home(proc).version) == ("/c/cpu/inner", 1)
+    with pytest.raises(NoCgroup, match="mounted"):
+        find_home(proc_with(tmp_path, "0::/../outside\n", "/ /c rw - cgroup2 cgroup2 rw"))
+
+
+def test_version_2_needs_controllers_that_are_handed_down(tmp_path):
+    proc = proc_with(tmp_path, "0::/own\n", f"/ {tmp_path} rw - cgroup2 cgroup2 rw")
+    (own := tmp_path / "own").mkdir()
+    for controllers, has_memory in (("cpu io memory\n", True), ("cpu\n", False)):
+        (own / "cgroup.subtree_control").write_text(controllers)
+        assert find_home(proc) == Home(own, 2, has_memory)
+    (own / "cgroup.subtree_control").write_text("cpuset memory\n")
+    with pytest.raises(NoCgroup, match="lacks `cpu`"):
+        find_home(proc)
+
+
+def test_the_files_of_version_2(tmp_path):
+    for name in ("ours-1", "theirs-1"):
+        (tmp_path / name).mkdir()
+    group = Cgroup(Home(tmp_path, 2, has_memory=True), "ours")
+    assert set(tmp_path.iterdir()) == {group.folder, tmp_path / "theirs-1"}
+    files = {
+        **dict.fromkeys(("cpu.max", "memory.high", "cgroup.procs"), ""),
+        "cgroup.type": "domain invalid\n",
+        "cpu.stat": "usage_usec 9\nnr_throttled 7\n",
+        "memory.stat": "anon 100\nfile 5000\nshmem 20\nworkingset_refault_file 3\n",
+        "memory.current": f"{3 * GIB - 4096}\n",
+    }
+    for name, text in files.items():
+        (group.folder / name).write_text(text)
+
+    def read(*names):
+        return [(group.folder / name).read_text().strip() for name in names]
+
+    group.admit([4711])
+    group.limit(1.5)
+    assert read("cgroup.type", "cgroup.procs") == ["threaded", "4711"]
+    assert read("cpu.max", "memory.high") == ["37500 100000", str(3 * GIB)]
+    assert group.pressure(1.5) == Pressure(7, 3, 120, is_full=True)
+    assert not group.pressure(2).is_full
+
+    group.close()
+    assert read("cpu.max", "memory.high") == ["max 100000", "max"]
+    for name in files:  # the kernel's files would not keep the cleaner from removing the folder
+        (group.folder / name).unlink()
+    group.close()
+    assert not group.folder.exists()
