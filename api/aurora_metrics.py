@@ -27,9 +27,12 @@ class AuroraMetric(NamedTuple):
     """Only instances in this role have a value."""
     of_cluster: Callable[[Iterable[float]], float] | None = None
     """For a metric that only a cluster has: makes one value of those of its instances."""
+    of_capacity: bool = False
+    """Only instances of a cluster with a maximum of ACUs have a value. The unit Percent refers to that maximum."""
 
 
 METRICS: Final = {
+    "ACUUtilization": AuroraMetric("Percent", "acus", of_capacity=True),
     "AuroraGlobalDBDataTransferBytes": AuroraMetric("Bytes", "region_bytes", of_cluster=sum),
     "AuroraReplicaLag": AuroraMetric("Milliseconds", "lag_ms", role="READER"),
     "AuroraReplicaLagMaximum": AuroraMetric("Milliseconds", "lag_ms", role="READER", of_cluster=max),
@@ -39,6 +42,7 @@ METRICS: Final = {
     "DatabaseConnections": AuroraMetric("Count", "connections"),
     "EngineUptime": AuroraMetric("Seconds", "uptime_s"),
     "ReadIOPS": AuroraMetric("Count/Second", "reads", per_second=True),
+    "ServerlessDatabaseCapacity": AuroraMetric("Count", "acus", of_capacity=True),
     "VolumeBytesUsed": AuroraMetric("Bytes", "used_bytes", role="WRITER", of_cluster=max),
     "VolumeReadIOPs": AuroraMetric("Count", "reads", of_cluster=sum),
     "VolumeWriteIOPs": AuroraMetric("Count", "writes", of_cluster=sum),
@@ -67,7 +71,7 @@ def statistic(name: str) -> Statistic:
 def dimensions_of(metric: AuroraMetric, series: Series, at: int) -> list[Dimensions]:
     """All sets of dimensions under which one sample is published."""
     role = "WRITER" if series.is_writer[at] else "READER"
-    if metric.role not in ("", role):
+    if metric.role not in ("", role) or (metric.of_capacity and not series.max_acus[at]):
         return []
     cluster = {CLUSTER: series.cluster}
     return [cluster] if metric.of_cluster else [cluster, {**cluster, ROLE: role}, {INSTANCE: series.instance}]
@@ -94,4 +98,10 @@ def _values(
 ) -> Iterator[tuple[int, float]]:
     for at, (time_s, value) in enumerate(zip(series.time_s, getattr(series, metric.column), strict=True)):
         if span.start <= time_s < span.stop and dimensions in dimensions_of(metric, series, at):
-            yield int(time_s), value / series.seconds[at] if metric.per_second else value
+            yield int(time_s), _in_unit(metric, value, series, at)
+
+
+def _in_unit(metric: AuroraMetric, value: float, series: Series, at: int) -> float:
+    if metric.of_capacity and metric.unit == "Percent":
+        return min(100.0, 100 * value / series.max_acus[at])
+    return value / series.seconds[at] if metric.per_second else value

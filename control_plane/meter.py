@@ -22,7 +22,8 @@ from control_plane.meter_history import STEP_S, Figures, MeterHistory, SeriesNam
 from control_plane.observer import Observer
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
-from volume.counts import Counts
+from volume.capacity import CORES_PER_ACU, Capacity
+from volume.counts import SCALED, Counts
 from volume.database import EngineName
 from volume.errors import VolumeError
 from volume.ids import VolumeId
@@ -91,12 +92,29 @@ class UsageMeter:
             if name not in clusters and (origin := record.volume.origin)
         }
         stopped = {name for name, record in clusters.items() if record.profile.stopped}
+        passed_s = self._clock.now() - metering.at_s
         metering.pass_time(self._clock.now())
         metering.hold(self._stocks(state, list(clusters.values()), reports))
         metering.hold_snapshots(snapshots)
         metering.keep_instances({each.id: each.cluster not in stopped for each in state.instances})
         for instance, report in reports.items():
-            self._count(instance, sizes.get(instance.id, ""), report)
+            self._count(
+                instance, sizes.get(instance.id, ""), report, state.profile(instance.cluster).capacity
+            )
+        for instance in state.instances:
+            if state.profile(instance.cluster).paused and 0 < passed_s < _SAMPLE_S_MAX:
+                self._sample_paused(instance, state.record(instance.cluster), passed_s)
+
+    def _sample_paused(self, instance: Instance, record: VolumeRecord, seconds: float) -> None:
+        """A paused instance reports nothing, but charts must show its capacity of 0."""
+        sample = Figures(
+            self.metering.at_s,
+            seconds,
+            any(each.writer == instance.id for each in record.appointments[:1]),
+            used_bytes=self.metering.stocks[instance.cluster].size_bytes,
+            max_acus=record.profile.capacity.max_acu,
+        )
+        self.history.add(SeriesName(instance.cluster, instance.id, instance.engine), sample)
 
     def _stocks(
         self, state: State, clusters: list[VolumeRecord], reports: dict[Instance, InstanceReport]
@@ -106,7 +124,8 @@ class UsageMeter:
         for record in clusters:
             volume, backup = record.volume, backup_of(state, record.volume.name)
             found[volume.name] = {
-                "keep_s": max(volume.window_s, backup.keep_s if backup and backup.on else 0)
+                "keep_s": max(volume.window_s, backup.keep_s if backup and backup.on else 0),
+                "paused": record.profile.paused,
             }
             if record.owner and volume.id in shares:
                 found[volume.name]["own_share"] = shares[volume.id]
@@ -127,10 +146,11 @@ class UsageMeter:
                 shared[segment.volume] += segment.shared_bytes
         return {id: 1 - shared[id] / size for id, size in whole.items() if size}
 
-    def _count(self, instance: Instance, size: str, report: InstanceReport) -> None:
+    def _count(self, instance: Instance, size: str, report: InstanceReport, capacity: Capacity) -> None:
         counts = Counts(*(getattr(report.counts, each.name) for each in fields(Counts)))
         per_read = _PAGES_PER_READ[instance.engine]
-        new = self.metering.count(Reading(instance.id, instance.cluster, size, counts, per_read))
+        size, is_elastic = SCALED if capacity.is_limited else size, capacity.is_limited or capacity.pauses
+        new = self.metering.count(Reading(instance.id, instance.cluster, size, counts, per_read, is_elastic))
         self._unsaved_requests += new.pages_read + new.writes
         if 0 < new.age_s < _SAMPLE_S_MAX:
             sample = Figures(
@@ -142,6 +162,9 @@ class UsageMeter:
                 report.connections,
                 report.lag_ms,
                 min(100.0, 100 * new.cpu_s / new.age_s / max(1, report.cpus)),
+                new.acu_s / new.age_s,
+                capacity.max_acu,
+                new.cpu_s / new.age_s / CORES_PER_ACU,
                 new.transactions,
                 new.pages_read / per_read,
                 new.writes,

@@ -43,6 +43,8 @@ class MeterEdge:
                 usage.exists = True
                 usage.used_bytes = stock.size_bytes * stock.own_share
                 usage.high_water_bytes = stock.high_water_bytes * stock.own_share
+                if stock.paused:
+                    continue
             for time in usage.instances:
                 if (now := running.get(time.instance)) and (now.cluster, now.size) == (
                     usage.cluster,
@@ -69,7 +71,9 @@ class MeterEdge:
             return CounterMetricFamily(f"sixfold_{name}", meaning, labels=["cluster"])
 
         instances = counter("usage_instance_seconds", "Billed time of instances, this month")
+        acus = counter("usage_acu_seconds", "Capacity of instances, times time, this month")
         sums = {
+            "paused_s": counter("usage_paused_seconds", "Time for which the cluster was paused, this month"),
             "used_byte_s": counter("usage_storage_byte_seconds", "Space used, times time, this month"),
             "high_water_byte_s": counter(
                 "usage_high_water_byte_seconds", "The high-water mark, times time, this month"
@@ -83,9 +87,10 @@ class MeterEdge:
         for usage in metering.usage.values():
             if usage.month == month_of(metering.at_s):
                 instances.add_metric([usage.cluster], sum(each.seconds for each in usage.instances))
+                acus.add_metric([usage.cluster], sum(each.acu_s for each in usage.instances))
                 for name, metric in sums.items():
                     metric.add_metric([usage.cluster], getattr(usage, name))
-        return iter((instances, *sums.values()))
+        return iter((instances, acus, *sums.values()))
 
 
 def _message(usage: Usage) -> pb.Usage:

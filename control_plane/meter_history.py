@@ -9,23 +9,26 @@ STEP_S: Final = 5
 _FINE_MAX: Final = 15 * 60 // STEP_S
 _MINUTES_MAX: Final = 24 * 60
 _SERIES_MAX: Final = 200
-"""About 50 MB when all are full. The one that has been silent for the longest time makes room."""
+"""About 55 MB when all are full. The one that has been silent for the longest time makes room."""
 
 
 class Figures(NamedTuple):
     time_s: float
     seconds: float
     is_writer: float
-    uptime_s: float
-    used_bytes: float
-    connections: float
-    lag_ms: float
-    cpu_percent: float
-    transactions: float
-    reads: float
-    writes: float
-    log_bytes: float
-    region_bytes: float
+    uptime_s: float = 0.0
+    used_bytes: float = 0.0
+    connections: float = 0.0
+    lag_ms: float = 0.0
+    cpu_percent: float = 0.0
+    acus: float = 0.0
+    max_acus: float = 0.0
+    load_acus: float = 0.0
+    transactions: float = 0.0
+    reads: float = 0.0
+    writes: float = 0.0
+    log_bytes: float = 0.0
+    region_bytes: float = 0.0
 
 
 _MEANS: Final = Figures._fields.index("connections")

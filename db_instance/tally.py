@@ -37,15 +37,17 @@ class Tally:
         pages, writes, log_bytes = self._open() if self._open else (0, 0, 0)
         return self._closed[0] + pages, self._closed[1] + writes, self._closed[2] + log_bytes
 
-    def take(self, engine: object, activity: Activity, *, follows: bool) -> None:
+    def take(self, engine: object, activity: Activity, *, follows: bool, acus: float = 0.0) -> None:
         """An engine may keep its statistics from its last run, so its first `activity` is only the starting point."""
         before, old = self._activity if engine is self._engine else activity, self.counts
         self._engine, self._activity = engine, activity
+        age_s = self._clock.monotonic() - self._started_s
         self.counts = Counts(
             old.started_s,
-            self._clock.monotonic() - self._started_s,
+            age_s,
             *self._storage(),
             old.region_bytes + (max(0, activity.received_bytes - before.received_bytes) if follows else 0),
             old.transactions + max(0, activity.transactions - before.transactions),
             max(old.cpu_s, self._cpu_s()),
+            old.acu_s + acus * (age_s - old.age_s),
         )

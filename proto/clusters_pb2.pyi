@@ -179,6 +179,9 @@ class Cluster(_message.Message):
     CAPACITY_FIELD_NUMBER: _builtins.int
     SCALING_FIELD_NUMBER: _builtins.int
     PAUSED_FIELD_NUMBER: _builtins.int
+    PAUSED_S_FIELD_NUMBER: _builtins.int
+    WOKEN_S_FIELD_NUMBER: _builtins.int
+    WOKEN_BY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -204,6 +207,11 @@ class Cluster(_message.Message):
     deleting: _builtins.bool
     encrypted: _builtins.bool
     paused: _builtins.bool
+    paused_s: _builtins.float
+    """when it last paused"""
+    woken_s: _builtins.float
+    """when it was last woken, and by whom"""
+    woken_by: _builtins.str
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
@@ -242,10 +250,13 @@ class Cluster(_message.Message):
         capacity: _capacity_pb2.Capacity | None = ...,
         scaling: _capacity_pb2.Scaling | None = ...,
         paused: _builtins.bool = ...,
+        paused_s: _builtins.float = ...,
+        woken_s: _builtins.float = ...,
+        woken_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options", "scaling", b"scaling"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

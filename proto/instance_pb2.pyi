@@ -1048,6 +1048,7 @@ class Counts(_message.Message):
     REGION_BYTES_FIELD_NUMBER: _builtins.int
     TRANSACTIONS_FIELD_NUMBER: _builtins.int
     CPU_S_FIELD_NUMBER: _builtins.int
+    ACU_S_FIELD_NUMBER: _builtins.int
     started_s: _builtins.float
     age_s: _builtins.float
     pages_read: _builtins.int
@@ -1056,6 +1057,7 @@ class Counts(_message.Message):
     region_bytes: _builtins.int
     transactions: _builtins.int
     cpu_s: _builtins.float
+    acu_s: _builtins.float
     def __init__(
         self,
         *,
@@ -1067,10 +1069,11 @@ class Counts(_message.Message):
         region_bytes: _builtins.int = ...,
         transactions: _builtins.int = ...,
         cpu_s: _builtins.float = ...,
+        acu_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "cpu_s", b"cpu_s", "log_bytes", b"log_bytes", "pages_read", b"pages_read", "region_bytes", b"region_bytes", "started_s", b"started_s", "transactions", b"transactions", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acu_s", b"acu_s", "age_s", b"age_s", "cpu_s", b"cpu_s", "log_bytes", b"log_bytes", "pages_read", b"pages_read", "region_bytes", b"region_bytes", "started_s", b"started_s", "transactions", b"transactions", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -86,6 +86,7 @@ class Usage(_message.Message):
     WRITES_FIELD_NUMBER: _builtins.int
     REGION_BYTES_FIELD_NUMBER: _builtins.int
     INSTANCES_FIELD_NUMBER: _builtins.int
+    PAUSED_S_FIELD_NUMBER: _builtins.int
     EXISTS_FIELD_NUMBER: _builtins.int
     USED_BYTES_FIELD_NUMBER: _builtins.int
     HIGH_WATER_BYTES_FIELD_NUMBER: _builtins.int
@@ -98,6 +99,7 @@ class Usage(_message.Message):
     reads: _builtins.float
     writes: _builtins.float
     region_bytes: _builtins.float
+    paused_s: _builtins.float
     exists: _builtins.bool
     """The rest says what goes on now. It is empty in a month that is over."""
     used_bytes: _builtins.float
@@ -117,6 +119,7 @@ class Usage(_message.Message):
         writes: _builtins.float = ...,
         region_bytes: _builtins.float = ...,
         instances: _abc.Iterable[Global___InstanceTime] | None = ...,
+        paused_s: _builtins.float = ...,
         exists: _builtins.bool = ...,
         used_bytes: _builtins.float = ...,
         high_water_bytes: _builtins.float = ...,
@@ -124,7 +127,7 @@ class Usage(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_byte_s", b"backup_byte_s", "backup_bytes", b"backup_bytes", "cluster", b"cluster", "exists", b"exists", "high_water_byte_s", b"high_water_byte_s", "high_water_bytes", b"high_water_bytes", "instances", b"instances", "reads", b"reads", "region_bytes", b"region_bytes", "seconds", b"seconds", "used_byte_s", b"used_byte_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_byte_s", b"backup_byte_s", "backup_bytes", b"backup_bytes", "cluster", b"cluster", "exists", b"exists", "high_water_byte_s", b"high_water_byte_s", "high_water_bytes", b"high_water_bytes", "instances", b"instances", "paused_s", b"paused_s", "reads", b"reads", "region_bytes", b"region_bytes", "seconds", b"seconds", "used_byte_s", b"used_byte_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -139,11 +142,13 @@ class InstanceTime(_message.Message):
     SECONDS_FIELD_NUMBER: _builtins.int
     RUNS_FIELD_NUMBER: _builtins.int
     PREPAID_S_FIELD_NUMBER: _builtins.int
+    ACU_S_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     size: _builtins.str
     seconds: _builtins.float
     runs: _builtins.bool
     prepaid_s: _builtins.float
+    acu_s: _builtins.float
     def __init__(
         self,
         *,
@@ -152,10 +157,11 @@ class InstanceTime(_message.Message):
         seconds: _builtins.float = ...,
         runs: _builtins.bool = ...,
         prepaid_s: _builtins.float = ...,
+        acu_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "prepaid_s", b"prepaid_s", "runs", b"runs", "seconds", b"seconds", "size", b"size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acu_s", b"acu_s", "instance", b"instance", "prepaid_s", b"prepaid_s", "runs", b"runs", "seconds", b"seconds", "size", b"size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -236,6 +242,9 @@ class Series(_message.Message):
     CONNECTIONS_FIELD_NUMBER: _builtins.int
     LAG_MS_FIELD_NUMBER: _builtins.int
     CPU_PERCENT_FIELD_NUMBER: _builtins.int
+    ACUS_FIELD_NUMBER: _builtins.int
+    MAX_ACUS_FIELD_NUMBER: _builtins.int
+    LOAD_ACUS_FIELD_NUMBER: _builtins.int
     TRANSACTIONS_FIELD_NUMBER: _builtins.int
     READS_FIELD_NUMBER: _builtins.int
     WRITES_FIELD_NUMBER: _builtins.int
@@ -271,6 +280,18 @@ class Series(_message.Message):
         """of all cores of its machine"""
 
     @_builtins.property
+    def acus(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """its capacity; 0 while it is paused"""
+
+    @_builtins.property
+    def max_acus(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """0: its cluster has no maximum, and so no capacity"""
+
+    @_builtins.property
+    def load_acus(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """the processor time that it has used, in ACUs"""
+
+    @_builtins.property
     def transactions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """Counts"""
 
@@ -296,6 +317,9 @@ class Series(_message.Message):
         connections: _abc.Iterable[_builtins.float] | None = ...,
         lag_ms: _abc.Iterable[_builtins.float] | None = ...,
         cpu_percent: _abc.Iterable[_builtins.float] | None = ...,
+        acus: _abc.Iterable[_builtins.float] | None = ...,
+        max_acus: _abc.Iterable[_builtins.float] | None = ...,
+        load_acus: _abc.Iterable[_builtins.float] | None = ...,
         transactions: _abc.Iterable[_builtins.float] | None = ...,
         reads: _abc.Iterable[_builtins.float] | None = ...,
         writes: _abc.Iterable[_builtins.float] | None = ...,
@@ -304,7 +328,7 @@ class Series(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "connections", b"connections", "cpu_percent", b"cpu_percent", "engine", b"engine", "instance", b"instance", "is_writer", b"is_writer", "lag_ms", b"lag_ms", "log_bytes", b"log_bytes", "reads", b"reads", "region_bytes", b"region_bytes", "seconds", b"seconds", "time_s", b"time_s", "transactions", b"transactions", "uptime_s", b"uptime_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acus", b"acus", "cluster", b"cluster", "connections", b"connections", "cpu_percent", b"cpu_percent", "engine", b"engine", "instance", b"instance", "is_writer", b"is_writer", "lag_ms", b"lag_ms", "load_acus", b"load_acus", "log_bytes", b"log_bytes", "max_acus", b"max_acus", "reads", b"reads", "region_bytes", b"region_bytes", "seconds", b"seconds", "time_s", b"time_s", "transactions", b"transactions", "uptime_s", b"uptime_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

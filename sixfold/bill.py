@@ -20,6 +20,7 @@ from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console
+from volume.counts import SCALED
 
 USUAL_CLASS: Final = "db.r6g.large"
 _ACUS_MAX: Final = 256
@@ -37,7 +38,10 @@ def bill(
     size: Annotated[
         str, typer.Option("--class", metavar="CLASS", help="For instances that have no class from AWS's API.")
     ] = USUAL_CLASS,
-    acus: Annotated[float, typer.Option(metavar="N", help="The capacity of db.serverless instances.")] = 0.5,
+    acus: Annotated[
+        float,
+        typer.Option(metavar="N", help="For db.serverless instances in clusters without a maximum of ACUs."),
+    ] = 0.5,
     show_prices: Annotated[
         bool, typer.Option("--show-prices", help="Print Sixfold's file of prices.")
     ] = False,
@@ -95,7 +99,9 @@ def _bill(
     reply: GetUsageReply, chosen: list[Usage], prices: Prices, usual: str, acus: Decimal
 ) -> dict[str, Any]:
     def class_of(size: str) -> str:
-        return size if size in prices.instance_hour or size == SERVERLESS else usual
+        if size in (SERVERLESS, SCALED):
+            return SERVERLESS
+        return size if size in prices.instance_hour else usual
 
     clusters: list[dict[str, Any]] = [
         {
@@ -103,8 +109,14 @@ def _bill(
             "deleted": bool(reply.left_s) and not usage.exists,
             "reads": round(usage.reads),
             "writes": round(usage.writes),
+            "paused_seconds": round(usage.paused_s),
             "instances": [
-                {"name": each.instance, "class": class_of(each.size), "seconds": round(each.seconds)}
+                {
+                    "name": each.instance,
+                    "class": class_of(each.size),
+                    "seconds": round(each.seconds),
+                    "acu_seconds": round(each.acu_s, 1),
+                }
                 for each in usage.instances
             ],
             "so_far": _period(quantities(usage, prices, class_of, acus), prices),
@@ -112,7 +124,7 @@ def _bill(
         }
         for usage in chosen
     ]
-    sizes = {each.size for usage in chosen for each in usage.instances}
+    sizes = {each.size for usage in chosen for each in usage.instances} - {SCALED}
     return {
         "month": reply.month,
         "is_over": not reply.left_s,
@@ -128,7 +140,7 @@ def _bill(
 
 def _note(size: str, billed_as: str, acus: Decimal) -> str:
     if size == SERVERLESS:
-        return f"Serverless instances count as {acus} ACU (--acus)."
+        return f"Serverless instances without a maximum of ACUs count as {acus} ACU (--acus)."
     billed_as += f" with {acus} ACU" if billed_as == SERVERLESS else ""
     if size:
         return f"The prices have no {size}, so it counts as {billed_as}: add it with --prices."
@@ -163,6 +175,8 @@ def _print(found: dict[str, Any]) -> None:
     for cluster in found["clusters"]:
         parts = [cluster[each] for each in periods]
         add(cluster["name"] + " (deleted)" * cluster["deleted"], "", parts, "bold")
+        if cluster["paused_seconds"]:
+            add("  paused", _amount(Decimal(cluster["paused_seconds"]) / 3600, "hours"), [], "dim")
         for lines in zip(*(part["lines"] for part in parts), strict=True):
             add(f"  {lines[0]['item']}", _amount(lines[0]["quantity"], lines[0]["unit"]), list(lines))
             if lines[0]["item"] == "storage":

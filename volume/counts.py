@@ -5,6 +5,9 @@ from typing import Final
 
 WRITE_UNIT_BYTES: Final = 4096
 
+SCALED: Final = "ACUs"
+"""On the bill: the size of an instance whose capacity follows its load."""
+
 
 @dataclass(frozen=True, slots=True)
 class Counts:
@@ -24,6 +27,8 @@ class Counts:
     transactions: int = 0
     cpu_s: float = 0.0
     """Of the instance and its engine."""
+    acu_s: float = 0.0
+    """Its capacity, multiplied by the time for which it held. Only a cluster with a maximum has one."""
 
     def since(self, earlier: "Counts") -> "Counts":
         """What has been added. If `earlier` is of another process, that is everything."""

@@ -8,6 +8,7 @@ from typing import Final
 from api.bill.charges import Quantities
 from api.bill.prices import Prices
 from proto.meter_pb2 import Usage
+from volume.counts import SCALED
 from volume.limits import GIB
 
 SERVERLESS: Final = "db.serverless"
@@ -18,16 +19,21 @@ _HOUR_S: Final = 3600
 def quantities(
     usage: Usage, prices: Prices, class_of: Callable[[str], str], acus: Decimal, ahead_s: float = 0.0
 ) -> Quantities:
-    """`class_of`: the class that an instance's size is billed as. `acus`: the capacity of a serverless instance.
+    """`class_of`: the class that an instance's size is billed as. `acus`: the capacity of a serverless instance
+    whose capacity was not counted.
 
     `ahead_s`: add this much of the future. Instances and space stay as they are. I/O and transfer keep their mean rate,
-    taken over at least an hour.
+    taken over at least an hour. An instance keeps its mean capacity.
     """
     hours: defaultdict[str, Decimal] = defaultdict(Decimal)
+    acu_s = 0.0
     for each in usage.instances:
         more_s = max(0.0, ahead_s - each.prepaid_s) if each.runs else 0.0
-        hours[class_of(each.size)] += _exact(each.seconds + more_s) / _HOUR_S
-    acu_hours = hours.pop(SERVERLESS, 0) * acus
+        if each.size != SCALED:
+            hours[class_of(each.size)] += _exact(each.seconds + more_s) / _HOUR_S
+        elif each.seconds:
+            acu_s += each.acu_s * (1 + more_s / each.seconds)
+    acu_hours = hours.pop(SERVERLESS, 0) * acus + _exact(acu_s) / _HOUR_S
     growth = 1 + ahead_s / max(usage.seconds, _HOUR_S) if any(it.runs for it in usage.instances) else 1
 
     def gib_months(byte_s: float, present_bytes: float) -> Decimal:

@@ -33,11 +33,25 @@ async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
         "connections": by_instance(lambda it, at: it.connections[at]),
         # A writer that still opens its volume reports no bytes.
         "bytes": {"used": _line(series, lambda it, at: it.is_writer[at] * it.used_bytes[at] or None)},
+        "acus": {
+            "capacity": _sum(series, "acus"),
+            "load": _sum(series, "load_acus"),
+        },
     }
     return {"time_s": times} | {
         chart: {name: [line.get(time_s) for time_s in times] for name, line in lines.items()}
         for chart, lines in charts.items()
     }
+
+
+def _sum(series: Iterable[pb.Series], column: str) -> _Line:
+    """Of all instances, at the times when the cluster had a maximum of ACUs."""
+    line: _Line = {}
+    for each in series:
+        for time_s, value, most in zip(each.time_s, getattr(each, column), each.max_acus, strict=True):
+            if most:
+                line[time_s] = round(line.get(time_s, 0.0) + value, 2)
+    return line
 
 
 def _line(series: Iterable[pb.Series], value: Callable[[pb.Series, int], float | None]) -> _Line:

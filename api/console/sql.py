@@ -8,12 +8,17 @@ from typing import Any, Final
 from api.console.sql_output import RUN_S_MAX, SqlOutput
 from api.errors import ApiError, invalid
 from api.plane import Plane
+from api.waking import wake
 from launcher.local_cluster import ClusterFolder
+from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus, Instance
 from volume.database import EngineName, Login
 
 RUNS_MAX: Final = 8
+
+_WAKE_S_MAX: Final = 20.0
+_LOOK_S: Final = 0.2
 
 _runs: Final = asyncio.Semaphore(RUNS_MAX)
 
@@ -27,6 +32,7 @@ async def run_sql(
             "Busy", f"The console already runs {RUNS_MAX} scripts: try again when one has ended.", 429
         )
     async with _runs:
+        await _until_awake(plane, cluster, instance)
         status = (await plane.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply)).status
         chosen = _instance(status, instance)
         login = Login(chosen.report.login.user, database or chosen.report.login.database)
@@ -46,6 +52,23 @@ async def run_sql(
         "instance": chosen.id,
         "took_s": time.monotonic() - began_s,
     }
+
+
+async def _until_awake(plane: Plane, cluster: str, instance: str) -> None:
+    async def described() -> clusters_pb2.Cluster:
+        found = (await plane.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)).cluster
+        return next((each for each in found if each.name == cluster), clusters_pb2.Cluster())
+
+    found = await described()
+    if found.stopped or not found.capacity.HasField("min_acu") or found.capacity.min_acu:
+        return
+    await wake(plane, cluster, "the console")  # it also begins the idle time anew
+    deadline_s = time.monotonic() + _WAKE_S_MAX
+    while found.instance and time.monotonic() < deadline_s:
+        if any(it.serves and (it.name == instance if instance else it.writes) for it in found.instance):
+            return
+        await asyncio.sleep(_LOOK_S)
+        found = await described()
 
 
 def _password(plane: Plane) -> str:

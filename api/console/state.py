@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from api.errors import ApiError
 from api.plane import Plane
+from api.waking import is_resuming
 from clients.as_json import json_object
 from proto import clusters_pb2
 from proto import control_pb2 as pb
@@ -59,6 +60,9 @@ def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) 
             cluster, "name", "engine", "is_snapshot", "ready", "stopped", "endpoint", "reader_endpoint"
         ),
         **_fields(cluster, "source", "created_s", "moment_s", "expires_s", "window_s", "deleting"),
+        **_fields(cluster, "paused", "paused_s", "woken_s", "woken_by"),
+        "is_resuming": is_resuming(cluster),
+        "capacity": _fields(cluster.capacity, "min_acu", "max_acu", "pause_after_s"),
         "is_first": cluster.name == MAIN_VOLUME,
         "instances": [_fields(each, "name", "az", "writes", "serves") for each in cluster.instance],
         "since_s": min((each.readable_since_s for each in own if each.readable_since_s), default=0),

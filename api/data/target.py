@@ -11,6 +11,7 @@ from api.errors import ApiError
 from api.plane import Plane
 from api.records import Fields, Kept, get_records
 from api.secrets import find_secret
+from api.waking import is_resuming, wake
 from proto import clusters_pb2 as pb
 from volume.database import Login
 from volume.rights import Act, may
@@ -69,6 +70,8 @@ async def find_target(plane: Plane, given: Fields) -> CallTarget:
         raise ApiError(
             "SecretsErrorException", "The secret in secretArn does not exist, or is marked for deletion."
         )
+    if cluster.paused and not cluster.stopped and not given.get("transactionId"):
+        await wake(plane, cluster.name, "the Data API")
     return CallTarget(cluster, secret, given.get("database", ""), not may(plane.who, Act.ADMINISTER))
 
 
@@ -96,8 +99,14 @@ def _check_writer(cluster: pb.Cluster) -> None:
             "DatabaseResumingException",
             f"The cluster {cluster.name} is starting. Try again in a few seconds.",
         )
-    if not any(each.writes and each.serves for each in cluster.instance):
-        raise unavailable("it restarts, or another instance takes over")
+    if any(each.writes and each.serves for each in cluster.instance):
+        return
+    if cluster.paused or is_resuming(cluster):
+        raise ApiError(
+            "DatabaseResumingException",
+            f"The cluster {cluster.name} is resuming after being auto-paused. Try again in a few seconds.",
+        )
+    raise unavailable("it restarts, or another instance takes over")
 
 
 def _credentials(secret: Kept) -> tuple[str, str]:

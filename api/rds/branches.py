@@ -15,6 +15,7 @@ from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_fields
 from api.rds.estate import Estate, look
 from api.rds.listing import filtered, paged
+from api.rds.serverless import capacity_change
 from api.rds.tags import with_tags
 from api.records import Fields, Kept
 from proto import clusters_pb2 as pb
@@ -37,6 +38,8 @@ async def create_branch(plane: Plane, given: Fields) -> Fields:
     source, ttl_s = _source_and_ttl(estate, root, given)
     request = new_cluster(estate, _inherited(estate, source), source, _cluster_name(root.name, name))
     request.own_options = False  # also settings that belong to no group
+    if scaling := given.get("ScalingConfiguration"):
+        request.capacity.CopyFrom(capacity_change(scaling | {"MinCapacity": 0}))
     fields = {
         "BranchName": name,
         "Root": root.name,

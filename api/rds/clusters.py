@@ -13,6 +13,7 @@ from api.rds.listing import filtered, paged
 from api.rds.master_secret import password_change, secret_of
 from api.rds.model import to_remember
 from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
+from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import with_tags
@@ -64,6 +65,8 @@ def new_cluster(
         name=name, port=given.get("Port", 0), window_s=window_s_of(record.fields), record=records
     )
     request.own_options = True
+    if given.get(SCALING):
+        request.capacity.CopyFrom(capacity_change(given[SCALING]))
     request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
     if "DBClusterParameterGroupName" in given:
         request.options.settings.update(_use_group(estate, given, engine, request))
@@ -149,6 +152,7 @@ async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
         tokens=given.get("EnableIAMDatabaseAuthentication"),
         port=given.get("Port"),
         record=records,
+        capacity=capacity_change(given[SCALING]) if given.get(SCALING) else None,
     )
     if given.keys() & {"BackupRetentionPeriod", "BacktrackWindow"}:
         days = given.get("BackupRetentionPeriod", cluster_fields(estate, cluster)["BackupRetentionPeriod"])

@@ -10,7 +10,9 @@ from api.arns import arn
 from api.plane import Plane
 from api.rds.engines import ENGINES, engine_version, family_of
 from api.rds.estate import Estate, look
+from api.rds.serverless import SCALING, scaling_of
 from api.records import Fields
+from api.waking import is_resuming
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 from volume.database import Login
@@ -92,6 +94,8 @@ def cluster_fields(estate: Estate, cluster: pb.Cluster) -> Fields:
         "EarliestBacktrackTime": cluster.readable_since_s or None,
         "LatestRestorableTime": time.time() if cluster.readable_since_s else None,
         "DBClusterMembers": [_member(each) for each in cluster.instance],
+        SCALING: scaling_of(cluster.capacity, kept),
+        "Capacity": 0 if cluster.paused else None,
     }
     return _DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real | encryption_of(cluster)
 
@@ -141,6 +145,8 @@ def cluster_status(cluster: pb.Cluster) -> str:
         return "creating"
     if cluster.stopped:
         return "stopping" if cluster.stopping else "stopped"
+    if cluster.paused:
+        return "available"
     changing = (each.serves and each.applying and not each.failure for each in cluster.instance)
     return "modifying" if cluster.stopping or any(changing) else "available"
 
@@ -148,7 +154,7 @@ def cluster_status(cluster: pb.Cluster) -> str:
 def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
     if instance.leaving or cluster.deleting:
         return "deleting"
-    if cluster.stopped:
+    if cluster.stopped or cluster.paused:
         return cluster_status(cluster)
     if instance.failure and (
         instance.serves or instance.writes
@@ -156,7 +162,7 @@ def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
         return "incompatible-parameters" if cluster.options.settings else "failed"
     if not instance.has_served:
         return "creating"
-    if instance.restarting or not instance.serves:
+    if instance.restarting or not (instance.serves or is_resuming(cluster)):
         return "rebooting"
     return "modifying" if instance.applying else "available"
 

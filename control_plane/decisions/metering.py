@@ -45,6 +45,8 @@ class Reading(NamedTuple):
     counts: Counts
     pages_per_read: int
     """Pages of the volume in one page of the engine."""
+    is_elastic: bool = False
+    """Its cluster pauses, or has a maximum of ACUs. Then no start costs a minimum."""
 
 
 class Metering:
@@ -74,7 +76,7 @@ class Metering:
             for stock in self.stocks.values():
                 share_s = stock.own_share * seconds
                 used, high = stock.size_bytes * share_s, stock.high_water_bytes * share_s
-                self._add(Usage(month, stock.cluster, seconds, used, high))
+                self._add(Usage(month, stock.cluster, seconds, used, high, paused_s=seconds * stock.paused))
             for cluster, size in backups.items():
                 self._add(Usage(month, cluster, backup_byte_s=size * seconds))
         self.at_s = now_s
@@ -112,7 +114,7 @@ class Metering:
 
     def count(self, reading: Reading) -> Counts:
         """Returns what was not counted before."""
-        id, cluster, size, counts, pages_per_read = reading
+        id, cluster, size, counts, pages_per_read, is_elastic = reading
         before = self.counted.get(id)
         new = counts.since(before.counts) if before else counts
         if not new.age_s:
@@ -121,12 +123,15 @@ class Metering:
             self.counted[id] = Counted(id, cluster, size, counts, self.at_s, 0.0, removed=True)
             return Counts()
         prepaid_s = MINIMUM_S
-        if before and not self._starts(before, reading):
+        if is_elastic:
+            prepaid_s = 0.0
+        elif before and not self._starts(before, reading):
             prepaid_s = before.prepaid_s
         else:
             self._add(Usage(month_of(self.at_s), cluster, instances=(InstanceTime(id, size, MINIMUM_S),)))
         for month, seconds in by_month(self.at_s - new.age_s, self.at_s):
-            share, time = seconds / new.age_s, InstanceTime(id, size, max(0.0, seconds - prepaid_s))
+            share = seconds / new.age_s
+            time = InstanceTime(id, size, max(0.0, seconds - prepaid_s), share * new.acu_s)
             prepaid_s = max(0.0, prepaid_s - seconds)
             reads, writes = share * new.pages_read / pages_per_read, share * new.writes
             self._add(Usage(month, cluster, 0, 0, 0, 0, reads, writes, share * new.region_bytes, (time,)))
@@ -182,7 +187,7 @@ def _members(
 ) -> set[object]:
     return {
         *((each.instance, each.size, each.counts.started_s) for each in counted if not each.removed),
-        *(each.cluster for each in stocks),
+        *((each.cluster, each.paused) for each in stocks),
         *(each.volume for each in snapshots),
     }
 
@@ -198,7 +203,8 @@ def _sum(usage: Usage, more: Usage) -> Usage:
 
 
 def _merged(times: Iterable[InstanceTime]) -> tuple[InstanceTime, ...]:
-    seconds: dict[tuple[str, str], float] = {}
+    sums: dict[tuple[str, str], tuple[float, float]] = {}
     for each in times:
-        seconds[each.instance, each.size] = seconds.get((each.instance, each.size), 0.0) + each.seconds
-    return tuple(InstanceTime(*key, total) for key, total in seconds.items())
+        seconds, acu_s = sums.get((each.instance, each.size), (0.0, 0.0))
+        sums[each.instance, each.size] = seconds + each.seconds, acu_s + each.acu_s
+    return tuple(InstanceTime(*key, *both) for key, both in sums.items())

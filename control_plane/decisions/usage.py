@@ -14,8 +14,10 @@ DAY_S: Final = 86400
 class InstanceTime:
     instance: str
     size: str
-    """The class that an operator has given the instance; empty if none. Only the bill knows what it means."""
+    """The class that an operator has given the instance; empty if none. Only the bill knows what it means.
+    In a cluster with a maximum of ACUs it is SCALED."""
     seconds: float
+    acu_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +37,7 @@ class Usage:
     writes: float = 0.0
     region_bytes: float = 0.0
     instances: tuple[InstanceTime, ...] = ()
+    paused_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +76,7 @@ class Stock:
     """How far back it can be restored."""
     days: tuple[VolumeDay, ...] = ()
     """Those within `keep_s`, the oldest first."""
+    paused: bool = False
 
 
 @dataclass(frozen=True, slots=True)

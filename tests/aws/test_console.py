@@ -227,7 +227,7 @@ def test_readers_and_a_killed_zone(cluster, page):
     assert not page.confirm()
     page.sees("#summary .state", f"{added} writes")
     page.sees("#charts figure:last-child .value", "MiB")
-    page.sees("#charts figure:first-child", added)
+    page.sees("#chart-transactions", added)
     page.screenshot("light")
 
     az = cluster.spec().process(added).az

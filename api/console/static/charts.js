@@ -15,6 +15,7 @@ const most = (values) => Math.max(...values);
 
 /** `total` makes the large figure of the lines' values. The scale reaches at least to `least`. */
 const CHARTS = [
+  { field: "acus", title: "Capacity and load", text: (n) => `${compact(n)} ACU`, least: 1, total: ([capacity]) => capacity },
   { field: "transactions", title: "Transactions", text: (n) => `${compact(n)}/s`, least: 10, total: sum },
   { field: "lag_ms", title: "Reader lag", text: (n) => (n < 1000 ? `${compact(n)} ms` : `${compact(n / 1000)} s`), least: 10, total: most },
   { field: "connections", title: "Connections", text: compact, least: 4, total: sum },
@@ -26,7 +27,8 @@ let samples = { time_s: [] };
 
 function withElements(chart) {
   const [caption, area] = [h("figcaption"), h("div", { class: "plot", "aria-hidden": "true" })];
-  byId("charts").append(h("figure", { class: "card" }, caption, area));
+  const figure = h("figure", { class: "card", id: `chart-${chart.field}` }, caption, area);
+  byId("charts").append(figure);
   const made = { ...chart, caption, area, plot: null, style: "" };
   new ResizeObserver(() => area.clientWidth && made.plot?.setSize(sizeOf(area))).observe(area);
   return made;
@@ -34,7 +36,8 @@ function withElements(chart) {
 
 const sizeOf = (area) => ({ width: area.clientWidth, height: area.clientHeight });
 
-export async function refreshCharts({ cluster: { name }, now_s }) {
+export async function refreshCharts({ cluster: { name, capacity }, now_s }) {
+  byId("chart-acus").hidden = !capacity.max_acu;
   const isOther = asked.cluster !== name;
   if (!isOther && Math.abs(now_s - asked.at_s) < EVERY_S) return;
   asked = { cluster: name, at_s: now_s };

@@ -2,7 +2,7 @@
 
 import * as actions from "./actions.js";
 import { byId, h, show, stateWord } from "./dom.js";
-import { ENGINES, counted, moment, size } from "./words.js";
+import { ENGINES, counted, length, moment, size } from "./words.js";
 import { zonesOf } from "./zones.js";
 
 export function drawSummary({ cluster, status }) {
@@ -17,17 +17,19 @@ function whoWrites(cluster, status) {
   const writing = cluster.instances.filter((each) => each.writes && each.serves).map((each) => each.name);
   if (cluster.stopped) return stateWord("warn", "stopped");
   if (!cluster.instances.length) return stateWord("warn", "no instances");
+  if (cluster.paused) return stateWord("good", `paused since ${moment(cluster.paused_s)}`);
+  if (!writing.length && cluster.is_resuming) return stateWord("warn", "resuming");
   if (!writing.length) return stateWord("bad", "no writer answers");
   if (status.instances.some((each) => each.follows)) return stateWord("good", "follows another region");
   if (status.copies < status.copies_needed) return stateWord("bad", "commits wait for storage");
   return stateWord("good", `${writing.join(", ")} ${writing.length === 1 ? "writes" : "write"}`);
 }
 
-function buttons({ name, is_first, stopped, instances }, status) {
+function buttons({ name, is_first, stopped, paused, instances }, status) {
   const button = (text, onclick, more) => h("button", { "data-key": text, "data-needs": "operate", onclick, ...more }, text);
   const readers = instances.filter((each) => !each.writes).map((each) => each.name);
   const added = instances.length ? "reader" : "writer";
-  const hasOneWriter = status && !status.writer_group && !stopped;
+  const hasOneWriter = status && !status.writer_group && !stopped && !paused;
   return [
     stopped && button("Start", () => actions.startCluster(name), { class: "primary" }),
     hasOneWriter && button(`Add ${added}`, () => actions.addInstance(name, added, zonesOf(status))),
@@ -46,6 +48,9 @@ function facts(cluster, status) {
     ["Copy of", cluster.source],
     ["As of", cluster.moment_s > 0 && moment(cluster.moment_s)],
     ["Ends", cluster.expires_s > 0 && moment(cluster.expires_s)],
+    ["Capacity", cluster.capacity.max_acu > 0 && `${cluster.capacity.min_acu} to ${cluster.capacity.max_acu} ACUs`],
+    ["Pauses after", status && cluster.capacity.min_acu === 0 && length(cluster.capacity.pause_after_s)],
+    ["Last woken", cluster.woken_s > 0 && `${moment(cluster.woken_s)} by ${cluster.woken_by}`],
     ["Own space on disks", size(cluster.own_bytes)],
     ["Shared with copies", size(cluster.shared_bytes)],
     ["Backup", status && backupState(status.backup)],

@@ -20,7 +20,7 @@ function link(each, isChosen) {
     each.moment_s ? `as of ${moment(each.moment_s)}` : "",
     each.ready ? "" : "being made",
     each.deleting ? "being deleted" : "",
-    each.stopped ? "stopped" : "",
+    each.stopped ? "stopped" : each.paused ? "paused" : "",
     each.expires_s ? `ends ${moment(each.expires_s)}` : "",
   ];
   return h("a", { href: `#${new URLSearchParams({ cluster: each.name })}`, "aria-current": isChosen && "page" },

@@ -19,16 +19,18 @@ export function drawZones(state) {
   show(byId("zones"), zonesOf(state.status).map((az) => zone(az, state)));
 }
 
+const sleeps = (process, cluster) => cluster.paused && !cluster.stopped && process.role === "instance";
+
 function zone(az, { status, cluster, clusters }) {
   const here = status.processes.filter((each) => each.az === az);
   const others = clusters.filter((each) => each.name !== cluster.name).flatMap((each) => each.instances).filter((each) => each.az === az).map((each) => each.name);
-  const running = here.filter((each) => each.state === "running").length;
+  const running = here.filter((each) => each.state === "running" || sleeps(each, cluster)).length;
   const instances = here.filter((each) => each.role === "instance").map((each) => instance(each, status, cluster));
   const nodes = here.filter((each) => each.role === "storage").map((each) => node(each, status));
   const health = running === here.length ? stateWord("good", "up") : running ? stateWord("warn", `${running} of ${here.length} up`) : stateWord("bad", "down");
   return h("div", { class: running ? "card zone" : "card zone down", "data-key": az },
     h("div", { class: "heading" }, h("div", { class: "row" }, h("h3", {}, az), health),
-      h("div", {}, switches(az, here, " zone", others))),
+      h("div", {}, switches(az, here.filter((each) => !sleeps(each, cluster)), " zone", others))),
     h("ul", { class: "instances" }, instances.length ? instances : h("li", { class: "none muted small" }, "No instance")),
     h("ul", { class: "nodes" }, nodes));
 }
@@ -45,12 +47,15 @@ function switches(target, processes, noun = "", others = []) {
 
 function instance(process, status, cluster) {
   const { id } = process;
+  if (sleeps(process, cluster)) {
+    return h("li", { class: "process", "data-key": id }, h("b", {}, id), h("span", { class: "muted small" }, "paused until a client comes"));
+  }
   const report = status.instances.find((each) => each.id === id) ?? {};
   const { writes, serves } = cluster.instances.find((each) => each.name === id) ?? {};
   const runs = process.state === "running";
   const tone = runs ? (serves ? "good" : "warn") : TONES[process.state] ?? "bad";
   const role = report.follows ? "follower" : writes ? "writer" : "reader";
-  const load = [counted(report.connections ?? 0, "connection"), !writes && `lag ${report.lag_ms ?? 0} ms`].filter(Boolean).join(" · ");
+  const load = [report.capacity && `${report.capacity.acus} ACU`, counted(report.connections ?? 0, "connection"), !writes && `lag ${report.lag_ms ?? 0} ms`].filter(Boolean).join(" · ");
   const remove = h("button", { class: "quiet", "data-key": "remove", "data-needs": "operate", "aria-label": `Remove ${id}`, onclick: () => actions.removeReader(id) }, "Remove");
   return h("li", { class: `process ${tone}${writes && serves && runs ? " writes" : ""}`, "data-key": id },
     h("div", { class: "heading" },

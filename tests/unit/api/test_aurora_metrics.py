@@ -29,6 +29,15 @@ def test_periods(metric, dimensions, span, values):
     assert periods(METRICS[metric], dimensions, FOUND, span) == values
 
 
+def test_capacity_shows_only_with_a_maximum_and_is_zero_in_a_pause():
+    found = [Series(instance="db1", is_writer=[1] * 3, acus=[0, 2, 0], max_acus=[0, 8, 8], **TIMES)]
+    for metric, value in {"ServerlessDatabaseCapacity": 2, "ACUUtilization": 25}.items():
+        assert periods(METRICS[metric], {INSTANCE: "db1"}, found, range(0, 999, 60)) == {
+            120: [value],
+            180: [0],
+        }
+
+
 def test_statistics():
     wanted = {
         "Average": 4,

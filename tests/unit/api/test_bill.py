@@ -9,6 +9,7 @@ from api.bill.metered import quantities
 from api.bill.prices import OWN_PRICES, BadPrices, read_prices
 from control_plane.decisions.usage import VolumeDay, backup_bytes
 from proto.meter_pb2 import InstanceTime, Usage
+from volume.counts import SCALED
 from volume.limits import GIB
 
 PRICES = read_prices()
@@ -42,6 +43,13 @@ def test_standard_beside_io_optimized():
 )
 def test_provisioned_against_serverless(size, acus, gib, standard):
     assert costs(month(size, gib), acus)[0] == standard
+
+
+def test_counted_acus_cost_and_their_mean_is_projected():
+    usage = Usage(
+        instances=[InstanceTime(size=SCALED, seconds=MONTH_S / 2, acu_s=6 * MONTH_S / 2, runs=True)]
+    )
+    assert (costs(usage, acus="99")[0], costs(usage, ahead_s=MONTH_S / 2)[0]) == ("262.80", "525.60")
 
 
 @pytest.mark.parametrize("sizes", [(100, 100), (100, 150)])

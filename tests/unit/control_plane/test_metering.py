@@ -8,7 +8,7 @@ import pytest
 from control_plane.decisions.metering import DELETED_MAX, MONTHS_MAX, OTHERS, Metering, Reading
 from control_plane.decisions.usage import DAY_S, MeterState, VolumeDay, backup_bytes
 from control_plane.meter_history import Figures, MeterHistory, SeriesName
-from volume.counts import Counts
+from volume.counts import SCALED, Counts
 from volume.limits import GIB
 from volume.typed_json import as_json, typed
 
@@ -52,6 +52,22 @@ def test_a_crash_is_no_start_but_a_stop_and_another_size_are(meter):
     assert seconds(meter) == 1700
     look(meter, 5002, started_s=5000, size="large")
     assert [(each.size, each.seconds) for each in meter.usage[MAIN].instances] == [("", 1700), ("large", 600)]
+
+
+def test_an_elastic_cluster_costs_its_acu_seconds_and_no_minimum():
+    meter = Metering(MeterState())
+    for at_s, paused, counts in (
+        (10, False, Counts(START, 10, acu_s=5)),
+        (30, True, Counts(START, 30, acu_s=85)),
+        (1000, False, Counts(START, 30, acu_s=85)),
+        (1004, False, Counts(START + 1000, 4, acu_s=2)),
+    ):
+        meter = restarted(meter.state())
+        meter.pass_time(START + at_s)
+        meter.hold({"main": {"paused": paused}})
+        meter.count(Reading("db1", "main", SCALED, counts, 2, is_elastic=True))
+    (time,) = meter.usage[MAIN].instances
+    assert (time.seconds, time.acu_s, meter.usage[MAIN].paused_s) == (34, 87, 970)
 
 
 def test_a_new_control_plane_counts_nothing_twice_and_loses_nothing(meter):
