@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-failover bench-forks bench-backup bench-machines bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long docs check fmt fmt-check lint types proto proto-check sim sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-failover bench-gateway bench-forks bench-backup bench-machines bench-first-minute recording image clean
 
 help:            ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -126,6 +126,9 @@ sim-bugs: $(VENV)/dev-ready ## put deliberate bugs into the code; the simulation
 kill-loop: $(VENV)/dev-ready ## kill -9 in mid-load, fifty times: make kill-loop ARGS="--engine mysql --rounds 5 --kill any"
 	@$(BIN)/python -m tests.cluster.kill_loop $(ARGS)
 
+gateway-loop: $(VENV)/dev-ready mysql ## 200 failovers, pauses and scalings under load through the gateway: make gateway-loop ARGS="--events 20 --engine mysql"
+	@$(BIN)/python -m tests.capacity.loop $(ARGS)
+
 writers-loop: $(VENV)/dev-ready ## kill, cut off and pause one of three writers, and kill all, twenty times, as root: make writers-loop ARGS="--rounds 2"
 	@$(BIN)/python -m tests.cluster.writers_loop $(ARGS)
 
@@ -170,6 +173,9 @@ bench-cold: $(VENV)/dev-ready ## measure reads of a table that nobody has in mem
 
 bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-failover ARGS="--failovers 10 --sizes 10MB"
 	@$(BIN)/python -m bench.failover $(ARGS)
+
+bench-gateway: $(VENV)/dev-ready ## measure the gateway and pauses, in 3 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
+	@$(BIN)/python -m bench.gateway $(ARGS)
 
 bench-forks: $(VENV)/dev-ready ## measure clones and backtrack: make bench-forks ARGS="--sizes 10MB --commits 1000 --clones 16"
 	@$(BIN)/python -m bench.forks $(ARGS)

@@ -29,6 +29,12 @@ def cpu_seconds(roots: Iterable[int]) -> float:
     return sum(int(ticks) for fields in _trees(roots).values() for ticks in fields[_TIMES]) / TICKS_PER_S
 
 
+def exact_cpu_seconds(roots: Iterable[int]) -> float:
+    """Like `cpu_seconds`, but in nanoseconds instead of ticks, and only of threads that still live."""
+    files = (file for pid in _trees(roots) for file in (PROC / str(pid) / "task").glob("*/schedstat"))
+    return sum(int(file.read_text().split()[0]) for file in files) / 1e9
+
+
 def memory_bytes(roots: Iterable[int]) -> int:
     """The proportional set size (PSS) of these processes and their descendants: shared memory counts once."""
     kib = 0

@@ -36,8 +36,8 @@ class SixfoldSide:
         self.dsn = dsn_of(base_port, Login().user, Login().database)
         self._options = ("--base-port", str(base_port), "--set", f"shared_buffers={shared_buffers}")
 
-    def up(self, readers: int = 0) -> None:
-        self.command("up", "--detach", f"--readers={readers}", *self._options)
+    def up(self, readers: int = 0, *options: str) -> None:
+        self.command("up", "--detach", f"--readers={readers}", *self._options, *options)
 
     def command(self, *words: str) -> None:
         """One `sixfold` command on this cluster."""

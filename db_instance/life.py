@@ -180,7 +180,7 @@ class Life(ABC):
         except (EngineError, TimeoutError):
             return  # the engine is busy or ending
         follows = self.role is Role.WRITER and self.database.standing.follows
-        self.around.tally.take(engine, self.activity, follows=follows)
+        self.around.tally.take(engine, self.activity, follows=follows, acus=self.around.governor.acus)
         self.check_activity(asked_s)
 
     def check_activity(self, asked_s: float) -> None:  # noqa: B027

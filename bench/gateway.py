@@ -1,0 +1,217 @@
+"""The gateway and pauses: gaps in failovers, processor time, throughput against a direct connection, and waking."""
+
+import statistics
+import threading
+import time
+from argparse import Namespace
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+from typing import Final
+
+import psycopg
+
+from bench import pgbench
+from bench.commands import run
+from bench.errors import BenchFailed
+from bench.processes import cpu_seconds, exact_cpu_seconds, until_idle
+from bench.rounds import spread, verdict, verdict_below
+from bench.script import parser_of, report, say
+from bench.side import PROGRAMS
+from bench.sixfold_side import SixfoldSide, sixfold_side
+from bench.tables import TextTable
+from clients.clusters import CLUSTERS
+from launcher import pids
+from launcher.plan import Wanted
+from proto import clusters_pb2 as pb
+from runtime.addresses import host_and_port
+from sixfold.control_client import ControlClient
+from sixfold.options import control_address
+
+CLIENTS: Final = 4
+WAIT_S_MAX: Final = 60.0
+STATEMENTS: Final = {
+    "`select 1`, prepared": ("SELECT 1", 30),
+    "1,000 rows of 100 bytes": ("SELECT repeat('x', 100) FROM generate_series(1, 1000)", 150),
+}
+"""Each with its goal in microseconds."""
+
+
+@dataclass
+class Bench:
+    side: SixfoldSide
+    control: ControlClient
+    table: TextTable
+    settings: Namespace
+
+    def described(self) -> pb.Cluster:
+        return self.control.ask(CLUSTERS, pb.DescribeRequest(), pb.DescribeReply).cluster[0]
+
+    def writer(self) -> pb.Instance:
+        return next((it for it in self.described().instance if it.writes and it.serves), pb.Instance())
+
+    def add(self, what: str, values: list[float], goal: float, unit: str, digits: int = 2) -> None:
+        self.table.add(what, f"{spread(values, digits)} {unit}", verdict_below(values, goal, unit))
+
+    def pgbench(self, dsn: str, clients: int, seconds: int, *options: str) -> float:
+        """Transactions a second."""
+        words = ["-n", "-M", "prepared", "-T", str(seconds), "-c", str(clients), "-j", "2", *options, dsn]
+        return pgbench.tps_of(run([PROGRAMS / "pgbench", *words]))
+
+
+def cpu(bench: Bench) -> None:
+    """The time of the process that holds the gateway, divided by the statements."""
+    process, script = pids.find(bench.side.folder, "endpoints"), bench.side.folder.path / "statement.sql"
+    if process is None:
+        raise BenchFailed("the process `endpoints` does not run")
+    for name, (sql, goal_us) in STATEMENTS.items():
+        script.write_text(sql)
+        found, seconds = [], max(1, bench.settings.seconds // 2)
+        for _ in range(bench.settings.rounds):
+            before_s = cpu_seconds([process.pid])
+            tps = bench.pgbench(bench.side.dsn, CLIENTS, seconds, "-f", str(script))
+            found.append(1e6 * (cpu_seconds([process.pid]) - before_s) / tps / seconds)
+        bench.add(f"CPU of the gateway: {name}", found, goal_us, "µs", digits=0)
+
+
+def throughput(bench: Bench) -> None:
+    pgbench.fill(bench.side)
+    host, port = host_and_port(bench.writer().sql)
+    dsns = [bench.side.dsn, f"{bench.side.dsn} host={host} port={port}"]
+    for name, options in {"TPC-B": (), "`-S`": ("-S",)}.items():
+        tps: dict[str, list[float]] = {dsn: [] for dsn in dsns}
+        until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
+        bench.pgbench(dsns[1], 16, 1, *options)  # fills the caches
+        for number in range(bench.settings.rounds):
+            for dsn in dsns[:: -1 if number % 2 else 1]:
+                tps[dsn].append(bench.pgbench(dsn, 16, bench.settings.seconds, *options))
+        ratios = [through / direct for through, direct in zip(*tps.values(), strict=True)]
+        rates = " against ".join(f"{statistics.median(each):,.0f}" for each in tps.values())
+        bench.table.add(
+            f"{name}, 16 clients, against direct", f"{spread(ratios)}: {rates} tps", verdict(ratios, 0.9)
+        )
+
+
+def gaps(bench: Bench) -> None:
+    bench.side.command("add-reader")
+    with bench.side.connect() as connection:
+        connection.execute("CREATE TABLE gaps (n int)")
+    for name, goal_s in {"planned failover": 1.0, "writer killed": 1.5}.items():
+        found, errors = [], 0
+        for _ in range(bench.settings.rounds + 2):
+            _until(lambda: all(each.serves for each in bench.described().instance))
+            until_idle(bench.side.pids(), longest_s=2, look_s=0.3)
+            gap_s, failed = _one_failover(bench, kill=name == "writer killed")
+            found, errors = [*found, gap_s], errors + failed
+        bench.add(f"longest gap of a client: {name} ({errors} errors in {len(found)})", found, goal_s, "s")
+
+
+class _Inserter(threading.Thread):
+    def __init__(self, dsn: str) -> None:
+        super().__init__(daemon=True)
+        self.times: list[float] = []
+        self.errors = 0
+        self.ended = False
+        self._dsn = dsn
+
+    def run(self) -> None:
+        while not self.ended:
+            try:
+                with psycopg.connect(self._dsn, autocommit=True) as connection:
+                    while not self.ended:
+                        connection.execute("INSERT INTO gaps VALUES (1)")
+                        self.times.append(time.monotonic())
+                        time.sleep(0.01)
+            except psycopg.Error:
+                self.errors += 1
+                time.sleep(0.01)
+
+
+def _one_failover(bench: Bench, *, kill: bool) -> tuple[float, int]:
+    """The longest time between two commits of one client, and the errors of all clients."""
+    clients, old = [_Inserter(bench.side.dsn) for _ in range(CLIENTS)], bench.writer().name
+    try:
+        for each in clients:
+            each.start()
+        _until(lambda: all(len(each.times) > 10 for each in clients))
+        if kill:
+            bench.control.set_wanted(old, Wanted.KILLED)
+        else:
+            bench.control.fail_over("")
+        _until(lambda: bench.writer().name not in ("", old))
+        served_s = time.monotonic()
+        _until(lambda: all(each.times[-1] > served_s for each in clients))
+    finally:
+        for each in clients:
+            each.ended = True
+    bench.control.set_wanted(old, Wanted.RUNNING)
+    gap_s = max(after - before for each in clients for before, after in pairwise(each.times))
+    return gap_s, sum(each.errors for each in clients)
+
+
+def pauses(bench: Bench) -> None:
+    for each in bench.described().instance:
+        if not each.writes:
+            bench.side.command("remove-reader", each.name)
+    bench.side.command("capacity", "--min", "0", "--pause-after", "1s")
+    found = []
+    for _ in range(bench.settings.rounds + 2):
+        _until_paused(bench)
+        began_s = time.monotonic()
+        with psycopg.connect(f"{bench.side.dsn} connect_timeout=60") as connection:
+            connection.execute("SELECT 1")
+            found.append(time.monotonic() - began_s)
+    bench.add("first answer of a paused cluster", found, 0.5, "s")
+    _until_paused(bench)
+    time.sleep(2 * bench.settings.seconds)
+    processes, seconds, found = bench.side.pids(), 5, []  # the meter looks once in five seconds
+    for _ in range(bench.settings.rounds):
+        before_s = exact_cpu_seconds(processes)
+        time.sleep(seconds)
+        found.append(1000 * (exact_cpu_seconds(processes) - before_s) / seconds)
+    bench.add("CPU of all processes while paused", found, 5, "ms/s", digits=1)
+    bench.side.command("capacity", "--min", "0.5")
+    bench.side.connect().close()
+
+
+def _until_paused(bench: Bench) -> None:
+    names = [each.name for each in bench.described().instance]
+    _until(lambda: bench.described().paused and not any(pids.find(bench.side.folder, it) for it in names))
+    time.sleep(1)
+
+
+def _until(condition: Callable[[], bool]) -> None:
+    deadline_s = time.monotonic() + WAIT_S_MAX
+    while not condition():
+        if time.monotonic() > deadline_s:
+            raise BenchFailed(f"the cluster did not get on within {WAIT_S_MAX:.0f} s")
+        time.sleep(0.1)
+
+
+PARTS: Final = {"cpu": cpu, "gaps": gaps, "pauses": pauses, "throughput": throughput}
+
+
+def measure(settings: Namespace, table: TextTable, folder: Path) -> None:
+    with sixfold_side(folder / "sixfold", settings.base_port, "256MB") as side:
+        side.up(0, "--gateway")
+        with ControlClient(control_address(side.folder.path)) as control:
+            for name in settings.only or PARTS:
+                say(name)
+                PARTS[name](Bench(side, control, table, settings))
+
+
+def main() -> int:
+    parser = parser_of("bench.gateway", __doc__)
+    parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
+    parser.add_argument(
+        "--seconds", type=int, default=4, help="of each turn of pgbench (default %(default)s)"
+    )
+    parser.add_argument("--only", action="append", choices=PARTS)
+    settings, table = parser.parse_args(), TextTable(("", "median (range)", "goal"))
+    return report("The gateway, and pauses", table, settings.dir, partial(measure, settings, table))
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
