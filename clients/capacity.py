@@ -5,7 +5,8 @@ from typing import Any, Final
 
 from clients.service import Service
 from proto import capacity_pb2 as pb
-from volume.capacity import NO_CAPACITY, Capacity, Load, Scaling
+from runtime.transport import Transport
+from volume.capacity import NO_CAPACITY, Capacity, GatewayCounts, Load, Scaling
 from volume.errors import InvalidRequest
 
 CAPACITIES: Final = Service(pb.DESCRIPTOR)
@@ -33,3 +34,14 @@ def scaling_from(told: pb.Scaling) -> Scaling:
         raise InvalidRequest(f"readers cannot follow {told.load[:40]!r}: choose {' or '.join(Load)}")
     cooldowns = told.out_cooldown_s, told.in_cooldown_s
     return Scaling(told.min_readers, told.max_readers, Load(told.load), told.target, *cooldowns)
+
+
+async def wake(transport: Transport, control: str, cluster: str, who: str) -> None:
+    """Raises VolumeError."""
+    await CAPACITIES.ask(transport, control, pb.WakeRequest(cluster=cluster, who=who), pb.CapacityReply)
+
+
+async def report_gateway(transport: Transport, control: str, name: str, counts: list[GatewayCounts]) -> None:
+    """Raises VolumeError."""
+    request = pb.ReportGatewayRequest(gateway=name, cluster=[pb.Sessions(**it._asdict()) for it in counts])
+    await CAPACITIES.ask(transport, control, request, pb.CapacityReply)

@@ -9,7 +9,7 @@ from clients.service import Service
 from proto import instance_pb2 as pb
 from proto import regions_pb2
 from runtime.transport import Transport
-from volume.database import Database, Login
+from volume.database import Database, Login, LoginRules
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.options import Admin, Options
@@ -55,6 +55,12 @@ async def survey(
         volume=database.volume, serial=database.standing.serial, positions=positions, awaits=awaits
     )
     return progress_from(await INSTANCE.ask(transport, writer, request, regions_pb2.Progress))
+
+
+async def ask_login(transport: Transport, instance: str, user: str, timeout_s: float) -> LoginRules:
+    """Raises VolumeError."""
+    told = await INSTANCE.ask(transport, instance, pb.GetLoginRequest(user=user), pb.GetLoginReply, timeout_s)
+    return LoginRules(told.is_users_own, told.has_tls, told.max_connections, told.verifier)
 
 
 def login_from(told: pb.Login) -> Login:

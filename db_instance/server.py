@@ -6,7 +6,7 @@ import os
 from clients.capacity import capacity_from
 from clients.instance import INSTANCE, group_from, options_from
 from clients.regions import standing_from
-from db_instance.engines.engine import EngineError
+from db_instance.engines.engine import AdmitsGateways, EngineError
 from db_instance.instance import DbInstance
 from db_instance.log_files import list_logs, read_log
 from db_instance.member import MemberWriter
@@ -127,6 +127,15 @@ class InstanceService:
         is_meant = (request.instance, request.term) == (instance.config.id, instance.orders.term)
         if is_meant and isinstance(instance.life, Writer):
             await instance.life.step_down()
+
+    async def get_login(self, request: pb.GetLoginRequest) -> pb.GetLoginReply:
+        life = self._instance.life
+        if life is None or not life.serves or not isinstance(life.engine, AdmitsGateways):
+            raise VolumeBusy(f"{self._instance.config.id} does not serve clients now")
+        try:
+            return pb.GetLoginReply(**(await life.engine.login_rules(request.user))._asdict())
+        except EngineError as error:
+            raise VolumeBusy(str(error)) from error
 
     async def list_logs(self, request: pb.ListLogsRequest) -> pb.ListLogsReply:
         files = await asyncio.to_thread(list_logs, self._instance.config.dir)

@@ -5,6 +5,7 @@ import asyncio
 import random
 import sys
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -14,15 +15,21 @@ from typing import Final
 from clients.control import endpoints_after
 from clients.trust import with_upkeep
 from endpoints.choice import in_order
+from endpoints.gateway.gate import PATIENCE_S
+from endpoints.gateway.gateways import FRONTS, Gateways
+from endpoints.gateway.listener import GatewayListener
+from endpoints.gateway.metrics import registry_of
 from endpoints.relay import RegionRelay, Relay
 from runtime import events
 from runtime.addresses import address_argument, address_at, host_and_port
 from runtime.clock import RealClock
 from runtime.control_planes import control_argument
 from runtime.lifecycle import run
+from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls, add_tls_option
 from runtime.transport import Transport
+from volume.database import EngineName
 from volume.endpoint import PRIMARY_REGION, Endpoint, Spread, Target
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
@@ -36,15 +43,21 @@ _MACHINES_WAIT_S: Final = 1.0
 """On several machines the control plane may vanish together with the writer, and only a late answer shows that."""
 
 _TRIES: Final = 5
+_REOPEN_S: Final = 0.1
+_REOPEN_S_MAX: Final = 5.0
 
 
 class Endpoints:
-    def __init__(self, transport: Transport, control: str, host: str = "") -> None:
+    def __init__(self, transport: Transport, control: str, host: str = "", tls: Tls | None = None) -> None:
         """`host`: on one of several machines, its address. Each endpoint's port is then opened there and on loopback."""
         self._host = host
         self._transport = transport
         self._control = control
-        self._relays: dict[Endpoint, Relay] = {}
+        self.gateways: Final = Gateways(transport, control, host or "local", tls)
+        self._relays: dict[Endpoint, Relay | GatewayListener] = {}
+        self._wanted: list[Endpoint] = []
+        self._turn = asyncio.Lock()
+        self._gateway_waits = asyncio.Event()
         self._targets: list[Target] = []
         self._not_open: set[Endpoint] = set()
 
@@ -56,10 +69,13 @@ class Endpoints:
         """Listen at the endpoints that the control plane knows, until cancelled."""
         version, delay = 0, _AGAIN_S[0]
         ask = partial(endpoints_after, wait_s=_MACHINES_WAIT_S) if self._host else endpoints_after
+        chores = [
+            asyncio.create_task(each) for each in (self.gateways.keep_reporting(), self._keep_opening())
+        ]
         try:
             while True:
                 try:
-                    found = await ask(self._transport, self._control, version)
+                    found = await ask(self._transport, self._control, version, gateway=self.gateways.name)
                 except VolumeError:
                     await RealClock().sleep(delay * random.uniform(0.5, 1.0))
                     version = 0  # the next control plane counts anew
@@ -67,10 +83,28 @@ class Endpoints:
                     continue
                 version, delay = found.version, _AGAIN_S[0]
                 self._targets = found.targets
-                await self._listen(self._here(found.endpoints))
+                self._wanted = self._here(
+                    [it for it in found.endpoints if not it.gateway or it.engine in FRONTS]
+                )
+                self.gateways.take(found)
+                await self._listen()
                 self._leave_old_writers()
         finally:
-            await self._listen([])
+            for chore in chores:
+                chore.cancel()
+            self._wanted = []
+            await self._listen()
+
+    async def _keep_opening(self) -> None:
+        """A writer keeps the cluster endpoint until it has started again, so the gateway must try for a while."""
+        while True:
+            await self._gateway_waits.wait()
+            delay = _REOPEN_S
+            while any(each.gateway for each in self._not_open):
+                await asyncio.sleep(delay)
+                await self._listen()
+                delay = min(1.1 * delay, _REOPEN_S_MAX)
+            self._gateway_waits.clear()
 
     def _here(self, endpoints: list[Endpoint]) -> list[Endpoint]:
         if not self._host:
@@ -85,28 +119,53 @@ class Endpoints:
         """Behind a relay, a client cannot notice that its writer's machine is cut off."""
         for endpoint, relay in self._relays.items():
             writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
-            if endpoint.spread is Spread.WRITER and writers:
+            if endpoint.spread is Spread.WRITER and writers and isinstance(relay, Relay):
                 relay.keep_only(writers)
 
-    async def _listen(self, endpoints: list[Endpoint]) -> None:
-        """Listen at these endpoints, and no longer at others. Existing connections stay."""
-        self._not_open &= set(endpoints)
-        for gone in self._relays.keys() - set(endpoints):
-            await self._relays.pop(gone).close()
-        for endpoint in endpoints:
-            if endpoint in self._relays:
-                continue
+    async def _listen(self) -> None:
+        """Listen at the wanted endpoints, and no longer at others. Existing connections stay."""
+        async with self._turn:
+            self._not_open &= set(self._wanted)
+            for gone in self._relays.keys() - set(self._wanted):
+                await self._relays.pop(gone).close()
+            for endpoint in self._wanted:
+                if endpoint not in self._relays and endpoint in self._wanted:
+                    await self._open(endpoint)
+
+    async def _open(self, endpoint: Endpoint) -> None:
+        relay: Relay | GatewayListener
+        if endpoint.gateway:
+            relay = self.gateways.listener(endpoint)
+        else:
             kind = RegionRelay if endpoint.cluster == PRIMARY_REGION else Relay
-            relay = kind(endpoint.address, partial(self._choose, endpoint))
-            try:
-                await (_start_when_free(relay) if kind is RegionRelay else relay.start())
-            except OSError as error:
-                if endpoint not in self._not_open:
-                    log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
-                self._not_open.add(endpoint)
-                continue
-            self._relays[endpoint] = relay
-            log.info("endpoint.open", endpoint=endpoint.name, address=endpoint.address)
+            relay = kind(endpoint.address, partial(self._choose, endpoint), partial(self._awake, endpoint))
+        try:
+            await (_start_when_free(relay) if isinstance(relay, RegionRelay) else relay.start())
+        except OSError as error:
+            if endpoint not in self._not_open:
+                log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
+            self._not_open.add(endpoint)
+            if endpoint.gateway:
+                self._gateway_waits.set()
+            return
+        self._not_open.discard(endpoint)
+        self._relays[endpoint] = relay
+        log.info("endpoint.open", endpoint=endpoint.name, address=endpoint.address)
+
+    async def _awake(self, endpoint: Endpoint, host: str, spoken: Callable[[], Awaitable[object]]) -> None:
+        """A relay reads no startup message, so a client's first bytes wake the cluster. With MySQL the server speaks first."""
+        gate = self.gateways.gates.get(endpoint.cluster)
+        if gate is None or not gate.outlook.may_pause:
+            return
+        if (
+            gate.outlook.paused
+            or gate.outlook.pausing
+            or not any(each.serves for each in self._targets if each.cluster == endpoint.cluster)
+        ):
+            async with asyncio.timeout(PATIENCE_S):
+                if endpoint.engine is EngineName.POSTGRES:
+                    await spoken()
+                await gate.writer(f"a client of the endpoint {endpoint.name.lstrip('~')} (from {host})")
 
     def _choose(self, endpoint: Endpoint, connections: Counter[str]) -> list[Target]:
         return in_order(endpoint, self._targets, connections)
@@ -122,11 +181,21 @@ async def _start_when_free(relay: Relay) -> None:
 
 
 async def serve(
-    control: str, names: str, stopping: asyncio.Event, tls: Tls | None = None, host: str = ""
+    control: str,
+    names: str,
+    stopping: asyncio.Event,
+    tls: Tls | None = None,
+    host: str = "",
+    metrics: str = "",
 ) -> int:
     """`names`: the address where DNS requests are answered; empty if there is none."""
     transport = SocketTransport(tls)
-    endpoints = Endpoints(transport, control, host)
+    endpoints = Endpoints(transport, control, host, tls)
+    if metrics:
+        try:
+            await serve_metrics(*host_and_port(metrics), registry_of(endpoints.gateways))
+        except OSError as error:  # clients matter more
+            log.error("metrics.not_open", address=metrics, reason=str(error))
     if names:
         from endpoints.names import NameServer  # large, and only needed in containers
 
@@ -152,12 +221,15 @@ def main() -> int:
         "--names", type=address_argument, metavar="HOST:PORT", help="answer DNS there, for *.sixfold"
     )
     parser.add_argument("--host", default="", help="on one of several machines: its IP address")
+    parser.add_argument("--metrics", type=address_argument, metavar="HOST:PORT", help="for Prometheus")
     add_tls_option(parser)
     found = parser.parse_args()
     events.configure(found.dir / "log" / f"{found.id}.log")
     return run(
         with_upkeep(
-            lambda stopping: serve(found.control, found.names or "", stopping, found.tls, found.host),
+            lambda stopping: serve(
+                found.control, found.names or "", stopping, found.tls, found.host, found.metrics or ""
+            ),
             found.tls,
         )
     )

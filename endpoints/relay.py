@@ -4,7 +4,7 @@ import asyncio
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
@@ -102,6 +102,7 @@ class _Client(_Half):
         self.host = ""
         self.target: Target | None = None
         """The instance that the client is joined to, or is being joined to."""
+        self.has_spoken = asyncio.Event()
         self._relay = relay
 
     def waited_s(self, now_s: float) -> float:
@@ -116,6 +117,8 @@ class _Client(_Half):
         self._relay.on_client(self)
 
     def data_received(self, data: bytes) -> None:
+        if self._other is None:
+            self.has_spoken.set()
         if not self.opening.is_over and self._other is not None and self._other._heard_s:
             self.opening.on_server_data()
         if not self.opening.is_over:
@@ -150,7 +153,14 @@ def keep_probing(connection: socket.socket) -> None:
 class Relay:
     """`choose`: gets the number of connections by instance, and returns the instances to try, best first."""
 
-    def __init__(self, address: str, choose: Callable[[Counter[str]], list[Target]]) -> None:
+    def __init__(
+        self,
+        address: str,
+        choose: Callable[[Counter[str]], list[Target]],
+        awake: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
+    ) -> None:
+        """`awake` returns when the cluster is not paused. It gets the client's address, and a wait for its first bytes."""
+        self._awake = awake
         self.connections: Counter[str] = Counter()
         self._address = address
         self._choose = choose
@@ -229,6 +239,11 @@ class Relay:
         return awaited_first(targets, sessions)
 
     async def _connect(self, client: _Client) -> None:
+        try:
+            if self._awake is not None:
+                await self._awake(client.host, client.has_spoken.wait)
+        except OSError:
+            return client.transport.close()
         loop = asyncio.get_running_loop()
         give_up_s = loop.time() + _PATIENCE_S
         while not client.transport.is_closing():

@@ -34,6 +34,7 @@ from runtime.installation import module_name
 from runtime.master_key import ENCRYPTION_FILE
 from runtime.sealed_disk import is_sealed
 from volume.database import EngineName
+from volume.endpoint import GATEWAY_METRICS_PORT
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
@@ -384,6 +385,10 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
     match process.role:
         case "endpoints":
             words += [*control, *(["--host", machine.host] if machine else [])]
+            words += [
+                "--metrics",
+                f"{process.address.rpartition(':')[0]}:{spec.base_port + GATEWAY_METRICS_PORT}",
+            ]
         case "api":
             words += ["--listen", process.address, *control]
         case "etcd":

@@ -36,6 +36,56 @@ class StatusRequest(_message.Message):
 Global___StatusRequest: _TypeAlias = StatusRequest  # noqa: Y015
 
 @_typing.final
+class GetLoginRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    """empty if no verifier is needed"""
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetLoginRequest: _TypeAlias = GetLoginRequest  # noqa: Y015
+
+@_typing.final
+class GetLoginReply(_message.Message):
+    """LoginRules in volume/database.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_USERS_OWN_FIELD_NUMBER: _builtins.int
+    HAS_TLS_FIELD_NUMBER: _builtins.int
+    MAX_CONNECTIONS_FIELD_NUMBER: _builtins.int
+    VERIFIER_FIELD_NUMBER: _builtins.int
+    is_users_own: _builtins.bool
+    has_tls: _builtins.bool
+    max_connections: _builtins.int
+    verifier: _builtins.str
+    def __init__(
+        self,
+        *,
+        is_users_own: _builtins.bool = ...,
+        has_tls: _builtins.bool = ...,
+        max_connections: _builtins.int = ...,
+        verifier: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_tls", b"has_tls", "is_users_own", b"is_users_own", "max_connections", b"max_connections", "verifier", b"verifier"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetLoginReply: _TypeAlias = GetLoginReply  # noqa: Y015
+
+@_typing.final
 class AttendRequest(_message.Message):
     """The control plane's orders. The instance answers once its state has changed since its last answer, or after `wait_ms`. So
     the control plane hears of a change at once, and soon notices that an instance is silent.

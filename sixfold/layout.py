@@ -8,6 +8,7 @@
 127.0.0.1   base + 17        API and console                         5457
 127.0.0.1   base + 21..29    several writers, among themselves       5461..5469
 127.0.0.1   base + 30..36    metrics: 20 above the address           5470..5476
+127.0.0.1   base + 38, 39    the gateway: metrics, its own port      5478, 5479
 127.0.0.1   base + 41 on     storage nodes that were added: the next two free ports after all others
 
 127.0.0.2   base + 0         reader endpoint, once more              5440

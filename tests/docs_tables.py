@@ -23,6 +23,7 @@ from sixfold.endpoints import ADDED_PORTS
 from storage_node import compactor, hot_log, manifest, scrub
 from storage_node.layers import layer_file
 from volume import frame, limits, timeline
+from volume.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from volume_client.local import index
 
 ROOT: Final = Path(__file__).resolve().parent.parent
@@ -60,6 +61,8 @@ def port_rows() -> Rows:
     yield "cluster endpoint: the writer", spec.endpoint, "", ""
     yield "reader endpoint", spec.of_role("endpoints")[0].address, "", ""
     yield "endpoints that you add", f"{layout.HOST}:{first} to {last}", "", ""
+    gateway, metrics = (f"{layout.HOST}:{spec.base_port + it}" for it in (GATEWAY_PORT, GATEWAY_METRICS_PORT))
+    yield "[gateway](gateway.md)", gateway, "", metrics
     yield "[API](aws.md) and console: HTTP", "", spec.process("api").address, ""
     for process in (*spec.instances, spec.control, *spec.of_role("storage")):
         yield process.id, process.sql, process.address, process.metrics

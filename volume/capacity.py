@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from volume.errors import InvalidRequest
 from volume.limits import GIB
@@ -83,3 +83,16 @@ class Scaling:
     """The mean of the readers: in percent, or in connections."""
     out_cooldown_s: int = 60
     in_cooldown_s: int = 300
+
+
+class GatewayCounts(NamedTuple):
+    """One cluster's sessions at one gateway. `Sessions` in proto/capacity.proto explains the fields."""
+
+    cluster: str
+    held: int
+    sessions: int
+    connected: int
+    pinned: int
+    moved: int
+    ended: int
+    in_use: bool

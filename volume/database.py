@@ -51,6 +51,17 @@ class Login(NamedTuple):
     database: str = "main"
 
 
+class LoginRules(NamedTuple):
+    """What a gateway must know to log clients in at an engine."""
+
+    is_users_own: bool
+    """The user has chosen the rules for logins or the certificate. Only the engine itself can apply them."""
+    has_tls: bool
+    max_connections: int
+    verifier: str = ""
+    """Of the role that was asked for. It checks a client's proof, and is no key to log in."""
+
+
 class StaleIndex(NamedTuple):
     """An index that another version of the sorting rules has built. No query uses the index until it is rebuilt."""
 

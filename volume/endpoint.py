@@ -19,6 +19,7 @@ GATEWAY_ENDPOINT: Final = "~gateway"
 """The gateway's own port, which every cluster with one writer has. It is not in the metadata."""
 
 GATEWAY_PORT: Final = 39
+GATEWAY_METRICS_PORT: Final = 38
 """Counted from the base port."""
 
 BUILT_IN_ENDPOINTS: Final = (WRITER_ENDPOINT, READER_ENDPOINT, SAME_PORT_READER_ENDPOINT)

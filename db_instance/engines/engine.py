@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from clients.rights import People
 from db_instance.engines.identity import Identity
@@ -13,7 +13,7 @@ from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
 from runtime.memory import usable_bytes
-from volume.database import Login, StaleIndex
+from volume.database import Login, LoginRules, StaleIndex
 from volume.limits import GIB, MIB
 from volume.options import NO_OPTIONS, Options, Sibling
 from volume.regions import Progress
@@ -252,6 +252,14 @@ class Engine(Protocol):
 
     def kill(self) -> None:
         """Kill every process of the server. Returns at once; `ended` is done when they have ended."""
+
+
+@runtime_checkable
+class AdmitsGateways(Protocol):
+    """An engine whose gateway checks passwords itself."""
+
+    async def login_rules(self, user: str) -> LoginRules:
+        """Raises EngineError."""
 
 
 class GroupView(NamedTuple):

@@ -20,6 +20,7 @@ HOLD_S: Final = 30.0
 """A hold ends by itself after this time: its control plane may have died."""
 TICK_S: Final = 0.1
 _WAKE_AGAIN_S: Final = 1.0
+_USE_S: Final = 1.0
 
 
 class Footing(Enum):
@@ -54,6 +55,13 @@ class Outlook(NamedTuple):
     paused: bool = False
     quiet_clients: tuple[str, ...] = ()
     hold: int = 0
+    pausing: bool = False
+    may_pause: bool = False
+    stopped: bool = False
+
+
+class NoWriter(ConnectionError):
+    """No writer will come for this client. The text is for the client."""
 
 
 class Gate:
@@ -64,6 +72,8 @@ class Gate:
         self.cluster: Final = cluster
         self.outlook = Outlook()
         self.holds = False
+        self.in_use = False
+        """The cluster may pause, but a client has used it within the last second."""
         self.changes = 0
         """Grows whenever the writer changes, or begins or ceases to serve."""
         self.counts: Counter[str] = Counter()
@@ -73,6 +83,7 @@ class Gate:
         self._on_change = on_change
         self._news = asyncio.Event()
         self._woke_s = -_WAKE_AGAIN_S
+        self._used_s = 0.0
         self._ticks = False
         self._hold_end: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -82,8 +93,23 @@ class Gate:
 
     @property
     def completed_hold(self) -> int:
-        """The hold that waits for no session any more; else 0."""
-        return self.outlook.hold if self.holds and not self._sessions[Footing.ATTACHED] else 0
+        """The hold that waits for no session any more; else 0. Use calls a pause off, so nothing is awaited then."""
+        is_complete = not self._sessions[Footing.ATTACHED] or (self.outlook.pausing and self.in_use)
+        return self.outlook.hold if self.holds and is_complete else 0
+
+    def note_use(self) -> None:
+        """A client that is not quiet works or waits. Its session says so at each tick."""
+        if self.outlook.may_pause:
+            self._used_s = asyncio.get_running_loop().time()
+            if not self.in_use:
+                self._check_use()
+
+    def _check_use(self) -> None:
+        loop = asyncio.get_running_loop()
+        self.in_use = loop.time() < self._used_s + _USE_S
+        if self.in_use:
+            loop.call_at(self._used_s + _USE_S + TICK_S, self._check_use)
+        self._on_change()
 
     def take(self, outlook: Outlook) -> None:
         before, self.outlook = self.outlook, outlook
@@ -144,9 +170,16 @@ class Gate:
         """Wait until a writer serves and no hold is on. Wakes a paused cluster in the name of `who`.
 
         The caller limits the time, usually to PATIENCE_S. Its session must not be ATTACHED meanwhile.
+        `who` is empty for a quiet client. Raises NoWriter if the cluster is stopped, or paused and the client is quiet.
         """
         while True:
             writer, paused = self.outlook.writer, self.outlook.paused
+            if self.outlook.stopped:
+                raise NoWriter("the cluster is stopped or deleted")
+            if who:
+                self.note_use()
+            elif paused:
+                raise NoWriter("the cluster is paused, and this client does not wake it")
             if writer is not None and writer.serves and not paused and not self.holds:
                 return writer
             now_s = asyncio.get_running_loop().time()

@@ -1,6 +1,7 @@
 """Listens at an endpoint of a gateway, and hands each client to the engine's protocol."""
 
 import asyncio
+import socket
 from typing import Final
 
 from endpoints.gateway.gate import Front, Gate
@@ -34,6 +35,8 @@ class GatewayListener:
 
     async def _serve(self, client: Wire) -> None:
         try:
+            if connection := client.transport.get_extra_info("socket"):
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # as the engines do
             await self._front.serve(client)
         except OSError:  # timeouts, too
             client.close()

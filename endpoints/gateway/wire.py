@@ -84,8 +84,13 @@ class Wire(asyncio.Protocol):
         if not self.transport.is_closing():
             self.transport.pause_reading()
 
+    @property
+    def waits_for_peer(self) -> bool:
+        """It is not read, because the other one of its pair is slow."""
+        return self._source is not None and self._source._is_slow
+
     def resume(self) -> None:
-        if not self.transport.is_closing():
+        if not self.transport.is_closing() and not self.waits_for_peer:
             self.transport.resume_reading()
 
     def close(self) -> None:
@@ -151,7 +156,7 @@ class Wire(asyncio.Protocol):
             self._source.resume()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.is_lost = True
+        self.is_lost, self._is_slow = True, False
         self._wake_reader()
         if self._source is not None and self._source._source is self:
             self._source.resume()

@@ -1,5 +1,9 @@
-"""One cluster of each engine for all clients, and an empty schema for each test."""
+"""One cluster of each engine for all clients, and an empty schema for each test.
 
+With SIXFOLD_TEST_GATEWAY=1 in the environment, all clients go through the gateway.
+"""
+
+import os
 from collections.abc import Iterator
 
 import psycopg
@@ -10,6 +14,8 @@ from tests.clients.database import Database
 from tests.clients.mysql_database import MySqlDatabase
 from tests.cluster.real_cluster import Cluster
 
+_GATEWAY = ("--gateway",) if os.environ.get("SIXFOLD_TEST_GATEWAY") else ()
+
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Database]:
@@ -17,7 +23,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Database]:
     cluster = Cluster(tmp_path_factory.mktemp("clients"))
     cluster.configure()
     try:
-        cluster.up()
+        cluster.up(*_GATEWAY)
         yield Database("127.0.0.1", cluster.port)
     finally:
         cluster.down()
@@ -34,7 +40,7 @@ def database(server: Database) -> Iterator[Database]:
 def mysql_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySqlDatabase]:
     cluster = Cluster(tmp_path_factory.mktemp("mysql-clients"))
     try:
-        options = ("--engine", "MySQL", "--readers", "1", "--set", "max-connections=77")
+        options = ("--engine", "MySQL", "--readers", "1", "--set", "max-connections=77", *_GATEWAY)
         yield MySqlDatabase(
             cluster, cluster.must("up", "--detach", "--base-port", str(cluster.port), *options)
         )

@@ -42,6 +42,10 @@ PURE: Final = (
     "storage_node/segment/",
     "control_plane/decisions/",
     "endpoints/choice.py",
+    *(
+        f"endpoints/gateway/postgres/{it}.py"
+        for it in ("clues", "exchange", "failed", "messages", "scram", "state")
+    ),
     "launcher/plan.py",
     "db_instance/capacity/rule.py",
     "db_instance/files/",

@@ -35,6 +35,7 @@ from db_instance.engines.postgres.applying import PostgresOptions
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.creating import create_database
 from db_instance.engines.postgres.data import DataDirectory
+from db_instance.engines.postgres.gateway_logins import GatewayLogins
 from db_instance.engines.postgres.monitor import Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import OPEN_A_DOOR, DoorsClosed, Sessions
@@ -58,7 +59,7 @@ from db_instance.engines.process import EngineProcess
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.events import get_logger
-from volume.database import StaleIndex
+from volume.database import LoginRules, StaleIndex
 from volume.limits import READER_SILENCE_S
 
 events = get_logger("instance")
@@ -93,6 +94,7 @@ class Postgres:
         self.shipping: Final = WalShipping(self._data, self._sandbox, Monitor(self._sessions, clock))
         self._options = PostgresOptions(place, self._sandbox, self._sessions, settings, clock)
         self.ended.add_done_callback(lambda _: self._options.close())
+        self._logins = GatewayLogins(Monitor(self._sessions, clock), settings)
         self._is_follower = False
         self._doors_closed = place.local / "doors-closed"
         """This file asks the next start to open a door (sessions.py)."""
@@ -116,6 +118,9 @@ class Postgres:
 
     async def apply(self, wishes: Wishes) -> Applied:
         return await self._options.apply(wishes)
+
+    async def login_rules(self, user: str) -> LoginRules:
+        return await self._logins.rules(user)
 
     async def initialise(self) -> None:
         if await self._data.major() is None:
@@ -428,6 +433,7 @@ class Postgres:
         for chore in self._chores:
             chore.cancel()
         self._monitor.close()
+        self._logins.close()
         self.shipping.close()
         if not process.cancelled():  # else the whole event loop ends
             self.ended.set_result(self._sandbox.why_ended(process.result()))

@@ -1,0 +1,37 @@
+"""Tells gateways how clients log in to this server."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+import psycopg
+
+from db_instance.engines.engine import EngineError
+from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
+from volume.database import LoginRules
+
+_RULES: Final = f"""
+SELECT current_setting('ssl')::bool AS has_tls, current_setting('max_connections')::int AS max_connections,
+       (SELECT rolpassword FROM pg_authid WHERE rolname = %s::name AND rolpassword ^@ 'SCRAM-SHA-256$') AS verifier,
+       {MUST_LEAVE}
+"""
+"""An MD5 hash would be a key to log in, so it stays here."""
+
+
+class GatewayLogins:
+    def __init__(self, monitor: Monitor, chosen: Iterable[str]) -> None:
+        """`chosen`: the names of the settings of --set."""
+        self._monitor = monitor
+        self._is_users_own = bool({"hba_file", "ssl_cert_file"} & {name.lower() for name in chosen})
+        self._turn = asyncio.Lock()
+
+    async def rules(self, user: str) -> LoginRules:
+        try:
+            async with self._turn:
+                row = await self._monitor.ask(_RULES, ("" if self._is_users_own else user,))
+        except psycopg.Error as error:
+            raise EngineError(str(error)) from error
+        return LoginRules(self._is_users_own, row.has_tls, row.max_connections, row.verifier or "")
+
+    def close(self) -> None:
+        self._monitor.close()

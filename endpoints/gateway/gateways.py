@@ -1,0 +1,110 @@
+"""The gates of one process: tells them what the control plane says, and reports back when something has changed."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from clients.capacity import report_gateway, wake
+from clients.control import Routes
+from endpoints.gateway.certificate import GatewayTls
+from endpoints.gateway.gate import Footing, Front, Gate, Outlook
+from endpoints.gateway.listener import GatewayListener
+from endpoints.gateway.postgres.front import PostgresFront
+from runtime.tls import Tls
+from runtime.transport import Transport
+from volume.capacity import GatewayCounts
+from volume.database import EngineName
+from volume.endpoint import ClusterRoute, Endpoint
+from volume.errors import VolumeError
+
+FRONTS: Final[Mapping[EngineName, Callable[[Gate, GatewayTls, Transport], Front]]] = {
+    EngineName.POSTGRES: PostgresFront,
+}
+
+_CALM_S: Final = 0.2
+"""Between two reports, unless the control plane waits for one."""
+
+
+class Gateways:
+    def __init__(self, transport: Transport, control: str, name: str, tls: Tls | None) -> None:
+        self.name: Final = name
+        self.gates: Final[dict[str, Gate]] = {}
+        self._transport = transport
+        self._control = control
+        self._tls = GatewayTls(tls)
+        self._fronts: dict[tuple[str, EngineName], Front] = {}
+        self._changed = asyncio.Event()
+        self._reported: list[GatewayCounts] | None = None
+
+    def listener(self, endpoint: Endpoint) -> GatewayListener:
+        gate, key = self.gates[endpoint.cluster], (endpoint.cluster, endpoint.engine)
+        if key not in self._fronts:
+            self._fronts[key] = FRONTS[endpoint.engine](gate, self._tls, self._transport)
+        return GatewayListener(endpoint.address, gate, self._fronts[key])
+
+    def take(self, routes: Routes) -> None:
+        names = {each.cluster for each in routes.endpoints if each.gateway}
+        for gone in self.gates.keys() - names:
+            self.gates.pop(gone).take(Outlook(stopped=True))
+        self._fronts = {key: front for key, front in self._fronts.items() if key[0] in names}
+        told = {each.name: each for each in routes.clusters}
+        writers = {each.cluster: each for each in routes.targets if each.writes}
+        for name in names:
+            if name not in self.gates:
+                waking = partial(wake, self._transport, self._control, name)
+                self.gates[name] = Gate(name, waking, self._changed.set)
+            it = told.get(name, ClusterRoute(name))
+            self.gates[name].take(
+                Outlook(
+                    writers.get(name),
+                    it.paused,
+                    it.quiet_clients,
+                    it.hold,
+                    it.pausing,
+                    it.may_pause,
+                    it.stopped,
+                )
+            )
+        if routes.wants_report:
+            self._reported = None
+            self._changed.set()
+
+    async def keep_reporting(self) -> None:
+        """Until cancelled."""
+        try:
+            while True:
+                await self._changed.wait()
+                self._changed.clear()
+                if (counts := self.counts()) != self._reported:
+                    await self._report(counts)
+        finally:
+            for gate in self.gates.values():
+                gate.close()
+
+    async def _report(self, counts: list[GatewayCounts]) -> None:
+        try:
+            await report_gateway(self._transport, self._control, self.name, counts)
+            self._reported = counts
+        except VolumeError:
+            self._changed.set()
+            await asyncio.sleep(5 * _CALM_S)
+        for _ in range(10):
+            if any(gate.holds for gate in self.gates.values()):
+                return
+            await asyncio.sleep(_CALM_S / 10)
+
+    def counts(self) -> list[GatewayCounts]:
+        return [
+            GatewayCounts(
+                name,
+                gate.completed_hold,
+                sum(map(gate.count, Footing)),
+                gate.count(Footing.ATTACHED) + gate.count(Footing.PINNED),
+                gate.count(Footing.PINNED),
+                gate.counts["moved"],
+                gate.counts["ended"],
+                gate.in_use,
+            )
+            for name, gate in self.gates.items()
+        ]

@@ -1,0 +1,40 @@
+"""The gateway's figures for Prometheus."""
+
+from collections.abc import Iterator
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from endpoints.gateway.gate import Footing
+from endpoints.gateway.gateways import Gateways
+from runtime.metrics import memory_metrics
+
+
+class _GatewayCollector(Collector):
+    def __init__(self, gateways: Gateways) -> None:
+        self._gateways = gateways
+
+    def collect(self) -> Iterator[Metric]:
+        by = ["cluster"]
+        sessions = GaugeMetricFamily("sixfold_gateway_sessions", "Sessions of clients", labels=[*by, "state"])
+        holds = GaugeMetricFamily("sixfold_gateway_holds", "1 while new statements wait", labels=by)
+        moved = CounterMetricFamily(
+            "sixfold_gateway_moved", "Sessions that went on with a new writer", labels=by
+        )
+        ended = CounterMetricFamily(
+            "sixfold_gateway_ended", "Sessions that ended with their writer", labels=by
+        )
+        for name, gate in self._gateways.gates.items():
+            for footing in Footing:
+                sessions.add_metric([name, footing.name.lower()], gate.count(footing))
+            holds.add_metric([name], gate.holds)
+            moved.add_metric([name], gate.counts["moved"])
+            ended.add_metric([name], gate.counts["ended"])
+        yield from (sessions, holds, moved, ended, *memory_metrics())
+
+
+def registry_of(gateways: Gateways) -> CollectorRegistry:
+    registry = CollectorRegistry()
+    registry.register(_GatewayCollector(gateways))
+    return registry

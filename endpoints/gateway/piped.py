@@ -1,0 +1,32 @@
+"""A session that the gateway passes through untouched. It ends with its writer."""
+
+from endpoints.gateway.gate import Footing, Gate, is_same_writer
+from endpoints.gateway.wire import Wire
+from volume.endpoint import Target
+
+
+class Piped:
+    def __init__(self, gate: Gate, client: Wire, server: Wire, writer: Target) -> None:
+        self._gate = gate
+        self._wires = client, server
+        self._writer = writer
+        gate.place(self, Footing.PINNED)
+        server.follow(client.write, self._end)
+        client.follow(server.write, self._end)
+        client.pair(server)
+
+    def on_hold(self) -> None:
+        pass
+
+    def on_tick(self, now_s: float) -> None:
+        pass
+
+    def on_writer(self, writer: Target) -> None:
+        if not is_same_writer(self._writer, writer):
+            self._gate.counts["ended"] += 1
+            self._wires[1].abort()
+
+    def _end(self) -> None:
+        self._gate.forget(self)
+        for wire in self._wires:
+            wire.close()

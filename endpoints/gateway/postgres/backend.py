@@ -1,0 +1,209 @@
+"""A session's connection to the writer of the moment, and the state that the session takes from one writer to the next."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from endpoints.gateway.gate import PATIENCE_S, Footing, NoWriter
+from endpoints.gateway.postgres.clues import READS_SEQUENCES
+from endpoints.gateway.postgres.commons import Commons
+from endpoints.gateway.postgres.exchange import SHUTDOWNS, TOO_LARGE, Exchange
+from endpoints.gateway.postgres.login import (
+    TOO_MANY,
+    ClientLogin,
+    SessionRefused,
+    Welcome,
+    note_parameter,
+    read_message,
+)
+from endpoints.gateway.postgres.messages import SYNC, Startup, fatal, field, first_value
+from endpoints.gateway.postgres.state import (
+    Question,
+    SessionState,
+    asking,
+    giving_sequences,
+    restoring,
+    state_of,
+)
+from endpoints.gateway.wire import Wire, wire_to
+from volume.endpoint import Target
+
+_AGAIN_S: Final = 0.05
+_FULL_S: Final = 5.0
+"""How long a new client waits for idle sessions to make room."""
+
+
+class Answer(NamedTuple):
+    value: bytes
+    error: bytes
+
+
+class Backend:
+    def __init__(
+        self, client: Wire, startup: Startup, commons: Commons, place: Callable[[Footing], None]
+    ) -> None:
+        self.exchange: Final = Exchange()
+        self.wire: Wire | None = None
+        self.writer: Target | None = None
+        self.key = b""
+        self.known: SessionState | None = SessionState()
+        """None if the session has run something since it was asked, or cannot move."""
+        self.owes_sequences = False
+        """The server was not offered the values of currval yet. That takes locks, so it waits until they are needed."""
+        self._client = client
+        self._startup = startup
+        self._commons = commons
+        self._place = place
+        self._login = ClientLogin(client, startup, commons)
+        self._parameters: dict[bytes, bytes] = {}
+        self._carried = SessionState()
+        """The last state that was known. Its sequences include those of earlier servers."""
+
+    async def attach(self, who: str, *, is_first: bool) -> Welcome | None:
+        """Log in at the writer, and give it the known state. None: the session must pass through untouched.
+
+        Raises SessionRefused and BadMessage.
+        """
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                return await self._keep_trying(who, is_first)
+        except NoWriter as error:
+            # With 57P03, pg_isready would say that a paused cluster rejects connections.
+            code = "08004" if self._commons.gate.outlook.paused else "57P03"
+            raise SessionRefused(fatal(code, str(error))) from None
+        except PermissionError as error:
+            raise SessionRefused(fatal("28000", str(error))) from None
+        except TimeoutError:
+            words = f"no writer has taken this session within {PATIENCE_S:.0f} s: see `sixfold status`"
+            raise SessionRefused(fatal("57P03" if is_first else "08006", words)) from None
+
+    async def _keep_trying(self, who: str, is_first: bool) -> Welcome | None:
+        gate, clock, full_s = self._commons.gate, asyncio.get_running_loop().time, 0.0
+        while not self._client.is_lost:
+            writer = await gate.writer(who)
+            try:
+                return await self._try(writer, is_first)
+            except SessionRefused as refusal:
+                full_s = full_s or clock()
+                if field(refusal.words, b"C") != TOO_MANY or (is_first and clock() > full_s + _FULL_S):
+                    raise
+                self._commons.note_full()
+            except PermissionError:
+                raise
+            except OSError:
+                pass
+            self.detach()
+            await gate.news(_AGAIN_S)
+        raise SessionRefused(b"")
+
+    async def _try(self, writer: Target, is_first: bool) -> Welcome | None:
+        async with self._commons.logins:
+            rules = await self._commons.refresh() if is_first else self._commons.rules
+            if rules is None or self._commons.gate.holds or self._commons.gate.outlook.writer != writer:
+                raise ConnectionRefusedError("the writer does not answer, or is about to change")
+            self._place(Footing.ATTACHED)
+            self.writer, self.wire = writer, await wire_to(writer.sql, self._client.host)
+            if self._commons.gate.outlook.writer != writer:
+                raise ConnectionRefusedError("the writer has changed")
+            await self._login.greet(self.wire, verifies=not rules.is_users_own)
+            await self.wire.peek(1)
+        if is_first and rules.is_users_own:
+            return None
+        if (welcome := await self._login.enter(self.wire, writer)) is not None:
+            self.key, self._parameters = welcome.key, welcome.parameters
+            if not is_first:
+                await self._restore()
+            self._parameters = {}
+        return welcome
+
+    def detach(self) -> None:
+        wire, self.wire = self.wire, None
+        if wire is not None:
+            wire.unfollow()
+            wire.close()
+        self._place(Footing.PARKED)
+
+    async def _restore(self) -> None:
+        state = self.known
+        assert state is not None
+        problem = (await self._ask(question)).error if (question := restoring(state)) else b""
+        detail = field(problem, b"M")
+        if state.statements and not problem and (await self._state()).statements != state.statements:
+            detail = b"A prepared statement has other parameters or results now."
+        if detail:
+            raise SessionRefused(fatal("08006", "the writer cannot take over this session's state", detail))
+        if self.exchange.unnamed:  # if this fails, its next use fails, too
+            await self._ask(Question(self.exchange.unnamed + SYNC, 1))
+        self._client.write(b"".join(self._parameters.values()))
+        self.owes_sequences = self.exchange.lacks_sequences = bool(state.sequences)
+
+    async def learn_state(self) -> str:
+        """Ask the idle session. Returns why it cannot move; empty if it can, and `known` is set. Raises OSError."""
+        clues = self.exchange.clues
+        if clues.is_beyond_asking:
+            return "a seed for random numbers, or a library that LOAD has loaded"
+        if self.exchange.unnamed == TOO_LARGE:
+            return "a very large unnamed statement"
+        state = await self._state()
+        self._client.write(b"".join(self._parameters.values()))
+        self._parameters = {}
+        if state.pin:
+            return state.pin
+        clues.guesses.clear()
+        self._forget_discarded()
+        self.known = self._carried = state.after(self._carried)
+        return ""
+
+    async def _state(self) -> SessionState:
+        clues = self.exchange.clues
+        names = {
+            *clues.names,
+            *clues.guesses,
+            *(each.encode() for each in self._carried.settings if each.isascii()),
+        }
+        answer = await self._ask(asking(names))
+        if answer.error:
+            return SessionState(field(answer.error, b"M").decode(errors="replace"))
+        return state_of(answer.value, self._startup.user)
+
+    def _forget_discarded(self) -> None:
+        if self.exchange.clues.discards_sequences:
+            self._carried = self._carried.without_sequences()
+            self.exchange.clues.discards_sequences = self.exchange.lacks_sequences = self.owes_sequences = (
+                False
+            )
+
+    def needs_sequences(self, unsent: bytes) -> bool:
+        self._forget_discarded()
+        return self.owes_sequences and (self._carried.reads_sequences or bool(READS_SEQUENCES.search(unsent)))
+
+    async def give_sequences(self) -> None:
+        """It also works inside a transaction. Raises OSError and SessionRefused."""
+        self.owes_sequences = False
+        answer = await self._ask(giving_sequences(self._carried.sequences, self._carried.last_sequence))
+        if answer.error:
+            words = "the writer cannot take over this session's values of currval"
+            raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
+        self.exchange.lacks_sequences = answer.value != b"t"
+
+    async def _ask(self, question: Question) -> Answer:
+        """Of all that the server says meanwhile, the client gets only notifications."""
+        wire, value, error, left = self.wire, b"", b"", question.requests
+        assert wire is not None
+        wire.write(question.messages)
+        while left:
+            whole = await read_message(wire)
+            match whole[:1]:
+                case b"Z":
+                    left -= 1
+                case b"D":
+                    value = first_value(whole)
+                case b"A":
+                    self._client.write(whole)
+                case b"S":
+                    note_parameter(self._parameters, whole)
+                case b"E" if field(whole, b"V") == b"FATAL" and field(whole, b"C") not in SHUTDOWNS:
+                    raise SessionRefused(whole)
+                case b"E":
+                    error = error or whole
+        return Answer(value, error)

@@ -1,0 +1,200 @@
+"""Follows the messages between a client and its server, to know when nothing is under way. Pure.
+
+A *request* ends with Query, Sync or FunctionCall. The server ends its answer to each request with ReadyForQuery.
+"""
+
+from collections import deque
+from typing import Final
+
+from endpoints.gateway.postgres.clues import Clues
+from endpoints.gateway.postgres.messages import (
+    HEAD,
+    WHOLE_BYTES_MAX,
+    BadMessage,
+    check_length,
+    field,
+    passes,
+    skip,
+    stops_at,
+    whole_messages,
+)
+
+_QUERY, _SYNC, _CALL, _PARSE, _BIND, _TERMINATE = b"QSFPBX"
+_READY, _ERROR, _PARSED, _COPY_IN = b"ZE1G"
+IDLE, IN_TRANSACTION, FAILED = b"ITE"
+_EXTENDED: Final = b"BCDEH"
+_COPYING: Final = b"dcf"
+_KINDS: Final = b"QSFPX" + _EXTENDED + _COPYING
+
+_OF_SERVER: Final = stops_at(b"ZE1G")
+_OF_CLIENT: Final = passes(_EXTENDED)
+_WITH_BINDS: Final = passes(b"CDEH")
+_COPY_DATA: Final = passes(b"d")
+_unpack: Final = HEAD.unpack_from
+
+SHUTDOWNS: Final = (b"57P01", b"57P02")
+TOO_LARGE: Final = b"?"
+"""Stands for an unnamed statement that was not kept."""
+
+
+class Exchange:
+    def __init__(self) -> None:
+        self.clues: Final = Clues()
+        self.status = IDLE
+        self.waiting = 0
+        """Requests without a complete answer."""
+        self.is_open = False
+        """Messages of the extended protocol were sent, and their Sync was not."""
+        self.client_left = self.server_left = 0
+        """The bytes that are missing of a large message."""
+        self.unnamed = b""
+        """The Parse message of the server's unnamed statement."""
+        self.is_finished = False
+        """The client or the server has ended the session on purpose."""
+        self.lacks_sequences = False
+        """The server does not know what currval has returned on earlier servers."""
+        self.farewell = b""
+        """An error that the client must not see as it is: the session cannot go on with this server."""
+        self._answered = 0
+        self._parses: deque[tuple[int, bytes | None]] = deque()
+        """Unconfirmed Parse messages, with the number of their request. None for a named statement."""
+        self._last_request = _QUERY
+        self._streams_text = False
+        self._stops = _OF_CLIENT
+
+    @property
+    def is_quiet(self) -> bool:
+        return not (self.waiting or self.is_open or self.client_left or self.server_left)
+
+    @property
+    def is_idle(self) -> bool:
+        return self.status == IDLE and self.is_quiet
+
+    def sent(self, data: bytes) -> int:
+        """How many of the client's bytes go to the server now. The others must come again. Raises BadMessage."""
+        at, size = self.client_left, len(data)
+        if at and self._streams_text:
+            self.clues.read(data[:at])
+        while at < size:
+            stop = skip(data, at, self._stops)
+            if stop != at:
+                at, self.is_open = stop, True
+            if size - at < 5:
+                break
+            kind, length = _unpack(data, at)
+            if kind == _SYNC and length == 4:
+                self.waiting += 1
+                self.is_open, self._last_request = False, kind
+                at += 5
+                continue
+            _check(kind, length)
+            if size - at <= length <= WHOLE_BYTES_MAX:
+                break
+            at = self._on_sent(kind, data, at, at + 1 + length)
+        self.client_left = at - size if at > size else 0
+        return at - self.client_left
+
+    def _on_sent(self, kind: int, data: bytes, at: int, end: int) -> int:
+        """Returns where to go on."""
+        self._streams_text = kind in (_QUERY, _PARSE)
+        if kind in (_QUERY, _CALL, _SYNC):
+            self.waiting += 1
+            self.is_open, self._last_request = False, kind
+            if kind == _QUERY:
+                self._forget_unnamed()
+                self._read(data[at + 5 : end])
+        elif kind == _PARSE:
+            self.is_open = True
+            kept = TOO_LARGE if end - at > WHOLE_BYTES_MAX + 1 else data[at:end]
+            is_named = data[at + 5 : at + 6] > b"\0"
+            self._parses.append((self._answered + self.waiting, None if is_named else kept))
+            self._read(data[at + 5 : end].partition(b"\0")[2])
+        elif kind in _COPYING:
+            return skip(data, end, _COPY_DATA)
+        elif kind == _TERMINATE:
+            self.is_finished = True
+        else:
+            self.is_open = True
+            if kind == _BIND and self.clues.names_are_parameters:
+                self.clues.read_parameters(data[at:end])
+        return end
+
+    def _read(self, text: bytes) -> None:
+        self.clues.read(text)
+        if self.clues.names_are_parameters:
+            self._stops = _WITH_BINDS
+
+    def _forget_unnamed(self) -> None:
+        self.unnamed = b""
+        if self._parses:
+            self._parses = deque((request, None) for request, _ in self._parses)
+
+    def received(self, data: bytes) -> int:
+        """How many of the server's bytes go to the client now. The others must come again, unless there is a farewell."""
+        at, size = self.server_left, len(data)
+        while at < size:
+            at = skip(data, at, _OF_SERVER)
+            if size - at < 5:
+                break
+            kind, length = _unpack(data, at)
+            if length >= size - at:
+                at += 1 + length if length > WHOLE_BYTES_MAX else 0
+                break
+            if kind == _READY:
+                self.status = data[at + 5]
+                self._answered += 1
+                if self.waiting:
+                    self.waiting -= 1
+                if self._parses:
+                    self._drop_failed_parses()
+            elif not self._on_received(kind, data[at : at + 1 + length]):
+                break
+            at += 1 + length
+        self.server_left = at - size if at > size else 0
+        return at - self.server_left
+
+    def _on_received(self, kind: int, whole: bytes) -> bool:
+        """May the client see it?"""
+        if kind == _PARSED and self._parses:
+            self.unnamed = self._parses.popleft()[1] or self.unnamed
+        elif kind == _COPY_IN and self._last_request == _SYNC and self.waiting:
+            self.waiting, self.is_open = self.waiting - 1, True  # a server ignores Sync during COPY
+        elif kind == _ERROR:
+            severity = field(whole, b"V")
+            is_loss = severity == b"PANIC" or (severity == b"FATAL" and field(whole, b"C") in SHUTDOWNS)
+            if is_loss or (self.lacks_sequences and misses_sequence(whole)):
+                self.farewell = whole
+                return False
+            self.is_finished |= severity == b"FATAL"
+        return True
+
+    def _drop_failed_parses(self) -> None:
+        while self._parses and self._parses[0][0] < self._answered:
+            if self._parses.popleft()[1]:
+                self.unnamed = b""
+
+
+def misses_sequence(error: bytes) -> bool:
+    return field(error, b"C") == b"55000" and field(error, b"R") in (b"currval_oid", b"lastval")
+
+
+def _check(kind: int, length: int) -> None:
+    if kind not in _KINDS:
+        raise BadMessage(f"invalid frontend message type {kind}")
+    check_length(length)
+
+
+def needs_server(unsent: bytes) -> bool:
+    """Can a first message be passed on? Raises BadMessage."""
+    if len(unsent) < HEAD.size:
+        return False
+    kind, length = _unpack(unsent)
+    _check(kind, length)
+    return length < len(unsent) or length > WHOLE_BYTES_MAX
+
+
+def is_one_request(unsent: bytes) -> bool:
+    """Raises BadMessage."""
+    found = list(whole_messages(unsent))
+    ends = [each[0] in (_QUERY, _SYNC, _CALL) for each in found]
+    return sum(map(len, found)) == len(unsent) and ends.count(True) == 1 and ends[-1]

@@ -1,0 +1,80 @@
+"""Answers a client whose writer was lost inside a transaction, as a server does in a failed transaction. Pure.
+
+If the connection just ended, psql and many pools would connect again, and commit the second half of the transaction alone.
+"""
+
+import re
+from typing import Final
+
+from endpoints.gateway.postgres.messages import HEAD, error, message, ready
+
+_ENDS: Final = re.compile(
+    rb"\s*(?:(rollback|abort)|commit|end)(?:\s+(?:work|transaction))?[\s;]*\0", re.IGNORECASE
+)
+_LOST: Final = error("08006", "the writer was lost, and this transaction with it")
+_IGNORED: Final = error(
+    "25P02", "current transaction is aborted, commands ignored until end of transaction block"
+)
+_ROLLED_BACK: Final = message(b"C", b"ROLLBACK\0")
+UNKNOWN: Final = "the writer was lost: it is unknown whether this request has taken effect"
+
+
+class FailedTransaction:
+    def __init__(self, waiting: int, is_open: bool) -> None:
+        """The arguments are those of the Exchange when the writer was lost."""
+        unknown = error("08007", UNKNOWN)
+        self.first_words: Final = (unknown + ready(b"E")) * waiting + unknown * is_open
+        self.is_over = False
+        """The client has ended the transaction, and the session must end."""
+        self._has_told = bool(self.first_words)
+        self._skips = is_open
+        """Until the next Sync."""
+        self._ending: bytes | None = None
+        """The name of a prepared statement that ends the transaction."""
+        self._has_ended = False
+
+    def answer(self, whole: bytes) -> bytes:
+        kind, body = whole[:1], whole[HEAD.size :]
+        if kind == b"S":
+            self._skips, self.is_over = False, self._has_ended
+            return ready(b"I" if self._has_ended else b"E")
+        if self._skips or kind in b"dcfH":
+            return b""
+        if kind in b"QF":
+            if kind == b"Q" and self._ends(body):
+                self.is_over = True
+                return _ROLLED_BACK + ready(b"I")
+            return b"" if self.is_over else self._refusal() + ready(b"E")
+        if reply := self._answer_extended(kind, body):
+            return reply
+        self._skips = True
+        return b"" if self.is_over else self._refusal()
+
+    def _answer_extended(self, kind: bytes, body: bytes) -> bytes:
+        """Empty for a message that is refused."""
+        first, _, rest = body.partition(b"\0")
+        if kind == b"C":
+            return message(b"3")
+        if kind == b"P" and self._ends(rest):
+            self._ending = first
+            return message(b"1")
+        if self._ending is None or self._has_ended:
+            return b""
+        if kind == b"B" and rest.partition(b"\0")[0] == self._ending:
+            return message(b"2")
+        if kind == b"D":
+            return (message(b"t", bytes(2)) if first[:1] == b"S" else b"") + message(b"n")
+        self._has_ended = kind == b"E"
+        return _ROLLED_BACK if self._has_ended else b""
+
+    def _ends(self, text: bytes) -> bool:
+        """Drivers take any answer to COMMIT for a success. So a client that has seen no error yet gets none."""
+        found = _ENDS.match(text)
+        if found and not found[1] and not self._has_told:
+            self.is_over = True
+            return False
+        return found is not None
+
+    def _refusal(self) -> bytes:
+        has_told, self._has_told = self._has_told, True
+        return _IGNORED if has_told else _LOST

@@ -1,0 +1,90 @@
+"""Takes a new client of PostgreSQL up to its startup message: TLS, requests to cancel, and who may wake the cluster."""
+
+import asyncio
+from typing import Final
+
+from endpoints.gateway.certificate import GatewayTls
+from endpoints.gateway.gate import PATIENCE_S, Gate
+from endpoints.gateway.piped import Piped
+from endpoints.gateway.postgres.commons import Commons, send_cancel
+from endpoints.gateway.postgres.login import CLIENT_S
+from endpoints.gateway.postgres.messages import (
+    ASKS_FOR_GSS,
+    ASKS_FOR_TLS,
+    CANCEL,
+    OPENING,
+    OPENING_BYTES_MAX,
+    BadMessage,
+    Startup,
+    fatal,
+    startup_of,
+)
+from endpoints.gateway.postgres.session import MovingSession
+from endpoints.gateway.wire import Wire, wire_to
+from runtime.tls_layer import FIRST_BYTE
+from runtime.transport import Transport
+
+_ALWAYS_QUIET: Final = "pg_isready"
+
+
+class PostgresFront:
+    def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
+        self._gate = gate
+        self._commons = Commons(gate, tls, transport)
+
+    async def serve(self, client: Wire) -> None:
+        try:
+            async with asyncio.timeout(CLIENT_S):
+                packet = await self._first_packet(client)
+            if packet is None:
+                await self._pass_through(client)
+            elif OPENING.unpack_from(packet)[1] == CANCEL:
+                await self._cancel(packet[OPENING.size :], client.host)
+                client.close()
+            else:
+                startup = startup_of(packet)
+                MovingSession(client, startup, self._commons, self._who(startup, client)).begin()
+        except BadMessage as problem:
+            client.write(fatal("08P01", str(problem)))
+            client.close()
+
+    async def _first_packet(self, client: Wire) -> bytes | None:
+        """The first one after all talk about encryption. None if only the writer itself can answer the client."""
+        asked: set[int] = set()
+        while True:
+            head = await client.peek(OPENING.size)
+            size, code = OPENING.unpack(head)
+            is_handshake = head[0] == FIRST_BYTE and not client.has_tls
+            if not is_handshake and (size != OPENING.size or code not in (ASKS_FOR_TLS, ASKS_FOR_GSS)):
+                if not OPENING.size <= size <= OPENING_BYTES_MAX:
+                    raise BadMessage("invalid length of startup packet")
+                return await client.read(size)
+            if code in asked or client.has_tls:
+                raise BadMessage("the client has asked for encryption twice")
+            rules = await self._commons.refresh()
+            if rules and rules.is_users_own and (rules.has_tls or code == ASKS_FOR_GSS) and not asked:
+                return None
+            asked.add(code)
+            accepts = is_handshake or (code == ASKS_FOR_TLS and (rules is None or rules.has_tls))
+            if not is_handshake:
+                await client.read(size)
+                client.write(b"S" if accepts else b"N")
+            if accepts:
+                await client.start_tls(self._commons.tls.for_clients().context)
+
+    async def _pass_through(self, client: Wire) -> None:
+        async with asyncio.timeout(PATIENCE_S):
+            writer = await self._gate.writer(f"a client with TLS (from {client.host})")
+        Piped(self._gate, client, await wire_to(writer.sql, client.host), writer)
+
+    async def _cancel(self, key: bytes, host: str) -> None:
+        """An unknown key may be that of a session that passes through."""
+        if cancel := self._commons.cancellers.get(key):
+            await cancel(host)
+        elif (writer := self._gate.outlook.writer) and writer.serves:
+            await send_cancel(writer, key, host)
+
+    def _who(self, startup: Startup, client: Wire) -> str:
+        if startup.application in (_ALWAYS_QUIET, *self._gate.outlook.quiet_clients):
+            return ""
+        return f"{startup.application[:63] or 'a client'} (user {startup.user[:63]}, from {client.host})"

@@ -1,0 +1,150 @@
+"""Logs a client in at a writer: the first time together with the client, and later with what the client has proven."""
+
+import asyncio
+import secrets
+from typing import Final, NamedTuple
+
+from endpoints.gateway.postgres.commons import Commons
+from endpoints.gateway.postgres.messages import (
+    ASKS_FOR_TLS,
+    HEAD,
+    MESSAGE_BYTES_MAX,
+    OPENING,
+    OPENING_BYTES_MAX,
+    BadMessage,
+    Startup,
+    fatal,
+    field,
+    message,
+)
+from endpoints.gateway.postgres.scram import BOUND, PLAIN, ClientCheck, Proof, ScramKeys, ServerLogin
+from endpoints.gateway.wire import Wire
+from runtime.addresses import is_loopback
+from volume.endpoint import Target
+
+CLIENT_S: Final = 10.0
+"""How long a client may take for each step of its login."""
+
+_OK, _SASL, _SASL_GOES_ON, _SASL_ENDS = (number.to_bytes(4, "big") for number in (0, 10, 11, 12))
+_PASSING: Final = (b"57P01", b"57P02", b"57P03")
+TOO_MANY: Final = b"53300"
+
+
+class SessionRefused(Exception):
+    """The session ends with this error message."""
+
+    def __init__(self, words: bytes) -> None:
+        self.words = words
+
+
+class Welcome(NamedTuple):
+    messages: bytes
+    """What a client gets at its first login, up to ReadyForQuery."""
+    key: bytes
+    """It cancels statements on this server."""
+    parameters: dict[bytes, bytes]
+    """The ParameterStatus messages, by name."""
+
+
+async def read_message(wire: Wire, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
+    length = HEAD.unpack(await wire.peek(HEAD.size))[1]
+    if not 4 <= length <= bytes_max:
+        raise BadMessage(f"invalid message length {length}")
+    return await wire.read(1 + length)
+
+
+def note_parameter(parameters: dict[bytes, bytes], whole: bytes) -> None:
+    parameters[whole[HEAD.size :].partition(b"\0")[0]] = whole
+
+
+class ClientLogin:
+    def __init__(self, client: Wire, startup: Startup, commons: Commons) -> None:
+        self._client = client
+        self._startup = startup
+        self._commons = commons
+        self._proof: Proof | None = None
+        self._keys: ScramKeys | None = None
+        self._is_in = False
+
+    async def greet(self, server: Wire, *, verifies: bool = True) -> None:
+        """The server sees TLS exactly if the client uses it, so its rules for logins mean the same as without a gateway."""
+        if self._client.has_tls:
+            server.write(OPENING.pack(OPENING.size, ASKS_FOR_TLS))
+            if await server.read(1) == b"S":
+                await server.start_tls(self._commons.tls.for_engines(verifies=verifies))
+            elif not is_loopback(server.host):
+                raise SessionRefused(fatal("08004", "the writer does not accept TLS"))
+        server.write(self._startup.packet)
+
+    async def enter(self, server: Wire, writer: Target) -> Welcome | None:
+        """After `greet`. None if the server wants a method that only the client can answer: its question is unread then.
+
+        Raises SessionRefused, BadMessage, and OSError if another try may succeed.
+        """
+        said, key, parameters = b"", b"", dict[bytes, bytes]()
+        while True:
+            whole = await self._from_server(server)
+            kind, body = whole[:1], whole[HEAD.size :]
+            if kind == b"R" and body[:4] == _SASL and PLAIN in body[4:].split(b"\0"):
+                said = await self._scram(server, writer, said)
+                continue
+            if kind == b"R" and body != _OK:
+                if self._is_in or self._proof:
+                    raise SessionRefused(fatal("08006", "the writer wants another kind of login now"))
+                server.unread[:0] = said + whole
+                return None
+            if kind != b"v" or not self._proof:
+                said += whole
+            if kind == b"K":
+                key = body
+            elif kind == b"S":
+                note_parameter(parameters, whole)
+            elif kind == b"Z":
+                self._is_in = True
+                return Welcome(said, key, parameters)
+
+    async def _from_server(self, server: Wire) -> bytes:
+        whole = await read_message(server)
+        if whole[:1] != b"E":
+            return whole
+        if field(whole, b"C") in _PASSING:
+            raise ConnectionRefusedError("the writer starts or ends")
+        raise SessionRefused(whole)
+
+    async def _scram(self, server: Wire, writer: Target, said: bytes) -> bytes:
+        """`said`: what the client has not got yet. Returns the same afterwards."""
+        login = ServerLogin(_nonce())
+        server.write(message(b"p", login.initial))
+        salting = login.salting((await self._from_server(server))[HEAD.size + 4 :])
+        if self._proof is None:
+            if self._is_in:
+                raise SessionRefused(fatal("08006", "the writer wants a password now: connect again"))
+            self._proof = await self._check_client(said, salting)
+        if self._keys is None:
+            self._keys = self._proof.keys(await self._commons.verifier(writer, self._startup.user))
+        server.write(message(b"p", login.final(self._keys)))
+        if not login.is_confirmed(self._keys, (await self._from_server(server))[HEAD.size + 4 :]):
+            raise SessionRefused(fatal("28000", "the writer does not know this role's password"))
+        return message(b"R", _SASL_ENDS + self._proof.confirmation(self._keys))
+
+    async def _check_client(self, said: bytes, salting: bytes) -> Proof:
+        certificate = self._commons.tls.for_clients().digest if self._client.has_tls else b""
+        mechanisms = b"\0".join([BOUND, PLAIN] if certificate else [PLAIN])
+        initial = await self._ask_client(said + message(b"R", _SASL + mechanisms + b"\0\0"))
+        check = ClientCheck(initial, salting, _nonce(), certificate)
+        return check.proof(await self._ask_client(message(b"R", _SASL_GOES_ON + check.challenge)))
+
+    async def _ask_client(self, question: bytes) -> bytes:
+        self._client.write(question)
+        try:
+            async with asyncio.timeout(CLIENT_S):
+                whole = await read_message(self._client, OPENING_BYTES_MAX)
+        except OSError:
+            raise SessionRefused(fatal("08P01", "the client has not finished its login")) from None
+        if whole[:1] != b"p":
+            raise BadMessage("expected a SASL response")
+        return whole[HEAD.size :]
+
+
+def _nonce() -> bytes:
+    return secrets.token_urlsafe(18).encode()

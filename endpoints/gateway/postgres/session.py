@@ -1,0 +1,312 @@
+"""A client's session, which outlives its connections to writers.
+
+While the session flows, callbacks pass bytes on. Whenever something else may be due, `_advance` decides what. Steps that wait
+(asking for the state, attaching to a writer) run in one task at a time, and the client's bytes stay unsent meanwhile.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from endpoints.gateway.gate import Footing, is_same_writer
+from endpoints.gateway.piped import Piped
+from endpoints.gateway.postgres.backend import Backend
+from endpoints.gateway.postgres.commons import Commons, send_cancel
+from endpoints.gateway.postgres.exchange import FAILED, IDLE, is_one_request, misses_sequence, needs_server
+from endpoints.gateway.postgres.failed import UNKNOWN
+from endpoints.gateway.postgres.login import SessionRefused
+from endpoints.gateway.postgres.messages import (
+    TERMINATE,
+    WHOLE_BYTES_MAX,
+    BadMessage,
+    Startup,
+    error,
+    fatal,
+    field,
+    ready,
+)
+from endpoints.gateway.postgres.orphan import Orphan
+from endpoints.gateway.wire import Wire
+from runtime.events import get_logger
+from volume.endpoint import Target
+
+events = get_logger("endpoints")
+
+ASK_AFTER_S: Final = 0.2
+PARK_AFTER_S: Final = 60.0
+PARK_FOR_PAUSE_AFTER_S: Final = 5.0
+HALF_MESSAGE_S: Final = 30.0
+_CANCELLED: Final = error("57014", "canceling statement due to user request") + ready(b"I")
+
+
+class MovingSession:
+    def __init__(self, client: Wire, startup: Startup, commons: Commons, who: str) -> None:
+        """`who`: the client's name when it wakes the cluster; empty for a quiet client."""
+        self._client = client
+        self._startup = startup
+        self._commons = commons
+        self._gate = commons.gate
+        self._who = who
+        self._backend = Backend(client, startup, commons, self._place)
+        self._exchange = self._backend.exchange
+        self._key = b""
+        self._unsent = self._unreceived = b""
+        self._flows_to: Wire | None = None
+        self._step: asyncio.Task[None] | None = None
+        self._is_over = False
+        self._pin = ""
+        """Why the session could not move when it was asked last."""
+        self._is_asked = True
+        """It has run nothing since it was asked."""
+        self._has_run = False
+        """Since the last tick."""
+        self._idle_since_s = 0.0
+        self._changes = 0
+        """Of the gate, when the session attached last."""
+        self._dismissal = b""
+        """The last words of a server that has ended the idle session."""
+        self._half_message: asyncio.TimerHandle | None = None
+
+    def begin(self) -> None:
+        self._start(self._log_in)
+
+    async def _log_in(self) -> None:
+        welcome = await self._backend.attach(self._who, is_first=True)
+        server, writer = self._backend.wire, self._backend.writer
+        assert server is not None and writer is not None
+        self._client.write(welcome.messages if welcome else b"")
+        if welcome is None or self._startup.replicates:
+            self._leave()
+            Piped(self._gate, self._client, server, writer)
+            return
+        self._key = welcome.key
+        self._commons.cancellers[self._key] = self._cancel
+        self._on_attached()
+        self._client.follow(self._on_client, self._end)
+        if self._commons.is_crowded(self._idle_since_s) and not self._unsent and not self._is_over:
+            self._park()
+
+    async def _resume(self) -> None:
+        await self._backend.attach(self._who, is_first=False)
+        if self._changes != self._gate.changes:
+            self._gate.counts["moved"] += 1
+        elif self._dismissal:  # the writer has served all the time, so somebody has ended this very session
+            raise SessionRefused(self._dismissal)
+        self._on_attached()
+
+    def _on_attached(self) -> None:
+        assert self._backend.wire is not None
+        self._changes, self._dismissal = self._gate.changes, b""
+        self._idle_since_s = asyncio.get_running_loop().time()
+        self._client.pair(self._backend.wire)
+
+    async def _ask(self) -> None:
+        pin, self._is_asked = await self._backend.learn_state(), True
+        if pin and pin != self._pin:
+            events.info("gateway.pinned", cluster=self._gate.cluster, user=self._startup.user, reason=pin)
+        self._pin = pin
+        self._place(Footing.PINNED if pin else Footing.ATTACHED)
+
+    # While it flows
+
+    def _on_client(self, data: bytes) -> None:
+        if self._unsent:
+            data = self._unsent + data
+        if self._flows_to is None or (self._backend.owes_sequences and self._needs_sequences(data)):
+            self._unsent = data
+            if len(data) > 2 * WHOLE_BYTES_MAX:
+                self._client.pause()
+            return self._advance()
+        try:
+            size = self._exchange.sent(data)
+        except BadMessage as problem:
+            return self._end(fatal("08P01", str(problem)))
+        self._unsent = data[size:]
+        if size:
+            self._flows_to.write(data[:size])
+            self._backend.known, self._is_asked, self._has_run = None, False, True
+        if self._unsent or self._exchange.client_left:
+            self._await_rest()
+
+    def _on_server(self, data: bytes) -> None:
+        if self._unreceived:
+            data = self._unreceived + data
+        size = self._exchange.received(data)
+        self._unreceived = data[size:]
+        self._client.write(data[:size])
+        if self._exchange.farewell:
+            self._on_server_lost()
+        elif self._gate.holds and not self._pin and self._exchange.is_idle:
+            self._advance()
+
+    def _needs_sequences(self, unsent: bytes) -> bool:
+        may_ask = self._exchange.is_quiet and self._exchange.status != FAILED
+        return bool(unsent) and may_ask and self._backend.needs_sequences(unsent)
+
+    def _await_rest(self) -> None:
+        if self._half_message is not None:
+            self._half_message.cancel()
+        self._half_message = asyncio.get_running_loop().call_later(HALF_MESSAGE_S, self._on_rest_missing)
+
+    def _on_rest_missing(self) -> None:
+        if self._unsent or self._exchange.client_left:
+            if self._step or self._exchange.waiting or self._client.waits_for_peer:
+                return self._await_rest()
+            self._end(fatal("08P01", f"the rest of a message has not come within {HALF_MESSAGE_S:.0f} s"))
+
+    # Deciding
+
+    def _advance(self) -> None:
+        if self._step is not None or self._is_over:
+            return
+        server = self._backend.wire
+        if server is None:
+            self._resume_if_needed()
+        elif self._gate.holds and not self._pin and self._exchange.is_idle:
+            if self._backend.known is None:
+                return self._start(self._ask)
+            self._park()
+            self._resume_if_needed()
+        elif self._needs_sequences(self._unsent):
+            self._start(self._backend.give_sequences)
+        elif self._flows_to is None:
+            self._flows_to = server
+            self._client.resume()
+            server.follow(self._on_server, self._on_server_lost)
+            if self._flows_to is server and self._unsent:
+                self._on_client(b"")
+
+    def _resume_if_needed(self) -> None:
+        try:
+            if self._unsent.startswith(TERMINATE):
+                self._end()
+            elif needs_server(self._unsent):
+                self._start(self._resume)
+            elif self._unsent:
+                self._await_rest()
+        except BadMessage as problem:
+            self._end(fatal("08P01", str(problem)))
+
+    def _start(self, step: Callable[[], Awaitable[None]]) -> None:
+        self._stop_flowing()
+        self._step = self._gate.start(self._take_step(step))
+
+    async def _take_step(self, step: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await step()
+        except SessionRefused as refusal:
+            self._gate.counts["ended"] += bool(self._key)
+            self._end(refusal.words)
+        except BadMessage as problem:
+            self._end(fatal("08P01", str(problem)))
+        except OSError:
+            self._on_server_lost()
+        except BaseException:
+            self._end()
+            raise
+        self._step = None
+        self._advance()
+
+    def _stop_flowing(self) -> None:
+        if self._flows_to is not None:
+            self._flows_to.unfollow()
+            self._flows_to.unread[:0] = self._unreceived
+            self._flows_to, self._unreceived = None, b""
+
+    def _park(self) -> None:
+        assert self._backend.wire is not None
+        self._stop_flowing()
+        self._backend.wire.write(TERMINATE)
+        self._backend.detach()
+        self._client.resume()
+
+    def _place(self, footing: Footing) -> None:
+        if not self._is_over:
+            self._gate.place(self, footing)
+
+    # For the gate
+
+    def on_hold(self) -> None:
+        if not self._is_asked:
+            self._pin = ""
+            self._place(Footing.ATTACHED)
+        self._advance()
+
+    def on_writer(self, writer: Target) -> None:
+        wire, old = self._backend.wire, self._backend.writer
+        if wire is not None and old is not None and not is_same_writer(old, writer):
+            wire.abort()
+
+    def on_tick(self, now_s: float) -> None:
+        if self._has_run or not self._exchange.is_idle:
+            self._has_run, self._idle_since_s = False, now_s
+            if self._who:
+                self._gate.note_use()
+        elif self._flows_to is not None:
+            idle_s, is_crowded = now_s - self._idle_since_s, self._commons.is_crowded(now_s)
+            stays_s = PARK_FOR_PAUSE_AFTER_S if self._gate.outlook.may_pause else PARK_AFTER_S
+            if self._backend.known is not None and (is_crowded or idle_s >= stays_s):
+                self._park()
+            elif not self._is_asked and (
+                is_crowded or (idle_s >= ASK_AFTER_S and self._commons.may_ask(now_s))
+            ):
+                self._start(self._ask)
+
+    async def _cancel(self, host: str) -> None:
+        if self._flows_to is not None and self._backend.writer is not None:
+            await send_cancel(self._backend.writer, self._backend.key, host)
+        elif self._exchange.is_idle and is_one_request(self._unsent):
+            self._unsent = b""
+            self._client.write(_CANCELLED)
+            self._client.resume()
+
+    # Ends
+
+    def _on_server_lost(self) -> None:
+        exchange = self._exchange
+        farewell, exchange.farewell = exchange.farewell, b""
+        self._stop_flowing()
+        self._backend.detach()
+        if self._is_over or exchange.is_finished or self._client.is_lost:
+            return self._end()
+        if self._backend.known is not None and not exchange.server_left:
+            self._dismissal = farewell if field(farewell, b"C") == b"57P01" else b""
+            self._client.resume()
+            return self._advance()
+        self._gate.counts["ended"] += 1
+        detail = field(farewell, b"M")
+        if exchange.server_left:  # an error would become a part of the large message
+            self._end()
+        elif misses_sequence(farewell):
+            self._end(
+                fatal("08006", "this session's value of currval was lost with an earlier server", detail)
+            )
+        elif exchange.status != IDLE and not exchange.client_left:
+            self._leave()
+            Orphan(self._client, exchange, self._unsent)
+        elif not exchange.is_quiet:
+            self._end(fatal("08007", UNKNOWN, detail))
+        else:
+            lost = f"which had {self._pin}" if self._pin else "whose state was not known"
+            self._end(fatal("08006", f"the writer was lost, and with it this session, {lost}", detail))
+
+    def _end(self, last_words: bytes = b"") -> None:
+        if self._is_over:
+            return
+        self._leave()
+        if not self._exchange.server_left:
+            self._client.write(last_words)
+        self._client.unfollow()
+        self._client.close()
+        self._backend.detach()
+
+    def _leave(self) -> None:
+        """Nothing calls this session any more."""
+        self._is_over = True
+        self._stop_flowing()
+        self._gate.forget(self)
+        self._commons.cancellers.pop(self._key, None)
+        if self._half_message is not None:
+            self._half_message.cancel()
+        if self._step is not None and self._step is not asyncio.current_task():
+            self._step.cancel()

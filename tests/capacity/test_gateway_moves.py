@@ -1,0 +1,260 @@
+"""What PostgreSQL's gateway takes from one writer to the next, and what it passes through."""
+
+import asyncio
+import resource
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import asyncpg
+import psycopg
+import pytest
+
+from db_instance.engines.programs import POSTGRES
+from endpoints.gateway.postgres.messages import SYNC, message, parse
+from proto import clusters_pb2
+from tests.capacity.gateway_tools import Bare, Gated, pid_of, value
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+
+_SCHEMA = """
+CREATE ROLE clerk; CREATE ROLE guest LOGIN; CREATE SCHEMA shop; GRANT USAGE ON SCHEMA shop TO clerk;
+CREATE TABLE numbered (id serial, note text); CREATE SEQUENCE other START 50; CREATE TABLE acknowledged (who int, n int);
+CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql RETURN set_config('in_function.tenant', t, false);
+CREATE FUNCTION compute(t text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN set_config('x' || '.' || t, t, false); END $$;
+CREATE FUNCTION lock_it() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(5)';
+CREATE FUNCTION scratch() RETURNS void LANGUAGE plpgsql AS 'BEGIN CREATE TEMP TABLE s (); END'
+"""
+
+_MOVES = {
+    "SET search_path = shop, public": ("SHOW search_path", "shop, public"),
+    "SET statement_timeout = '77s'": ("SHOW statement_timeout", "77s"),
+    "BEGIN; SET work_mem = '9MB'; ROLLBACK": ("SHOW work_mem", "4MB"),
+    "SET client_encoding = LATIN1; SET app.name = 'x'": (
+        "SELECT chr(252) || current_setting('app.name')",
+        "üx",
+    ),
+    "SELECT enter('a')": ("SHOW in_function.tenant", "a"),
+    "SET ROLE clerk": ("SELECT current_user || ' ' || session_user", "clerk sixfold"),
+    "SET SESSION AUTHORIZATION clerk": ("SELECT current_user || ' ' || session_user", "clerk clerk"),
+    "PREPARE p AS SELECT 5": ("EXECUTE p", 5),
+    "SET default_transaction_isolation = serializable": ("SHOW transaction_isolation", "serializable"),
+    "SELECT nextval('other'); INSERT INTO numbered DEFAULT VALUES": (
+        "SELECT lastval() || ' ' || currval('other')",
+        "1 50",
+    ),
+    "CREATE TEMP TABLE gone (); DROP TABLE gone": ("SELECT 1", 1),
+}
+
+_STAYS = [
+    *("SELECT compute('b')", "SELECT lock_it()", "SELECT scratch()", "LISTEN news", "SELECT setseed(0.5)"),
+    *(
+        "DECLARE c CURSOR WITH HOLD FOR SELECT 1",
+        "PREPARE q AS SELECT 1; INSERT INTO acknowledged VALUES (-1, 0)",
+    ),
+]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = Gated(tmp_path_factory.mktemp("gateway-moves"))
+    try:
+        cluster.up("--readers", "1")
+        cluster.direct(_SCHEMA)
+        yield cluster
+    finally:
+        cluster.down()
+
+
+def _fail_over(cluster):
+    cluster.until(lambda: cluster.run("failover").returncode == 0)
+
+
+def test_a_session_moves_whole_or_ends(cluster):
+    with ExitStack() as stack:
+        sessions = {each: stack.enter_context(cluster.session()) for each in [*_MOVES, *_STAYS]}
+        for statement, session in sessions.items():
+            session.execute(statement)
+        guest = stack.enter_context(cluster.session(user="guest"))
+        guest.execute("SELECT set_config(%s, %s, false)", ["from.parameter", "c"], prepare=True)
+        cluster.direct("SELECT nextval('other')")
+        _fail_over(cluster)
+        assert {each: value(sessions[each], _MOVES[each][0]) for each in _MOVES} == {
+            each: wanted for each, (_, wanted) in _MOVES.items()
+        }
+        assert value(guest, "SELECT current_setting('from.' || 'parameter')") == "c"
+        guest.execute("SELECT set_config(%s, %s, false)", ["from.parameter", "d"], prepare=True)
+        for statement in _STAYS:
+            with pytest.raises(psycopg.errors.ConnectionFailure):
+                sessions[statement].execute("SELECT 1")
+    assert cluster.direct("SELECT nextval('other') > 51") == [(True,)]
+
+
+def test_questions_disturb_neither_the_unnamed_statement_nor_notifications(cluster):
+    use = message(b"B", bytes(8)) + message(b"E", bytes(5)) + SYNC
+    with Bare(cluster.gateway_port) as client, cluster.session() as listener:
+        client.answer()
+        pid = int(client.query("SELECT pg_backend_pid()")[0])
+        assert client.send(parse(b"", b"SELECT 8") + SYNC) == ["I"]
+        cluster.until_asked(pid)
+        assert client.send(use) == ["8", "SELECT 1", "I"]
+        listener.execute("LISTEN news")
+        cluster.until_asked(pid_of(listener))
+        cluster.direct("NOTIFY news, 'hello'")
+        assert [each.payload for each in listener.notifies(stop_after=1)] == ["hello"]
+        _fail_over(cluster)
+        assert client.send(use) == ["8", "SELECT 1", "I"]
+
+
+def test_a_planned_failover_under_load_costs_no_error(cluster):
+    stop = threading.Event()
+
+    def with_psycopg(who):
+        with cluster.session(autocommit=who % 2) as session:
+            count = 0
+            while not stop.wait(0.01):
+                session.execute("INSERT INTO acknowledged VALUES (%s, %s)", [who, count := count + 1])
+                session.commit()
+            return count
+
+    async def with_asyncpg(who):
+        session = await asyncpg.connect(
+            host="127.0.0.1", port=cluster.gateway_port, user="sixfold", database="main"
+        )
+        count = 0
+        while not stop.wait(0.01):
+            await session.execute("INSERT INTO acknowledged VALUES ($1, $2)", who, count := count + 1)
+        await session.close()
+        return count
+
+    with ThreadPoolExecutor() as pool:
+        runs = [
+            pool.submit(with_psycopg, 0),
+            pool.submit(with_psycopg, 1),
+            pool.submit(asyncio.run, with_asyncpg(2)),
+        ]
+        try:
+            _fail_over(cluster)
+            _fail_over(cluster)
+        finally:
+            stop.set()
+    stored = cluster.direct(
+        "SELECT count(*), count(DISTINCT n) FROM acknowledged WHERE who >= 0 GROUP BY who ORDER BY who"
+    )
+    assert stored == [(each.result(), each.result()) for each in runs]
+
+
+def test_a_statement_that_no_longer_fits_ends_the_session(cluster):
+    cluster.direct("CREATE TABLE grows (a int)")
+    with cluster.session() as session:
+        session.execute("SELECT * FROM grows", prepare=True)
+        cluster.direct("ALTER TABLE grows ADD b int")
+        _fail_over(cluster)
+        with pytest.raises(psycopg.errors.ConnectionFailure, match="other parameters or results"):
+            session.execute("SELECT 1")
+
+
+def test_a_terminated_session_stays_terminated(cluster):
+    with cluster.session() as session:
+        cluster.until_asked(pid := pid_of(session))
+        cluster.direct("SELECT pg_terminate_backend(%s, 60000)", [pid])
+        with pytest.raises(psycopg.errors.AdminShutdown):
+            session.execute("SELECT 1")
+
+
+def _cancels(cluster, session):
+    with ThreadPoolExecutor() as pool:
+        sleeping = pool.submit(session.execute, "SELECT pg_sleep(100)")
+        cluster.until(lambda: cluster.direct("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+        session.cancel_safe()
+        return isinstance(sleeping.exception(), psycopg.errors.QueryCanceled)
+
+
+def test_connections_to_a_frozen_writer_are_closed(cluster):
+    with cluster.session() as idle, Bare(cluster.gateway_port) as busy:
+        busy.answer()
+        cluster.until_asked(pid_of(idle))
+        cluster.pause(frozen := cluster.writer())
+        try:
+            assert busy.query("INSERT INTO numbered DEFAULT VALUES") == ["08007", "closed"]
+            assert value(idle, "SELECT pg_is_in_recovery()") is False
+        finally:
+            cluster.resume(frozen)
+        assert _cancels(cluster, idle)
+
+
+def test_copy_large_messages_and_replication_pass(cluster, tmp_path):
+    with cluster.session() as session:
+        session.execute("CREATE TABLE copied (n int, note text)")
+        with session.cursor().copy("COPY copied FROM STDIN") as copy:
+            for number in range(20_000):
+                copy.write_row((number, "x" * 100))
+        assert len(session.execute("SELECT * FROM copied").fetchall()) == 20_000
+        assert session.execute("SELECT %s::text", [large := "Z\1" * 3_000_000]).fetchone() == (large,)
+        cluster.until_asked(pid_of(session))
+    place = ["--host", "127.0.0.1", "--port", str(cluster.gateway_port), "--username", "sixfold"]
+    programs = POSTGRES.installed / "bin"
+    dump = subprocess.run([programs / "pg_dump", *place, "main"], capture_output=True, text=True, check=True)
+    assert dump.stdout.count("x" * 100) == 20_000
+    subprocess.run(
+        [programs / "pg_basebackup", *place, "--checkpoint=fast", "--no-sync", "-D", tmp_path / "copy"],
+        check=True,
+    )
+
+
+def test_ten_thousand_idle_clients(cluster):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    with ExitStack() as stack:
+        clients = []
+        for _ in range(100):
+            batch = [stack.enter_context(Bare(cluster.gateway_port)) for _ in range(100)]
+            assert [each.answer() for each in batch] == [["I"]] * 100
+            clients += batch
+        assert cluster.metric("parked") >= 9_500
+        assert [each.query("SELECT 1") for each in clients[::100]] == [["1", "SELECT 1", "I"]] * 100
+
+
+def test_scram_and_tls_outlive_a_failover(cluster):
+    def enter(**more):
+        return cluster.session(**{"user": "boss", "password": "it's a secret", **more})
+
+    def is_refused(words, **more):
+        try:
+            enter(**more).close()
+        except psycopg.OperationalError as error:
+            return words in str(error)
+        return False
+
+    cluster.change(user="boss", password="it's a secret")
+    cluster.until(lambda: is_refused("password authentication failed", password="wrong", sslmode="require"))
+    cluster.until(lambda: not is_refused("failed"))
+    with (
+        enter(sslmode="disable") as plain,
+        enter(channel_binding="require") as bound,
+        enter(sslmode="require", sslnegotiation="direct") as direct,
+    ):
+        _fail_over(cluster)
+        has_tls = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
+        assert [value(each, has_tls) for each in (plain, bound, direct)] == [False, True, True]
+        assert _cancels(cluster, bound)
+    cluster.change(settings=clusters_pb2.ChangeClusterRequest.Settings(all={"rds.force_ssl": "1"}))
+    cluster.until(lambda: is_refused("pg_hba.conf rejects", sslmode="disable"))
+
+
+def test_a_cluster_with_its_own_rules_passes_through(tmp_path):
+    (rules := tmp_path / "rules").write_text(
+        "local all all trust\nhost all plain all password\nhostssl all bound all scram-sha-256\nhost all sixfold all trust\n"
+    )
+    cluster = Gated(tmp_path)
+    try:
+        cluster.up("--set", f"hba_file={rules}", "--set", "ssl=on")
+        cluster.direct("CREATE USER plain PASSWORD 'p'; CREATE USER bound PASSWORD 'b'")
+        with (
+            cluster.session(user="plain", password="p", sslmode="disable") as plain,
+            cluster.session(user="bound", password="b", channel_binding="require"),
+        ):
+            assert cluster.metric("pinned") == 2
+            assert _cancels(cluster, plain)
+    finally:
+        cluster.down()
