@@ -157,6 +157,8 @@ class Endpoints:
         gate = self.gateways.gates.get(endpoint.cluster)
         if gate is None or not gate.outlook.may_pause:
             return
+        if not gate.outlook.paused:
+            gate.note_use()
         if (
             gate.outlook.paused
             or gate.outlook.pausing

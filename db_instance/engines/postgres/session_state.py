@@ -112,14 +112,17 @@ END $$;
 """RESTART gives a sequence a new file, which the rollback drops again. So only the session remembers the value."""
 
 _STATE: Final = r"""
+CREATE OR REPLACE FUNCTION pg_catalog.sixfold_function_sources() RETURNS text LANGUAGE sql
+  SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
+  SELECT lower(string_agg(coalesce(pg_get_function_sqlbody(oid), prosrc) COLLATE "C", ' ')) FROM pg_proc
+   WHERE oid >= 16384 AND pronamespace <> 'pg_catalog'::regnamespace AND prolang NOT IN (12, 13) $$;
+
 CREATE OR REPLACE FUNCTION pg_catalog.sixfold_session_state(guessed text, path text) RETURNS text
   LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   names text[] := string_to_array(guessed, ',');
   state jsonb := sixfold_hidden_state();
-  sources text := (SELECT string_agg(coalesce(pg_get_function_sqlbody(oid), prosrc), ' ') FROM pg_proc
-                    WHERE oid >= 16384 AND pronamespace <> 'pg_catalog'::regnamespace AND prolang NOT IN (12, 13));
-  lowered text := lower(sources COLLATE "C");
+  lowered text := sixfold_function_sources();
   listed jsonb;
   usual_path text;
   custom jsonb;
