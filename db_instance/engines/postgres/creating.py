@@ -9,7 +9,7 @@ from db_instance.engines.engine import Place
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
-from db_instance.engines.postgres.topology import INSTALL, INSTALLED
+from db_instance.engines.postgres.topology import EDITION, INSTALL, INSTALLED
 from volume.database import Login
 
 
@@ -33,7 +33,7 @@ async def create_database(place: Place, sandbox: PostgresSandbox) -> None:
             f"rm -rf {made} && {shlex.join(initdb)} && "
             f"{single} template0 <{LOCAL}/template.sql >/dev/null && "
             f"{single} template1 <{LOCAL}/template.sql >/dev/null && "
-            f"{single} postgres <{LOCAL}/new.sql >/dev/null && echo 1 >{made}/{INSTALLED}"
+            f"{single} postgres <{LOCAL}/new.sql >/dev/null && echo {EDITION} >{made}/{INSTALLED}"
         )
     finally:
         script.unlink()

@@ -53,7 +53,7 @@ from db_instance.engines.postgres.start import (
     sizes_of_writer,
     was_standby,
 )
-from db_instance.engines.postgres.topology import INSTALLED, SEARCH_S, SEARCHERS, install_everywhere
+from db_instance.engines.postgres.topology import EDITION, INSTALLED, SEARCH_S, SEARCHERS, install_everywhere
 from db_instance.engines.postgres.trial import START_FILES
 from db_instance.engines.process import EngineProcess
 from runtime.addresses import host_and_port
@@ -356,14 +356,14 @@ class Postgres:
         if new_icu:
             await connection.execute("SELECT pg_reload_conf()")
         self._chores.append(asyncio.create_task(self._watch_indexes()))
-        if not await self._data.read(INSTALLED):
+        if (await self._data.read(INSTALLED)).strip() != EDITION.encode():
             self._chores.append(asyncio.create_task(self._install_functions()))
 
     async def _install_functions(self) -> None:
         while True:
             try:
                 await install_everywhere(self._sessions)
-                return await self._data.write_note(f"data/{INSTALLED}", "1")
+                return await self._data.write_note(f"data/{INSTALLED}", EDITION)
             except (psycopg.Error, EngineError) as error:
                 events.warning("functions.not_installed", reason=str(error))
                 await self._clock.sleep(_REFUSED_S)

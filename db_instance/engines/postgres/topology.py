@@ -13,11 +13,14 @@ from psycopg.sql import SQL, Identifier
 
 from db_instance.engines.engine import Wishes
 from db_instance.engines.postgres.monitor import MUST_LEAVE
+from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
 from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, Sessions
 from volume.options import Sibling
 
 INSTALLED: Final = "aurora-functions"
-"""A file in the data directory: all databases have the objects."""
+"""A file in the data directory: all databases have the objects of this edition."""
+EDITION: Final = "2"
+"""Edition 1 lacks the functions of session_state.py."""
 
 _OBJECTS: Final = """
 SET allow_system_table_mods = on;
@@ -48,7 +51,8 @@ CREATE OR REPLACE VIEW pg_catalog.pg_settings AS
 """pg_settings hides settings that no library defines, so the view needs a row of its own. The UPDATE undoes default
 privileges of users: pg_dump would write them."""
 
-INSTALL: Final = " ".join(_OBJECTS.split())
+_FOR_DRIVERS: Final = " ".join(_OBJECTS.split())
+INSTALL: Final = f"{_FOR_DRIVERS}; {SESSION_FUNCTIONS}"
 """One line, for single-user mode."""
 
 SEARCHERS: Final = f"""
@@ -116,4 +120,7 @@ async def _install(sessions: Sessions, database: str) -> None:
     async with await sessions.connect_to(database) as session:
         found = await session.execute("SELECT 1 WHERE to_regproc('pg_catalog.aurora_replica_status') IS NULL")
         if await found.fetchone():
-            await session.execute(f"{_UNDISTURBING}; {INSTALL}")
+            await session.execute(f"{_UNDISTURBING}; {_FOR_DRIVERS}")
+        found = await session.execute("SELECT 1 FROM pg_language WHERE lanname = 'plpgsql'")
+        if await found.fetchone():  # else the sessions of this database cannot move
+            await session.execute(f"{_UNDISTURBING}; SET allow_system_table_mods = on; {SESSION_FUNCTIONS}")
