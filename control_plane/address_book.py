@@ -4,12 +4,16 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
 from control_plane.decisions.machine_places import endpoint_at, port_of
+from control_plane.decisions.profiles import why_idle
 from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
+from control_plane.gateways import Gateways
 from control_plane.metadata.metadata import Metadata
 from runtime.addresses import address_at, host_and_port
+from runtime.clock import RealClock
 from volume.endpoint import (
     GATEWAY_ENDPOINT,
     GATEWAY_PORT,
@@ -26,13 +30,14 @@ from volume.regions import Charter
 
 class AddressBook:
     def __init__(self, metadata: Metadata, base_port: Callable[[], int] = int) -> None:
-        self._base_port = base_port
         self.version = 1
         """Grows with every change."""
         self._targets: dict[str, tuple[Target, ...]] = {}
         """By cluster."""
         self._primary = ""
         """The region that this one follows."""
+        self.gateways: Final = Gateways(RealClock(), self.note_change)
+        self._base_port = base_port
         self._metadata = metadata
         self._changed = asyncio.Event()
 
@@ -77,7 +82,8 @@ class AddressBook:
         has_gateway = state.profile(endpoint.cluster).capacity.has_gateway
         found = [replace(endpoint, gateway=has_gateway)] if has_gateway or state.machines else []
         # On several machines all clusters share their hosts.
-        if (base_port := self._base_port()) and (endpoint.cluster == MAIN_VOLUME or not state.machines):
+        base_port = state.shared.base_port if state.machines else self._base_port()
+        if base_port and (endpoint.cluster == MAIN_VOLUME or not state.machines):
             address = address_at(host_and_port(endpoint.address)[0], base_port + GATEWAY_PORT)
             found.append(replace(endpoint, name=GATEWAY_ENDPOINT, address=address, gateway=True))
         return found
@@ -89,8 +95,9 @@ class AddressBook:
                 name,
                 record.profile.paused,
                 record.profile.capacity.quiet_clients,
+                *self.gateways.hold_of(name),
                 may_pause=record.profile.capacity.pauses,
-                stopped=record.profile.stopped,
+                stopped=bool(why_idle(state, name)),
             )
             for name, record in state.named().items()
             if state.is_cluster(name)

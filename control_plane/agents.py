@@ -178,6 +178,11 @@ class Agents:
         request = instance_pb2.StepDownRequest(instance=writer, term=term)
         await INSTANCE.ask(self._transport, address, request, instance_pb2.StepDownReply, timeout_s)
 
+    async def fresh_report(self, address: str) -> InstanceReport:
+        """The instance asks its engine first."""
+        request = instance_pb2.StatusRequest(fresh=True)
+        return await INSTANCE.ask(self._transport, address, request, InstanceReport)
+
     async def attend(
         self, instance: Instance, orders: ClusterOrders, known_version: int, wait_s: float, timeout_s: float
     ) -> InstanceReport:

@@ -24,6 +24,8 @@ SILENCE_S_MAX: Final = 2.0
 """An instance counts as silent when its answer is later than this. Busy machines are slow."""
 
 _AGAIN_S: Final = 0.1
+_STARTING_AGAIN_S: Final = 0.01
+"""In the first second: clients may wait for an instance that is starting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +97,8 @@ class Attendance:
             except VolumeError as error:
                 why = "no answer" if isinstance(error, DeadlineExceeded) else "it cannot be reached"
                 self._note(instance.id, Attended(seen.report, seen.answered_s, why))
-                await self._clock.sleep(_AGAIN_S)
+                starts = seen.report is None and self._clock.monotonic() - seen.answered_s < 1
+                await self._clock.sleep(_STARTING_AGAIN_S if starts else _AGAIN_S)
             else:
                 known = report.version
                 is_idle = report.serves and not report.connections and _says_the_same(report, seen.report)

@@ -1,19 +1,34 @@
-"""The gRPC edge of proto/capacity.proto."""
+"""The gRPC edge of proto/capacity.proto, and what status and metrics say about gateways and pauses."""
+
+from collections.abc import Iterator
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from clients.capacity import CAPACITIES, capacity_from, scaling_from
-from control_plane.decisions.rules import change_profile
+from control_plane.decisions import pausing
+from control_plane.decisions.profiles import check_runs
 from control_plane.decisions.scaling import set_scaling
 from control_plane.decisions.state import State
+from control_plane.gateways import Gateways
+from control_plane.metadata.metadata import Metadata
+from control_plane.pauses import Pauses
 from control_plane.upkeep import Upkeep
 from proto import capacity_pb2 as pb
+from proto.status_pb2 import ClusterStatus
+from runtime.clock import Clock
 from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
-from volume.capacity import check_capacity
 from volume.ids import MAIN_VOLUME
 
 
 class CapacityEdge:
-    def __init__(self, upkeep: Upkeep) -> None:
+    def __init__(
+        self, metadata: Metadata, upkeep: Upkeep, pauses: Pauses, gateways: Gateways, clock: Clock
+    ) -> None:
+        self._metadata = metadata
+        self._pauses = pauses
+        self._gateways = gateways
+        self._clock = clock
         self._upkeep = upkeep
 
     def beside(self, others: Handlers) -> Handlers:
@@ -23,8 +38,8 @@ class CapacityEdge:
         name = request.cluster or MAIN_VOLUME
 
         def rule(state: State) -> State:
-            check_capacity(capacity := capacity_from(request.capacity, state.profile(name).capacity))
-            return change_profile(state, name, capacity=capacity)
+            capacity = capacity_from(request.capacity, state.profile(name).capacity)
+            return pausing.set_capacity(state, name, capacity, self._clock.now(), restart=request.restart)
 
         await uninterrupted(self._upkeep.change(name, rule))
 
@@ -34,7 +49,73 @@ class CapacityEdge:
         await uninterrupted(self._upkeep.change(name, lambda state: set_scaling(state, name, scaling)))
 
     async def wake(self, request: pb.WakeRequest) -> None:
-        pass
+        name = request.cluster or MAIN_VOLUME
+        check_runs(await self._metadata.state(), name)
+        await self._pauses.wake(name, request.who)
 
     async def report_gateway(self, request: pb.ReportGatewayRequest) -> None:
-        pass
+        used = {
+            each.cluster
+            for each in request.cluster
+            if each.in_use or self._gateways.sum_of(each.cluster).in_use
+        }
+        fields = pausing.SessionCounts._fields
+        counts = {
+            it.cluster: pausing.SessionCounts(*(getattr(it, name) for name in fields))
+            for it in request.cluster
+        }
+        self._gateways.note(request.gateway, counts)
+        for name in used:
+            self._pauses.note_use(name, "clients use it")
+
+    def add_to(self, status: ClusterStatus, state: State, name: str) -> None:
+        profile, sessions = state.profile(name), self._gateways.sum_of(name)
+        capacity = profile.capacity
+        status.paused = profile.paused
+        if capacity.has_gateway or sessions.sessions or sessions.moved or sessions.ended:
+            status.gateway.at_endpoint = capacity.has_gateway
+            for field in ("sessions", "pinned", "moved", "ended"):
+                setattr(status.gateway, field, getattr(sessions, field))
+        if capacity.pauses or capacity.is_limited:
+            status.capacity.min_acu = capacity.min_acu
+        if capacity.is_limited:
+            status.capacity.max_acu = capacity.max_acu
+        if capacity.pauses:
+            status.capacity.pause_after_s = capacity.pause_after_s
+            status.capacity.quiet_clients.extend(capacity.quiet_clients)
+            status.capacity.awake_because = self._pauses.awake_because.get(name, "") if profile.runs else ""
+            status.capacity.woken_by = profile.woken_by
+            for field in ("paused_s", "woken_s"):
+                if time_s := getattr(profile, field):
+                    setattr(status.capacity, field, time_s)
+        for each in status.instances if profile.paused else ():
+            each.state = "paused"
+            each.ClearField("report")
+
+    def collect(self) -> Iterator[Metric]:
+        """For Prometheus."""
+        by = ["cluster"]
+        families = (
+            GaugeMetricFamily("sixfold_cluster_paused", "1 while it is paused", labels=by),
+            CounterMetricFamily("sixfold_cluster_wakes", "Ends of a pause", labels=by),
+            GaugeMetricFamily("sixfold_gateway_sessions", "Sessions at all gateways", labels=by),
+            GaugeMetricFamily("sixfold_gateway_pinned", "Sessions that cannot move", labels=by),
+            CounterMetricFamily(
+                "sixfold_gateway_moved", "Sessions that went on with another writer", labels=by
+            ),
+            CounterMetricFamily("sixfold_gateway_ended", "Sessions that ended with their writer", labels=by),
+        )
+        state = self._metadata.known
+        for name in filter(state.is_cluster, state.named()):
+            at = self._gateways.sum_of(name)
+            values = (
+                state.profile(name).paused,
+                self._pauses.wakes[name],
+                at.sessions,
+                at.pinned,
+                at.moved,
+                at.ended,
+            )
+            for family, value in zip(families, values, strict=True):
+                family.add_metric([name], value)
+        yield from families

@@ -4,10 +4,11 @@ import os
 from collections.abc import Iterable
 from dataclasses import asdict, replace
 
+from clients.capacity import capacity_from
 from clients.clusters import CLUSTERS
 from control_plane.cluster_report import describe_all
 from control_plane.clusters import Clusters
-from control_plane.decisions import profiles, rules
+from control_plane.decisions import pausing, profiles, rules
 from control_plane.decisions.memos import put_memos
 from control_plane.decisions.model import Memo
 from control_plane.decisions.state import State
@@ -21,6 +22,7 @@ from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
+from volume.capacity import check_capacity
 from volume.database import EngineName, engine_called
 from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
@@ -61,6 +63,7 @@ class ClusterEdge:
         name, source, state = request.name, request.source, await self._metadata.state()
         rules.check_name(name, f"copy {source}" if source else "create")
         profiles.check_ttl(request.ttl_s)
+        check_capacity(capacity := capacity_from(request.capacity))
         engine = _engine_for(state, request)
         inherited = state.profile(source).options if source else NO_OPTIONS
         if request.own_options:
@@ -72,6 +75,7 @@ class ClusterEdge:
             state = profiles.set_options(state, name, options)
             state = profiles.set_end(state, name, request.ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
+            state = pausing.set_capacity(state, name, capacity, self._clock.now())
             return with_records(state, request.record)
 
         start = Beginning(request.with_writer, request.port, finish)
@@ -100,6 +104,10 @@ class ClusterEdge:
             if request.HasField("stopped"):
                 self._check_stoppable(state, name)
                 state = profiles.set_stopped(state, name, request.stopped)
+                state = pausing.resume(state, name, "`sixfold start-cluster`", self._clock.now())
+            if request.HasField("capacity"):
+                capacity = capacity_from(request.capacity, state.profile(name).capacity)
+                state = pausing.set_capacity(state, name, capacity, self._clock.now())
             if request.HasField("ttl_s"):
                 state = profiles.set_end(state, name, request.ttl_s, self._clock.now())
             if request.HasField("window_s"):
@@ -133,7 +141,7 @@ class ClusterEdge:
 
     async def _make_instance(self, request: pb.MakeInstanceRequest) -> None:
         name, tier = request.cluster or MAIN_VOLUME, request.tier if request.HasField("tier") else TIER_USUAL
-        async with self._clusters.turn(name):
+        async with self._clusters.awake(name, "a new instance"), self._clusters.turn(name):
             self._clusters.refuse_group(await self._metadata.state(), name)
             await start_instance(
                 *(self._metadata, self._machines, name, request.az, tier),

@@ -5,8 +5,8 @@ A cluster has the name of its volume. After a backtrack that name belongs to a f
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -53,6 +53,8 @@ class Clusters:
     ) -> None:
         self.forks: Final = forks
         self.directory: Final = AddressBook(metadata, lambda: machines.first_port)
+        self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
+        """Wakes a paused cluster in somebody's name, and keeps it awake within the block (pauses.py)."""
         self._agents = agents
         self._metadata = metadata
         self._observer = observer
@@ -92,6 +94,11 @@ class Clusters:
         if isinstance(found := self._keeper_of(name), GroupKeeper):
             raise InvalidRequest(_SEVERAL)
         return found
+
+    def holding(self, name: str) -> AbstractAsyncContextManager[None]:
+        """For a block that makes the cluster's writer start again."""
+        keeper, _ = self._running.get(name, (None, None))
+        return keeper.holding() if isinstance(keeper, Failover) else nullcontext()
 
     def refuse_group(self, state: State, name: str) -> None:
         if state.has_group(name):

@@ -5,8 +5,8 @@ its orders.
 """
 
 import asyncio
-from collections.abc import Awaitable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
@@ -30,6 +30,7 @@ from control_plane.lookout import Lookout
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
+from control_plane.planned_gap import PlannedGap
 from control_plane.witnesses import storage_hears
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
@@ -78,6 +79,7 @@ class Failover:
         """The newest term in which no instance but the writer can answer as a writer any more."""
         self.attendance: Final = Attendance(agents, observer, clock, self._news.set)
         self._lookout = Lookout(self.attendance, machines, clock)
+        self._gap = PlannedGap(directory.gateways, clock, cluster)
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -95,6 +97,7 @@ class Failover:
                     ):
                         await self._news.wait()
         finally:
+            self._gap.end()
             await self.attendance.close()
 
     async def act(self) -> None:
@@ -122,7 +125,29 @@ class Failover:
             self._directory.update(
                 self._cluster, self._lookout.targets(instances, history[0].writer, history[0].term)
             )
+            self._gap.note_writer(serves=self._writer_serves())
             await self._note_first_service(instances)
+
+    def _writer_serves(self) -> bool:
+        """By the newest metadata, which may have changed during this round."""
+        state = self._metadata.known
+        for newest in state.appointments(self._cluster)[:1]:
+            report = self._lookout.answer_of(newest.writer)
+            ordered = next((each.restarts for each in state.instances if each.id == newest.writer), 0)
+            if report is not None and report.restarts >= ordered:
+                return self._lookout.writes(newest.writer, newest.term)
+        return False
+
+    @asynccontextmanager
+    async def holding(self) -> AsyncIterator[None]:
+        """Gateways hold their clients from before the block until a writer serves after it."""
+        has_gateway = self._metadata.known.profile(self._cluster).capacity.has_gateway
+        has_clients = has_gateway or self._directory.gateways.sum_of(self._cluster).sessions > 0
+        try:
+            async with self._gap.holding(wanted=has_clients and self._writer_serves()):
+                yield
+        finally:
+            self._news.set()
 
     async def _note_first_service(self, instances: Sequence[Instance]) -> None:
         for each in instances:
@@ -165,17 +190,16 @@ class Failover:
             else None
         )
         successor = await self._successor(writer, to)  # the first choice may have died during the checkpoint
-        if files:
-            if problem := await self._agents.try_start(successor.address, files, _STEP_S):
-                raise InvalidRequest(
-                    f"{writer} stays the writer, because {successor.id} could not take over. {problem}"
-                )
-            await self._ask(
-                writer, self._agents.step_down(addresses[writer], writer, history[0].term, _STEP_S)
+        if files and (problem := await self._agents.try_start(successor.address, files, _STEP_S)):
+            raise InvalidRequest(
+                f"{writer} stays the writer, because {successor.id} could not take over. {problem}"
             )
-        appointment = await self.appoint(Appoint(successor.id, reason), history)
-        self._news.set()
-        return appointment
+        async with self.holding():
+            if files:
+                await self._ask(
+                    writer, self._agents.step_down(addresses[writer], writer, history[0].term, _STEP_S)
+                )
+            return await self.appoint(Appoint(successor.id, reason), history)
 
     async def _successor(self, writer: str, to: str) -> Instance:
         """The instance that an operator's failover makes the writer: `to`, or the best one if `to` is empty."""

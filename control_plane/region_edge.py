@@ -79,6 +79,11 @@ class RegionEdge:
                 "no region can follow a cluster with several writers. `sixfold restore --from` makes a cluster with"
                 " one writer of its backup, and regions can follow that one"
             )
+        if (await self._metadata.state()).profile(MAIN_VOLUME).capacity.has_gateway:
+            raise InvalidRequest(
+                "no region can follow a cluster that has a gateway or pauses:"
+                " run `sixfold capacity --no-gateway --min 0.5` there first"
+            )
         writer, volume = await regions.writer(), await self._metadata.volume(MAIN_VOLUME)
         news = await ask_writer(self._transport, writer.address, volume.id)
         if news.refuses_readers:

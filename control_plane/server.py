@@ -14,6 +14,7 @@ from clients.control import CONTROL
 from clients.regions import REGIONS
 from control_plane.agents import Agents, member_messages
 from control_plane.backup.edge import BackupEdge
+from control_plane.capacity_edge import CapacityEdge
 from control_plane.clusters import Clusters
 from control_plane.decisions import group_rules
 from control_plane.decisions.machine_status import add_machines, add_metadata
@@ -56,6 +57,7 @@ class ControlServer:
         end: Callable[[], None],
         backup: BackupEdge | None = None,
         regions: RegionEdge | None = None,
+        capacity: CapacityEdge | None = None,
     ) -> None:
         """`end`: ends the control plane."""
         self._own = own
@@ -69,6 +71,7 @@ class ControlServer:
         self._end = end
         self._backup = backup
         self._regions = regions
+        self._capacity = capacity
 
     def handlers(self) -> Handlers:
         own = CONTROL.answered_by(self, VolumeEdge(self._metadata, self._observer, self._clusters))
@@ -152,9 +155,10 @@ class ControlServer:
             raise InvalidRequest(f"add {added.id} in tier {added.tier}: the last one is {TIER_LAST}")
         self._clusters.refuse_group(await self._metadata.state(), added.cluster)
         if not (added.id or added.address or added.sql):
-            added = await uninterrupted(
-                start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
-            )
+            async with self._clusters.awake(added.cluster, "a new instance"):
+                added = await uninterrupted(
+                    start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
+                )
         elif added.id and added.az and added.address and added.sql:
             await self._metadata.put_nodes([], [added])
         else:
@@ -168,14 +172,16 @@ class ControlServer:
         found = next((each for each in await self._metadata.instances() if each.id == id), None)
         if found is not None:
             refuse_idle(await self._metadata.state(), found.cluster)
-            await self._clusters.failover_of(found.cluster).forget(id)
+            async with self._clusters.awake(found.cluster, f"the removal of {id}"):
+                await self._clusters.failover_of(found.cluster).forget(id)
         elif not self._machines.has("instance", id):
             raise InvalidRequest(f"remove {id}: there is no instance of that name")
         await self._machines.remove(id)
 
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
         refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
-        appointment = await self._clusters.failover_of(request.cluster).hand_over(request.to)
+        async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a failover"):
+            appointment = await self._clusters.failover_of(request.cluster).hand_over(request.to)
         return pb.FailoverReply(writer=appointment.writer, term=appointment.term)
 
     async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
@@ -196,9 +202,12 @@ class ControlServer:
 
     async def get_endpoints(self, request: pb.GetEndpointsRequest) -> pb.GetEndpointsReply:
         directory = self._clusters.directory
-        if request.known_version:
-            await directory.until_changed(request.known_version, request.wait_ms / 1000)
-        reply = pb.GetEndpointsReply(version=directory.version)
+        with directory.gateways.asking(request.gateway):
+            if request.known_version:
+                await directory.until_changed(request.known_version, request.wait_ms / 1000)
+        reply = pb.GetEndpointsReply(
+            version=directory.version, wants_report=directory.gateways.lacks_report(request.gateway)
+        )
         for endpoint in await directory.endpoints():
             reply.endpoint.add(**asdict(endpoint))
         for target in directory.targets():
@@ -292,6 +301,8 @@ class ControlServer:
         if why := why_idle(state, cluster):
             status.idle, status.trouble = True, why
             status.ClearField("writer")
+        if self._capacity:
+            self._capacity.add_to(status, state, cluster)
         reports = (seen.report for seen in view.node_reports.values())
         if restore := restore_status(state, cluster, reports):
             status.restore.CopyFrom(restore)

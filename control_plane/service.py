@@ -40,6 +40,7 @@ from control_plane.meter_edge import MeterEdge
 from control_plane.mover import Mover
 from control_plane.observer import Observer
 from control_plane.own_machine import OwnMachine
+from control_plane.pauses import Pauses
 from control_plane.region_edge import RegionEdge
 from control_plane.region_report import RegionMetrics
 from control_plane.regions import Regions
@@ -104,6 +105,9 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
 
     clusters = Clusters(agents, metadata, observer, Forks(metadata, agents, volumes), machines, clock)
     upkeep = Upkeep(metadata, clusters, machines, clock)
+    pauses = Pauses(metadata, agents, observer, clusters, upkeep, machines, clock)
+    clusters.awake = pauses.awake
+    registry.register(capacity := CapacityEdge(metadata, upkeep, pauses, clusters.directory.gateways, clock))
     cluster_edge = ClusterEdge(metadata, observer, clusters, upkeep, machines, clock)
     keyring = Keyring(config.dir / "backup", key=metadata.key)
     backups = Backups(
@@ -130,6 +134,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         stop.set,
         backup=backup,
         regions=region_edge,
+        capacity=capacity,
     )
     machine_edge = MachineEdge(metadata, fleet, config.machine, clock)
     # Keys that may only read must not replace those of a backup to the same place.
@@ -138,7 +143,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     handlers = RestoreEdge(restores).beside(
         meter_edge.beside(cluster_edge.beside(machine_edge.beside(control.handlers()), EndpointEdge(upkeep)))
     )
-    handlers = CapacityEdge(upkeep).beside(handlers)
+    handlers = capacity.beside(handlers)
     council = CouncilKeeper(metadata, leadership, fleet.heard, fleet.wake, clock) if fleet else None
     handlers = council.beside(handlers) if council else handlers
     audit = Audit(metadata, clock, registry)
@@ -160,6 +165,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         clusters.run(),
         upkeep.run(),
         Scaler(metadata, observer, clusters, upkeep, machines, clock).run(),
+        pauses.run(),
         restores.run(),
         backups.run(),
         meter.run(),

@@ -104,7 +104,7 @@ class TrustEdge:
         if (tls := self._transport.tls) is None:
             return ["the control plane"]
         asked = [(str(each.id), each.address) for each in state.nodes]
-        asked += [(it.id, it.address) for it in state.instances if not state.profile(it.cluster).stopped]
+        asked += [(it.id, it.address) for it in state.instances if state.profile(it.cluster).runs]
         lacking = await asyncio.gather(*(self._probe(*each) for each in asked))
         if not caller().is_encrypted:
             return [*filter(None, lacking), "this command (set SIXFOLD_TLS to a folder with a certificate)"]

@@ -3,6 +3,7 @@
 Each wish is in the metadata before any process is touched. So the next control plane finishes what this one has begun.
 """
 
+from contextlib import nullcontext
 from typing import Final
 
 from control_plane.clusters import Clusters
@@ -53,14 +54,16 @@ class Upkeep:
         async with self._clusters.turn(name):
             if (await self._metadata.state()).profile(name).is_over(self._clock.now()):
                 await self._clusters.delete_in_turn(name)
-            await self._settle(name)
+            await self.settle(name)
 
     async def change(self, name: str, rule: Rule) -> None:
         """Change a cluster or its instances, and return once its processes are started or have ended."""
         async with self._clusters.turn(name):
-            profiles.check_cluster(await self._metadata.state(), name)
-            await self._metadata.change(rule)
-            await self._settle(name)
+            profiles.check_cluster(state := await self._metadata.state(), name)
+            restarts = profiles.restarts_writer(state, rule(state), name)
+            async with self._clusters.holding(name) if restarts else nullcontext():
+                await self._metadata.change(rule)
+            await self.settle(name)
 
     async def drop(self, id: str) -> None:
         """Remove an instance. If it writes, another one takes over first."""
@@ -71,7 +74,7 @@ class Upkeep:
             if [each.writer for each in state.appointments(name)[:1]] == [id] and state.profile(name).runs:
                 await self._hand_over(state, name)
             await self._metadata.change(lambda now: profiles.change_instance(now, id, leaving=True))
-            await self._settle(name)
+            await self.settle(name)
 
     def _check_droppable(self, state: State, name: str, id: str) -> None:
         self._clusters.refuse_group(state, name)
@@ -93,7 +96,8 @@ class Upkeep:
             except (VolumeBusy, StaleEpoch) as error:
                 events.info("writer.not_handed_over", cluster=name, reason=str(error))
 
-    async def _settle(self, name: str) -> None:
+    async def settle(self, name: str) -> None:
+        """For a caller that holds the cluster's turn."""
         self._unsettled.add(name)
         self._clusters.wake()
         state = await self._metadata.state()
@@ -104,6 +108,9 @@ class Upkeep:
             await self._metadata.remove_instance(id)
         if not profile.runs:
             await self._clusters.end(name)
+            if profile.paused:  # the writer's clean end waits for readers
+                writers = [each.writer for each in state.appointments(name)[:1]]
+                await self._machines.stop([each.id for each in instances if each.id not in writers])
             await self._machines.stop([each.id for each in instances])
         if profile.halting:
             await self._metadata.change(lambda now: change_profile(now, name, halting=False))

@@ -64,7 +64,7 @@ class VolumeEdge:
             facts.endpoint = await self._clusters.directory.writer_address(volume.name)
             profile = state.records[volume.id].profile
             facts.is_cluster, facts.stopped = state.is_cluster(volume.name), profile.stopped
-            facts.expires_s = profile.expires_s
+            facts.expires_s, facts.paused = profile.expires_s, profile.paused
             facts.member = members.get(volume.name, "")
             if volume.name in past:
                 facts.past_of = past[volume.name].cluster
@@ -78,9 +78,10 @@ class VolumeEdge:
         """Runs to its end even if the caller goes away."""
         refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
         refuse_backtrack((await self._metadata.state()).standing, request.cluster or MAIN_VOLUME)
-        landing, appointment, left_s = await uninterrupted(
-            self._clusters.backtrack(request.cluster or MAIN_VOLUME, request.time_us)
-        )
+        async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a backtrack"):
+            landing, appointment, left_s = await uninterrupted(
+                self._clusters.backtrack(request.cluster or MAIN_VOLUME, request.time_us)
+            )
         return pb.BacktrackReply(landed=moment_of(landing), term=appointment.term, left_s=left_s)
 
 

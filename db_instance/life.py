@@ -65,6 +65,7 @@ class Life(ABC):
         self.engine: Engine | None = None
         """The newest run of the engine."""
         self._phase = phase
+        self._asking = asyncio.Lock()
 
     @abstractmethod
     async def run(self) -> None:
@@ -174,14 +175,20 @@ class Life(ABC):
 
     async def ask_activity(self, engine: Engine) -> None:
         asked_s = self.around.clock.monotonic()
-        try:
-            async with asyncio.timeout(_ACTIVITY_S):
-                self.activity = await engine.activity()
-        except (EngineError, TimeoutError):
-            return  # the engine is busy or ending
+        if not await self.refresh_activity(engine):
+            return
         follows = self.role is Role.WRITER and self.database.standing.follows
         self.around.tally.take(engine, self.activity, follows=follows, acus=self.around.governor.acus)
         self.check_activity(asked_s)
+
+    async def refresh_activity(self, engine: Engine) -> bool:
+        """False if the engine is busy or ending."""
+        try:
+            async with self._asking, asyncio.timeout(_ACTIVITY_S):
+                self.activity = await engine.activity()
+        except (EngineError, TimeoutError):
+            return False
+        return True
 
     def check_activity(self, asked_s: float) -> None:  # noqa: B027
         """Called with each new `activity`. An error ends `watch`."""

@@ -35,6 +35,10 @@ class InstanceService:
         return INSTANCE.answered_by(self)
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
+        life = self._instance.life
+        asks = request.fresh and life is not None and life.serves
+        if asks and life and life.engine and not await life.refresh_activity(life.engine):
+            raise VolumeBusy(f"the engine of {self._instance.config.id} does not answer")
         return self._report()
 
     async def attend(self, request: pb.AttendRequest) -> pb.StatusReply:
@@ -170,6 +174,7 @@ class InstanceService:
         if (life := instance.life) is not None:
             reply.serves = instance.serves
             reply.connections = life.activity.connections
+            reply.busy_with = life.activity.busy_with
             reply.wal_bytes = life.activity.redo_bytes
             reply.lag_bytes = life.activity.lag_bytes
             reply.lag_ms = round(1000 * life.activity.lag_s)

@@ -57,7 +57,7 @@ class Writer(Life):
         self.volume: Volume | None = None
         self.files: VolumeFiles | None = None
         self.region: Final = RegionDuties(orders.database.standing, around.clock)
-        self._handed_over = False
+        self._handed_over = self._has_gateway = False
         self._left = False
         """The cluster uses another volume now, or another region has become the primary."""
         self._told_alone = asyncio.Event()
@@ -67,6 +67,7 @@ class Writer(Life):
 
     def accept(self, orders: Orders) -> bool:
         self._handed_over = orders.writer != self.around.config.id
+        self._has_gateway = orders.capacity.has_gateway
         self._left = orders.database.volume != self.database.volume
         if self._left:
             return False
@@ -158,7 +159,8 @@ class Writer(Life):
             served = await stack.enter_async_context(self.mounted(volume))
             self.files = served.files
             follows = self.database.standing.follows  # then the cluster endpoint leads to the primary
-            engine = self.new_engine(served, filter(None, (config.sql, "" if follows else config.endpoint)))
+            endpoint = "" if follows or self._has_gateway else config.endpoint
+            engine = self.new_engine(served, filter(None, (config.sql, endpoint)))
             stack.push_async_callback(self._end, engine, volume, served)
             if not await self._gets_ready(engine, volume):
                 return

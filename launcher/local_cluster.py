@@ -215,7 +215,7 @@ class ClusterSpec:
         for each in self.instances:
             if each.id == target and each.wanted is Wanted.STOPPED:
                 raise LocalClusterError(
-                    f"{target} belongs to {each.cluster}, which is stopped; `sixfold start-cluster {each.cluster}` starts it"
+                    f"{target} belongs to {each.cluster}, which is stopped or paused; `sixfold start-cluster {each.cluster}` starts it"
                 )
         return tuple(each for each in self.matching(target) if each.wanted is not Wanted.STOPPED)
 

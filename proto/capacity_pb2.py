@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/capacity.proto\x12\x10sixfold.capacity\"\x0f\n\rCapacityReply\"\xed\x01\n\x08\x43\x61pacity\x12\x14\n\x07gateway\x18\x01 \x01(\x08H\x00\x88\x01\x01\x12\x14\n\x07min_acu\x18\x02 \x01(\x01H\x01\x88\x01\x01\x12\x14\n\x07max_acu\x18\x03 \x01(\x01H\x02\x88\x01\x01\x12\x1a\n\rpause_after_s\x18\x04 \x01(\rH\x03\x88\x01\x01\x12\x37\n\rquiet_clients\x18\x05 \x01(\x0b\x32 .sixfold.capacity.Capacity.Names\x1a\x14\n\x05Names\x12\x0b\n\x03\x61ll\x18\x01 \x03(\tB\n\n\x08_gatewayB\n\n\x08_min_acuB\n\n\x08_max_acuB\x10\n\x0e_pause_after_s\"\x80\x01\n\x07Scaling\x12\x13\n\x0bmin_readers\x18\x01 \x01(\r\x12\x13\n\x0bmax_readers\x18\x02 \x01(\r\x12\x0c\n\x04load\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\x01\x12\x16\n\x0eout_cooldown_s\x18\x05 \x01(\r\x12\x15\n\rin_cooldown_s\x18\x06 \x01(\r\"S\n\x12SetCapacityRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12,\n\x08\x63\x61pacity\x18\x02 \x01(\x0b\x32\x1a.sixfold.capacity.Capacity\"P\n\x11SetScalingRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12*\n\x07scaling\x18\x02 \x01(\x0b\x32\x19.sixfold.capacity.Scaling\"+\n\x0bWakeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0b\n\x03who\x18\x02 \x01(\t\"T\n\x14ReportGatewayRequest\x12\x0f\n\x07gateway\x18\x01 \x01(\t\x12+\n\x07\x63luster\x18\x02 \x03(\x0b\x32\x1a.sixfold.capacity.Sessions\"\x8c\x01\n\x08Sessions\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04held\x18\x02 \x01(\x04\x12\x10\n\x08sessions\x18\x03 \x01(\r\x12\x11\n\tconnected\x18\x04 \x01(\r\x12\x0e\n\x06pinned\x18\x05 \x01(\r\x12\r\n\x05moved\x18\x06 \x01(\x04\x12\r\n\x05\x65nded\x18\x07 \x01(\x04\x12\x0e\n\x06in_use\x18\x08 \x01(\x08\x32\xd8\x02\n\nCapacities\x12T\n\x0bSetCapacity\x12$.sixfold.capacity.SetCapacityRequest\x1a\x1f.sixfold.capacity.CapacityReply\x12R\n\nSetScaling\x12#.sixfold.capacity.SetScalingRequest\x1a\x1f.sixfold.capacity.CapacityReply\x12\x46\n\x04Wake\x12\x1d.sixfold.capacity.WakeRequest\x1a\x1f.sixfold.capacity.CapacityReply\x12X\n\rReportGateway\x12&.sixfold.capacity.ReportGatewayRequest\x1a\x1f.sixfold.capacity.CapacityReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/capacity.proto\x12\x10sixfold.capacity\"\x0f\n\rCapacityReply\"\xed\x01\n\x08\x43\x61pacity\x12\x14\n\x07gateway\x18\x01 \x01(\x08H\x00\x88\x01\x01\x12\x14\n\x07min_acu\x18\x02 \x01(\x01H\x01\x88\x01\x01\x12\x14\n\x07max_acu\x18\x03 \x01(\x01H\x02\x88\x01\x01\x12\x1a\n\rpause_after_s\x18\x04 \x01(\rH\x03\x88\x01\x01\x12\x37\n\rquiet_clients\x18\x05 \x01(\x0b\x32 .sixfold.capacity.Capacity.Names\x1a\x14\n\x05Names\x12\x0b\n\x03\x61ll\x18\x01 \x03(\tB\n\n\x08_gatewayB\n\n\x08_min_acuB\n\n\x08_max_acuB\x10\n\x0e_pause_after_s\"\x80\x01\n\x07Scaling\x12\x13\n\x0bmin_readers\x18\x01 \x01(\r\x12\x13\n\x0bmax_readers\x18\x02 \x01(\r\x12\x0c\n\x04load\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\x01\x12\x16\n\x0eout_cooldown_s\x18\x05 \x01(\r\x12\x15\n\rin_cooldown_s\x18\x06 \x01(\r\"d\n\x12SetCapacityRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12,\n\x08\x63\x61pacity\x18\x02 \x01(\x0b\x32\x1a.sixfold.capacity.Capacity\x12\x0f\n\x07restart\x18\x03 \x01(\x08\"P\n\x11SetScalingRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12*\n\x07scaling\x18\x02 \x01(\x0b\x32\x19.sixfold.capacity.Scaling\"+\n\x0bWakeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0b\n\x03who\x18\x02 \x01(\t\"T\n\x14ReportGatewayRequest\x12\x0f\n\x07gateway\x18\x01 \x01(\t\x12+\n\x07\x63luster\x18\x02 \x03(\x0b\x32\x1a.sixfold.capacity.Sessions\"\x8c\x01\n\x08Sessions\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04held\x18\x02 \x01(\x04\x12\x10\n\x08sessions\x18\x03 \x01(\r\x12\x11\n\tconnected\x18\x04 \x01(\r\x12\x0e\n\x06pinned\x18\x05 \x01(\r\x12\r\n\x05moved\x18\x06 \x01(\x04\x12\r\n\x05\x65nded\x18\x07 \x01(\x04\x12\x0e\n\x06in_use\x18\x08 \x01(\x08\x32\xd8\x02\n\nCapacities\x12T\n\x0bSetCapacity\x12$.sixfold.capacity.SetCapacityRequest\x1a\x1f.sixfold.capacity.CapacityReply\x12R\n\nSetScaling\x12#.sixfold.capacity.SetScalingRequest\x1a\x1f.sixfold.capacity.CapacityReply\x12\x46\n\x04Wake\x12\x1d.sixfold.capacity.WakeRequest\x1a\x1f.sixfold.capacity.CapacityReply\x12X\n\rReportGateway\x12&.sixfold.capacity.ReportGatewayRequest\x1a\x1f.sixfold.capacity.CapacityReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,15 +40,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SCALING']._serialized_start=300
   _globals['_SCALING']._serialized_end=428
   _globals['_SETCAPACITYREQUEST']._serialized_start=430
-  _globals['_SETCAPACITYREQUEST']._serialized_end=513
-  _globals['_SETSCALINGREQUEST']._serialized_start=515
-  _globals['_SETSCALINGREQUEST']._serialized_end=595
-  _globals['_WAKEREQUEST']._serialized_start=597
-  _globals['_WAKEREQUEST']._serialized_end=640
-  _globals['_REPORTGATEWAYREQUEST']._serialized_start=642
-  _globals['_REPORTGATEWAYREQUEST']._serialized_end=726
-  _globals['_SESSIONS']._serialized_start=729
-  _globals['_SESSIONS']._serialized_end=869
-  _globals['_CAPACITIES']._serialized_start=872
-  _globals['_CAPACITIES']._serialized_end=1216
+  _globals['_SETCAPACITYREQUEST']._serialized_end=530
+  _globals['_SETSCALINGREQUEST']._serialized_start=532
+  _globals['_SETSCALINGREQUEST']._serialized_end=612
+  _globals['_WAKEREQUEST']._serialized_start=614
+  _globals['_WAKEREQUEST']._serialized_end=657
+  _globals['_REPORTGATEWAYREQUEST']._serialized_start=659
+  _globals['_REPORTGATEWAYREQUEST']._serialized_end=743
+  _globals['_SESSIONS']._serialized_start=746
+  _globals['_SESSIONS']._serialized_end=886
+  _globals['_CAPACITIES']._serialized_start=889
+  _globals['_CAPACITIES']._serialized_end=1233
 # @@protoc_insertion_point(module_scope)

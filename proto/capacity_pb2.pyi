@@ -144,7 +144,10 @@ class SetCapacityRequest(_message.Message):
 
     CLUSTER_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
+    RESTART_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
+    restart: _builtins.bool
+    """engines start again if they would size their buffers differently now"""
     @_builtins.property
     def capacity(self) -> Global___Capacity: ...
     def __init__(
@@ -152,10 +155,11 @@ class SetCapacityRequest(_message.Message):
         *,
         cluster: _builtins.str = ...,
         capacity: Global___Capacity | None = ...,
+        restart: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "cluster", b"cluster"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "cluster", b"cluster", "restart", b"restart"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -188,7 +192,7 @@ Global___SetScalingRequest: _TypeAlias = SetScalingRequest  # noqa: Y015
 
 @_typing.final
 class WakeRequest(_message.Message):
-    """The answer comes when the instances are being started. A cluster that is awake begins its idle time anew."""
+    """The answer comes when the writer serves, at the latest after a few seconds. A cluster that is awake begins its idle time anew."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

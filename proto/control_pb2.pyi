@@ -403,6 +403,7 @@ class ClusterFacts(_message.Message):
     IS_CLUSTER_FIELD_NUMBER: _builtins.int
     STOPPED_FIELD_NUMBER: _builtins.int
     EXPIRES_S_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
     past_of: _builtins.str
     """the cluster that used the volume before a backtrack"""
     past_until_s: _builtins.int
@@ -416,6 +417,7 @@ class ClusterFacts(_message.Message):
     stopped: _builtins.bool
     expires_s: _builtins.float
     """when it is deleted, in seconds since 1970; 0: never"""
+    paused: _builtins.bool
     @_builtins.property
     def volume(self) -> Global___VolumeFacts: ...
     @_builtins.property
@@ -432,10 +434,11 @@ class ClusterFacts(_message.Message):
         is_cluster: _builtins.bool = ...,
         stopped: _builtins.bool = ...,
         expires_s: _builtins.float = ...,
+        paused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "expires_s", b"expires_s", "instance", b"instance", "is_cluster", b"is_cluster", "member", b"member", "past_of", b"past_of", "past_until_s", b"past_until_s", "stopped", b"stopped", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "expires_s", b"expires_s", "instance", b"instance", "is_cluster", b"is_cluster", "member", b"member", "past_of", b"past_of", "past_until_s", b"past_until_s", "paused", b"paused", "stopped", b"stopped", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

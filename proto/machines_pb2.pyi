@@ -75,7 +75,7 @@ class JoinRequest(_message.Message):
     """empty: m2, m3 and so on"""
     az: _builtins.str
     host: _builtins.str
-    """the IP address at which its processes listen"""
+    """the IP address or full name at which its processes listen"""
     certificate_request: _builtins.bytes
     """PEM"""
     master_key: _builtins.str

@@ -50,6 +50,9 @@ class ClusterStatus(_message.Message):
     MACHINES_FIELD_NUMBER: _builtins.int
     ACCEPTS_PLAIN_FIELD_NUMBER: _builtins.int
     METADATA_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
+    GATEWAY_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     engine: _builtins.str
     """"postgres" or "mysql" """
@@ -71,6 +74,8 @@ class ClusterStatus(_message.Message):
     """then the id of the master key on the machine that answers"""
     accepts_plain: _builtins.bool
     """it listens beyond loopback, and lets callers in without a certificate or token"""
+    paused: _builtins.bool
+    """its instances do not run until a client comes"""
     @_builtins.property
     def writer_group(self) -> Global___WriterGroupStatus:
         """only with several writers"""
@@ -109,6 +114,14 @@ class ClusterStatus(_message.Message):
     def metadata(self) -> Global___MetadataStatus:
         """only with `machines`"""
 
+    @_builtins.property
+    def capacity(self) -> Global___CapacityStatus:
+        """only with a maximum, or if it may pause"""
+
+    @_builtins.property
+    def gateway(self) -> Global___GatewayStatus:
+        """only at the cluster endpoint, or if clients have used its own port"""
+
     def __init__(
         self,
         *,
@@ -137,10 +150,13 @@ class ClusterStatus(_message.Message):
         machines: _abc.Iterable[Global___Machine] | None = ...,
         accepts_plain: _builtins.bool = ...,
         metadata: Global___MetadataStatus | None = ...,
+        paused: _builtins.bool = ...,
+        capacity: Global___CapacityStatus | None = ...,
+        gateway: Global___GatewayStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "epoch", b"epoch", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "epoch", b"epoch", "gateway", b"gateway", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "backup", b"backup", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "cluster", b"cluster", "control_plane", b"control_plane", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
@@ -156,6 +172,101 @@ class ClusterStatus(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__writer) -> _WhichOneofReturnType__writer | None: ...
 
 Global___ClusterStatus: _TypeAlias = ClusterStatus  # noqa: Y015
+
+@_typing.final
+class CapacityStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MIN_ACU_FIELD_NUMBER: _builtins.int
+    MAX_ACU_FIELD_NUMBER: _builtins.int
+    PAUSE_AFTER_S_FIELD_NUMBER: _builtins.int
+    QUIET_CLIENTS_FIELD_NUMBER: _builtins.int
+    AWAKE_BECAUSE_FIELD_NUMBER: _builtins.int
+    PAUSED_S_FIELD_NUMBER: _builtins.int
+    WOKEN_S_FIELD_NUMBER: _builtins.int
+    WOKEN_BY_FIELD_NUMBER: _builtins.int
+    min_acu: _builtins.float
+    max_acu: _builtins.float
+    pause_after_s: _builtins.int
+    """this and all further fields only if it may pause"""
+    awake_because: _builtins.str
+    """what has last put off its pause"""
+    paused_s: _builtins.float
+    """when it last paused, in seconds since 1970"""
+    woken_s: _builtins.float
+    woken_by: _builtins.str
+    @_builtins.property
+    def quiet_clients(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        min_acu: _builtins.float = ...,
+        max_acu: _builtins.float | None = ...,
+        pause_after_s: _builtins.int | None = ...,
+        quiet_clients: _abc.Iterable[_builtins.str] | None = ...,
+        awake_because: _builtins.str = ...,
+        paused_s: _builtins.float | None = ...,
+        woken_s: _builtins.float | None = ...,
+        woken_by: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_max_acu", b"_max_acu", "_pause_after_s", b"_pause_after_s", "_paused_s", b"_paused_s", "_woken_s", b"_woken_s", "max_acu", b"max_acu", "pause_after_s", b"pause_after_s", "paused_s", b"paused_s", "woken_s", b"woken_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_acu", b"_max_acu", "_pause_after_s", b"_pause_after_s", "_paused_s", b"_paused_s", "_woken_s", b"_woken_s", "awake_because", b"awake_because", "max_acu", b"max_acu", "min_acu", b"min_acu", "pause_after_s", b"pause_after_s", "paused_s", b"paused_s", "quiet_clients", b"quiet_clients", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__max_acu: _TypeAlias = _typing.Literal["max_acu"]  # noqa: Y015
+    _WhichOneofArgType__max_acu: _TypeAlias = _typing.Literal["_max_acu", b"_max_acu"]  # noqa: Y015
+    _WhichOneofReturnType__pause_after_s: _TypeAlias = _typing.Literal["pause_after_s"]  # noqa: Y015
+    _WhichOneofArgType__pause_after_s: _TypeAlias = _typing.Literal["_pause_after_s", b"_pause_after_s"]  # noqa: Y015
+    _WhichOneofReturnType__paused_s: _TypeAlias = _typing.Literal["paused_s"]  # noqa: Y015
+    _WhichOneofArgType__paused_s: _TypeAlias = _typing.Literal["_paused_s", b"_paused_s"]  # noqa: Y015
+    _WhichOneofReturnType__woken_s: _TypeAlias = _typing.Literal["woken_s"]  # noqa: Y015
+    _WhichOneofArgType__woken_s: _TypeAlias = _typing.Literal["_woken_s", b"_woken_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_acu) -> _WhichOneofReturnType__max_acu | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pause_after_s) -> _WhichOneofReturnType__pause_after_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__paused_s) -> _WhichOneofReturnType__paused_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__woken_s) -> _WhichOneofReturnType__woken_s | None: ...
+
+Global___CapacityStatus: _TypeAlias = CapacityStatus  # noqa: Y015
+
+@_typing.final
+class GatewayStatus(_message.Message):
+    """The sum of all machines."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    AT_ENDPOINT_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    PINNED_FIELD_NUMBER: _builtins.int
+    MOVED_FIELD_NUMBER: _builtins.int
+    ENDED_FIELD_NUMBER: _builtins.int
+    at_endpoint: _builtins.bool
+    sessions: _builtins.int
+    pinned: _builtins.int
+    """of those: known to be unable to move"""
+    moved: _builtins.int
+    """since the gateways have started"""
+    ended: _builtins.int
+    """the same: sessions that ended with their writer"""
+    def __init__(
+        self,
+        *,
+        at_endpoint: _builtins.bool = ...,
+        sessions: _builtins.int = ...,
+        pinned: _builtins.int = ...,
+        moved: _builtins.int = ...,
+        ended: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_endpoint", b"at_endpoint", "ended", b"ended", "moved", b"moved", "pinned", b"pinned", "sessions", b"sessions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GatewayStatus: _TypeAlias = GatewayStatus  # noqa: Y015
 
 @_typing.final
 class MetadataStatus(_message.Message):

@@ -29,8 +29,8 @@ COMMANDS: Final = {
     "Readers and failover": {
         "instances": ["add-reader", "remove-reader", "failover", "events"],
         "endpoints": ["endpoints"],
-        "autoscale": ["autoscale"],
     },
+    "Capacity on demand": {"capacity": ["capacity"], "autoscale": ["autoscale"]},
     "Copies and the past": {
         "clusters": ["create", "clone", "backtrack", "snapshot", "delete", "window"],
         "cluster_list": ["clusters"],

@@ -40,7 +40,7 @@ def _row(facts: ClusterFacts) -> list[str]:
     words = {
         "member": f"volume of {facts.member}",
         "past": f"{facts.past_of} until {to_second(facts.past_until_s)}",
-        "cluster": "stopped" if facts.stopped else facts.endpoint,
+        "cluster": "stopped" if facts.stopped else facts.endpoint + " (paused)" * facts.paused,
     }
     return [
         volume.name,
@@ -63,6 +63,7 @@ def _object(facts: ClusterFacts) -> dict[str, Any]:
         "endpoint": facts.endpoint or None,
         "instances": list(facts.instance),
         "stopped": facts.stopped,
+        "paused": facts.paused,
         "source": volume.source or None,
         "own_bytes": volume.own_bytes,
         "shared_bytes": volume.shared_bytes,

@@ -16,6 +16,15 @@ import typer
 
 from launcher.local_cluster import ClusterFolder
 from proto.status_pb2 import ClusterStatus
+from sixfold.capacity import (
+    Gateway,
+    MaxAcu,
+    MinAcu,
+    PauseAfter,
+    QuietClients,
+    check_first_wish,
+    wish_of,
+)
 from sixfold.control_client import ControlClient
 from sixfold.engines import fetch_for, how_to_reach, parse_engine
 from sixfold.errors import CommandFailed
@@ -42,14 +51,20 @@ def create(
     ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
 ) -> None:
     """Start an empty cluster beside the others, on the same storage nodes. Its engine may differ."""
     began_s = time.monotonic()
+    check_first_wish(wish := wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client:
         chosen = engine or engine_called(client.status().engine)
         if control is None:
             fetch_for(ClusterFolder(dir), chosen)
-        made = client.create_empty_cluster(new, chosen)
+        made = client.create_empty_cluster(new, chosen, wish)
         found = _until_ready(client, made.instance, new, dir, control)
     console.out(
         f"{new} is an empty {chosen.label} cluster; it answers after {time.monotonic() - began_s:.1f} s."
@@ -78,6 +93,11 @@ def clone(
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
 ) -> None:
     """Start a new cluster that begins as a copy of this one. No data is copied.
 
@@ -88,9 +108,10 @@ def clone(
     began_s, ttl_s = time.monotonic(), 0 if ttl is None else math.ceil(parse_length(ttl).total_seconds())
     if ttl is not None and not ttl_s:
         raise CommandFailed("choose a --ttl above zero; without --ttl, the clone stays")
+    check_first_wish(wish := wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client:
         with _explaining_early_times(client, cluster):
-            made = client.create_cluster(cluster, new, moment_us(at), ttl_s)
+            made = client.create_cluster(cluster, new, moment_us(at), ttl_s, wish)
         ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
         found = _until_ready(client, made.instance, new, dir, control)
     landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s

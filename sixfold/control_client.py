@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, Self, TypeVar
 from google.protobuf.message import Message
 
 from clients.backup import BACKUP
+from clients.capacity import CAPACITIES
 from clients.clusters import CLUSTERS
 from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
@@ -23,9 +24,13 @@ from launcher.plan import Wanted
 from proto import control_pb2 as pb
 from proto import instance_pb2, machines_pb2, regions_pb2
 from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest
+from proto.capacity_pb2 import Capacity, CapacityReply, SetCapacityRequest, WakeRequest
 from proto.clusters_pb2 import (
     ChangeClusterRequest,
     ChangeReply,
+    Cluster,
+    DescribeReply,
+    DescribeRequest,
     DropEndpointRequest,
     Event,
     GetEventsReply,
@@ -150,17 +155,26 @@ class ControlClient:
         return self._call(pb.AddInstanceRequest(cluster=cluster, az=az or "", tier=tier), pb.AddInstanceReply)
 
     def create_cluster(
-        self, source: str, name: str, time_us: int, ttl_s: int = 0
+        self, source: str, name: str, time_us: int, ttl_s: int = 0, capacity: Capacity | None = None
     ) -> pb.CreateClusterReply | MakeClusterReply:
         self.status()  # raises if the control plane is too old for this
         at = pb.Moment(time_us=time_us)
-        if ttl_s:
-            request = MakeClusterRequest(name=name, source=source, at=at, ttl_s=ttl_s, with_writer=True)
-            return self._run(
-                lambda it: CLUSTERS.ask(it, self._address, request, MakeClusterReply, SLOW_S_MAX)
+        if ttl_s or capacity:
+            return self._make(
+                MakeClusterRequest(name=name, source=source, at=at, ttl_s=ttl_s, capacity=capacity)
             )
         fork = pb.ForkVolumeRequest(volume=source, name=name, at=at)
         return self._call(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
+
+    def _make(self, request: MakeClusterRequest) -> MakeClusterReply:
+        request.with_writer = True
+        return self._run(lambda it: CLUSTERS.ask(it, self._address, request, MakeClusterReply, SLOW_S_MAX))
+
+    def describe(self) -> Sequence[Cluster]:
+        return self.ask(CLUSTERS, DescribeRequest(), DescribeReply).cluster
+
+    def change_capacity(self, request: SetCapacityRequest | WakeRequest) -> None:
+        self._run(lambda it: CAPACITIES.ask(it, self._address, request, CapacityReply, SLOW_S_MAX))
 
     def events(self) -> Sequence[Event]:
         return self._run(lambda it: CLUSTERS.ask(it, self._address, GetEventsRequest(), GetEventsReply)).event
@@ -170,9 +184,13 @@ class ControlClient:
     ) -> None:
         self._run(lambda it: CLUSTERS.ask(it, self._address, request, ChangeReply, SLOW_S_MAX))
 
-    def create_empty_cluster(self, name: str, engine: EngineName) -> pb.CreateClusterReply:
+    def create_empty_cluster(
+        self, name: str, engine: EngineName, capacity: Capacity | None = None
+    ) -> pb.CreateClusterReply | MakeClusterReply:
         if not self.status().engine:
             raise OlderCluster(_RESTART)
+        if capacity:
+            return self._make(MakeClusterRequest(name=name, engine=engine, capacity=capacity))
         request = pb.CreateClusterRequest(fork=pb.ForkVolumeRequest(name=name), engine=engine)
         return self._call(request, pb.CreateClusterReply, SLOW_S_MAX)
 

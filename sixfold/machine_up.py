@@ -166,6 +166,8 @@ def _problems(
             shown.add(id)
             console.out(f"  {id:9} {each.az or '-':4} {addresses[id]}")
     needs_writer = not (problems or status.idle or follows(status))
+    if needs_writer and status.capacity.HasField("pause_after_s"):  # a statement would wake it
+        return [] if is_taken(spec.endpoint) else [f"a gateway at {spec.endpoint}"]
     if needs_writer and not CLIENTS[spec.engine].answers(spec.endpoint, _SQL_CONNECT_S):
         problems.append(f"a writer at {spec.endpoint}")
     return problems

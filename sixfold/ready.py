@@ -8,6 +8,7 @@ from typing import Final
 from launcher.local_cluster import ClusterFolder
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
+from proto.capacity_pb2 import WakeRequest
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
@@ -74,7 +75,8 @@ def until_others_serve(folder: ClusterFolder, control: ControlClient) -> None:
     started = (each for each in folder.load().instances if each.wanted is not Wanted.STOPPED)
     for cluster in sorted({each.cluster for each in started} - {MAIN_VOLUME}):
         while not any(
-            each.report.serves and each.report.role == "writer" for each in _instances(control, cluster)
+            each.state == "paused" or (each.report.serves and each.report.role == "writer")
+            for each in _instances(control, cluster)
         ):
             if time.monotonic() > give_up_at:
                 how = command("status", dir=folder.path, cluster=cluster)
@@ -88,6 +90,19 @@ def _instances(control: ControlClient, cluster: str) -> Sequence[pb.Instance]:
         return control.status(cluster).instances
     except VolumeError:
         return []
+
+
+def awake(control: ControlClient, cluster: str, who: str, *, with_readers: bool = False) -> pb.ClusterStatus:
+    """The status of a cluster that may pause, once its writer answers clients or has had its time for that."""
+    give_up_at = time.monotonic() + OTHERS_S_MAX
+    while True:
+        control.change_capacity(WakeRequest(cluster=cluster, who=who))
+        found = look(control, cluster)
+        serving = {each.id for each in found.instances if each.report.serves or each.report.stands_by}
+        needed = {each.id for each in found.instances if with_readers or each.id == found.writer}
+        if needed <= serving or time.monotonic() > give_up_at:
+            return found
+        control.until_news()
 
 
 def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
@@ -116,6 +131,8 @@ def problem_of(folder: ClusterFolder, process: pb.Process, found: pb.ClusterStat
 
 def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
     """Why a process cannot be used yet; empty if it can."""
+    if process.role == "instance" and found.paused:
+        return ""
     state = process.state
     if state == "running" and process.role == "instance" and not is_halted(found):
         own = (

@@ -9,6 +9,7 @@ from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
+from sixfold.ready import awake
 from volume.database import EngineName, StaleIndex
 from volume.ids import MAIN_VOLUME
 
@@ -20,6 +21,8 @@ def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = 
     """
     with ControlClient(control_address(dir, control)) as client:
         found = client.status(cluster)
+        if found.paused and found.engine != EngineName.MYSQL:
+            found = awake(client, cluster, "`sixfold reindex`")
     if found.engine == EngineName.MYSQL:
         raise CommandFailed(
             "reindex is for PostgreSQL. MySQL needs none: the order of a collation never changes"

@@ -160,7 +160,8 @@ def check_ports(spec: ClusterSpec, alive: Collection[str]) -> None:
     """Raise CommandFailed if another program uses an address that the database needs."""
     advice = "end that program" if spec.machine else "choose other ports with --base-port"
     for address, id, what in listeners(spec):
-        if id not in alive and what != "api" and is_taken(address):
+        may_be_gateway = what == "cluster endpoint" and "endpoints" in alive
+        if id not in alive and what != "api" and not may_be_gateway and is_taken(address):
             raise CommandFailed(f"{address} ({what} of {id}) is in use by another program; {advice}")
 
 

@@ -8,9 +8,11 @@ from launcher import pids
 from launcher.local_cluster import ClusterFolder
 from proto.status_pb2 import ClusterStatus
 from runtime.addresses import host_and_port
+from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
 from sixfold.errors import CommandFailed, OlderCluster
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.ready import awake
 from sixfold.status import ask_instances, status_of
 from volume.database import EngineName, Login, engine_called
 from volume.ids import MAIN_VOLUME
@@ -56,7 +58,7 @@ def _server(
 ) -> tuple[EngineName, str, Login]:
     """The address of the cluster's writer, of one of its readers, or of the instance of this name."""
     if control is not None or folder.load().machine:
-        found = _served(status_of(folder, cluster, control))
+        found = _served(folder, cluster, control, with_readers=reader or instance is not None)
         if found.control_plane == "down":
             _add_own_machine(found, folder)
         elif found.machines:
@@ -70,7 +72,9 @@ def _server(
         if not any(pids.find(folder, each.id) for each in spec.processes):
             raise CommandFailed("nothing runs: `sixfold up` starts it")
         try:
-            instances = list(_served(status_of(folder, cluster)).instances)
+            instances = list(
+                _served(folder, cluster, None, with_readers=reader or instance is not None).instances
+            )
         except OlderCluster:
             instances = ask_instances(folder, cluster)
         endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
@@ -117,8 +121,12 @@ def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:
     found.endpoint = next(iter(writers), spec.endpoint if found.cluster == MAIN_VOLUME else "")
 
 
-def _served(found: ClusterStatus) -> ClusterStatus:
-    """Raises CommandFailed if the cluster is stopped or has no instance."""
+def _served(folder: ClusterFolder, cluster: str, control: str | None, *, with_readers: bool) -> ClusterStatus:
+    """Wakes the cluster if it is paused. Raises CommandFailed if it is stopped or has no instance."""
+    found = status_of(folder, cluster, control)
     if found.idle:
         raise CommandFailed(found.trouble)
-    return found
+    if not found.paused:
+        return found
+    with ControlClient(control_address(folder.path, control)) as client:
+        return awake(client, cluster, "`sixfold sql`", with_readers=with_readers)

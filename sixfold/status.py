@@ -24,6 +24,7 @@ from sixfold.control_client import ControlClient
 from sixfold.machine_status import machine_notes, machines_table, metadata_line
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console, counted
+from sixfold.pause_status import pause_lines
 from sixfold.region_status import region_notes, regions_table
 from sixfold.writers import members_table, who_writes
 from volume.database import EngineName, engine_called
@@ -143,6 +144,8 @@ def draw(found: pb.ClusterStatus) -> None:
     if found.HasField("volume"):
         console.out(size_of(found.volume))
         console.print(backup_line(found.backup), soft_wrap=True)
+    for line in pause_lines(found):
+        console.out(line)
     for warning in warnings(found):
         console.print(warning, soft_wrap=True)
     if found.machines:

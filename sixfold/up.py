@@ -12,13 +12,25 @@ from typing import Annotated, Final
 
 import typer
 
+from clients.capacity import capacity_from
 from launcher import pids
 from launcher.local_cluster import ClusterFolder, ClusterSpec, Stage, command_line, machine_command_line
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
+from proto.capacity_pb2 import Capacity
 from runtime.aws_signature import KEY_FILE, ensure_key_pair
 from sixfold import machine_up
 from sixfold.api_access import lines_to_paste, parse_api
+from sixfold.capacity import (
+    Gateway,
+    MaxAcu,
+    MinAcu,
+    PauseAfter,
+    QuietClients,
+    apply,
+    check_first_wish,
+    wish_of,
+)
 from sixfold.client_programs import how_to_type
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS, EngineOption, how_to_connect, how_to_reach, login_of
@@ -30,6 +42,7 @@ from sixfold.locales import parse_locale
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
+from sixfold.pause_status import pause_lines
 from sixfold.ready import did_not_start, problem_of, status_or_none, until_others_serve
 from sixfold.region_status import follows
 from sixfold.settings import (
@@ -39,6 +52,7 @@ from sixfold.settings import (
     check_engines,
     check_ports,
     engine_for,
+    is_taken,
     new_spec,
     prepare,
 )
@@ -47,6 +61,8 @@ from sixfold.staying import stay
 from sixfold.stop import kill_moved, running, stop
 from sixfold.writers import writers_of
 from volume.database import EngineName, Login
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
 from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
 from volume.writer_group import MEMBERS_MAX
 
@@ -182,6 +198,11 @@ def up(
     ] = None,
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
 ) -> None:
     """Start a local cluster: six storage nodes in three zones, a control plane and a writer.
 
@@ -206,15 +227,22 @@ def up(
         listen=own_address(written.host) if written else None,
         az=az,
     )
+    wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
+    if not ClusterFolder(dir).exists():
+        check_first_wish(wish)
+    if wish and capacity_from(wish).has_gateway and (writers or 1) > 1:
+        raise CommandFailed("several writers can neither have a gateway nor pause")
     use_master_key(ClusterFolder(dir), key_source(master_key_file, master_key_command))
-    run(dir, settings, detach=detach)
+    run(dir, settings, detach=detach, capacity=wish)
 
 
-def run(dir: Path, settings: Settings, *, detach: bool) -> None:
+def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
     """Start the folder's processes, say what to type next, and stay unless `detach`."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
     folder = ClusterFolder(dir)
     started = start(folder, settings)
+    if capacity is not None:
+        _give_capacity(folder, capacity, started=started)
     spec = folder.load()
     console.out("Sixfold runs." if started else f"Sixfold runs already, in {folder.path}.")
     for process in spec.processes:
@@ -223,6 +251,8 @@ def run(dir: Path, settings: Settings, *, detach: bool) -> None:
     found = status_of(folder)
     for warning in warnings(found):
         console.print(warning, soft_wrap=True)
+    for line in pause_lines(found)[:1] if found.paused else ():
+        console.out(line)
     if spec.machine and not found.machines:  # no control plane answers
         found.endpoint = spec.endpoint
         found.machines.add(host=spec.machine.host)
@@ -232,6 +262,16 @@ def run(dir: Path, settings: Settings, *, detach: bool) -> None:
         console.out(line)
     if started and not detach:
         stay(folder, spec)
+
+
+def _give_capacity(folder: ClusterFolder, capacity: Capacity, *, started: bool) -> None:
+    try:
+        with ControlClient(control_address(folder.path)) as client:
+            apply(client, MAIN_VOLUME, capacity, is_here=True, restart=started)
+    except InvalidRequest:
+        if started:
+            stop(folder, folder.load())
+        raise
 
 
 def start(folder: ClusterFolder, settings: Settings) -> bool:
@@ -354,7 +394,7 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
             may_be_silent = found and (found.idle or follows(found))  # a follower's primary may be away
             if not any(problems.values()) and not may_be_silent:
                 spinner.update("waiting for the first statement")
-                problems = {spec.instances[0].id: _sql_problem(spec)}
+                problems = {spec.instances[0].id: _sql_problem(spec, found)}
             waits_for = [f"{id} {problem}" for id, problem in problems.items() if problem]
             if not waits_for:
                 if control is not None:
@@ -368,9 +408,12 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
             client.until_news()
 
 
-def _sql_problem(spec: ClusterSpec) -> str:
+def _sql_problem(spec: ClusterSpec, found: pb.ClusterStatus | None) -> str:
     """Why the writer does not answer yet; empty if it does."""
-    answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)
+    if found and found.capacity.HasField("pause_after_s"):  # a statement would wake it
+        answers = is_taken(spec.endpoint)
+    else:
+        answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)
     return "" if answers else f"does not answer at {spec.endpoint}"
 
 

@@ -48,7 +48,7 @@ def check_writers(spec: ClusterSpec, writers: int | None, readers: int) -> None:
 def who_writes(found: pb.ClusterStatus) -> str:
     if found.HasField("writer_group"):
         return f"writers {' '.join(found.writer_group.writing) or 'none'}"
-    return f"writer {found.writer or 'none'}"
+    return "paused" if found.paused else f"writer {found.writer or 'none'}"
 
 
 def members_table(instances: Sequence[pb.Instance]) -> Table:

@@ -101,9 +101,10 @@ _BY_ACTION: Final = {
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
         " DropEndpoint PutRecords",
-        "Capacities": "SetCapacity SetScaling Wake",
+        "Capacities": "SetCapacity SetScaling",
         "Regions": "Switchover LimitLag Promote Leave",
     },
+    Act.USE: {"Capacities": "Wake"},
     Act.INSPECT: {"Rights": "ListTokens GetAudit"},
     Act.ADMINISTER: {
         "Control": "AddNode AcceptLoss Shutdown",

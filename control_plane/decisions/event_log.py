@@ -84,6 +84,11 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _Told:
     was, now = old.profile, new.profile
     if was.stopped != now.stopped:
         yield "availability", f"The cluster was {'stopped' if now.stopped else 'started'}"
+    elif was.paused != now.paused:
+        yield (
+            "availability",
+            "The cluster was paused" if now.paused else f"The cluster was woken by {now.woken_by}",
+        )
     if was.scaled_s != now.scaled_s:
         yield "notification", now.scaled_how
     for what, before, after in (
@@ -92,6 +97,7 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _Told:
         ("admin's password was", was.options.admin, now.options.admin),
         ("use of IAM tokens was", was.options.tokens, now.options.tokens),
         ("time to live was", was.expires_s, now.expires_s),
+        ("capacity was", was.capacity, now.capacity),
         ("port was", was.port, now.port),
         ("window was", old.volume.window_s, new.volume.window_s),
     ):

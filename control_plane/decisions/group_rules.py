@@ -23,6 +23,10 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         raise InvalidRequest(
             "a region of a global database has only one writer: `sixfold up`, then `sixfold leave`"
         )
+    if state.profile(MAIN_VOLUME).capacity.has_gateway:
+        raise InvalidRequest(
+            "several writers cannot have a gateway: `sixfold up --no-gateway --min-acu 0.5` first"
+        )
     if (group := state.writer_group) is None:
         past = state.appointments(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else ()
         first = past[0].writer if past and past[0].writer in addresses else next(iter(addresses))

@@ -58,7 +58,9 @@ def set_stopped(state: State, name: str, stopped: bool) -> State:
         raise InvalidRequest(f"stop {name}: it is a region of a global database; `sixfold leave` first")
     if stopped == state.profile(name).stopped:
         return state
-    return change_profile(state, name, stopped=stopped, halting=stopped or state.profile(name).halting)
+    return change_profile(
+        state, name, stopped=stopped, paused=False, halting=stopped or state.profile(name).halting
+    )
 
 
 def check_ttl(ttl_s: int) -> None:
@@ -145,6 +147,12 @@ def restart_instance(state: State, id: str) -> State:
     instance = state.instance(id)
     check_runs(state, instance.cluster)
     return change_instance(state, id, restarts=instance.restarts + 1)
+
+
+def restarts_writer(before: State, after: State, name: str) -> bool:
+    writers = [each.writer for each in before.appointments(name)[:1]] if before.has_volume(name) else []
+    was, now = ([it.restarts for it in state.instances if it.id in writers] for state in (before, after))
+    return was != now
 
 
 def as_configured(state: State, configured: Instance) -> Instance:

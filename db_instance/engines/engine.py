@@ -72,6 +72,8 @@ class Activity(NamedTuple):
     """Grows with each transaction, from any starting point."""
     received_bytes: int = 0
     """Of a reader or a follower: grows with the log that it receives, from any starting point."""
+    busy_with: str = ""
+    """What a pause would interrupt, besides `connections`."""
 
 
 class Upstream(NamedTuple):

@@ -51,6 +51,7 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
 
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
+       (SELECT count(*) FROM performance_schema.threads WHERE name = 'thread/sql/event_worker') AS events,
        (SELECT count_star FROM performance_schema.events_transactions_summary_global_by_event_name) AS transactions,
        (SELECT sum_number_of_bytes_write FROM performance_schema.file_summary_by_event_name
          WHERE event_name = 'wait/io/file/sql/relaylog') AS received,
@@ -185,6 +186,7 @@ class Mysql:
             login=Login(row["user"] or Login().user, row["db"]),
             transactions=row["transactions"] or 0,
             received_bytes=row["received"] or 0,
+            busy_with="an event" if row["events"] else "",
         )
         if self._replication is None:
             return found

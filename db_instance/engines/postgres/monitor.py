@@ -20,6 +20,9 @@ current_database() <> '{MAINTENANCE}' OR EXISTS (
 _COMMON: Final = f"""
 (SELECT count(*) FROM pg_stat_activity
   WHERE backend_type = 'client backend' AND application_name <> '{APPLICATION}') AS connections,
+coalesce((SELECT min(CASE backend_type WHEN 'walsender' THEN 'replication' ELSE 'autovacuum' END) FROM pg_stat_activity
+  WHERE backend_type = 'autovacuum worker' AND query <> '' OR backend_type = 'walsender' AND NOT (datid IS NULL AND
+    strpos(coalesce(current_setting('sixfold.instances', true), ''), '"' || application_name || '":') > 0)), '') AS busy_with,
 (SELECT (redo_lsn - '0/0')::bigint FROM pg_control_checkpoint()) AS redo,
 (SELECT sum(pg_stat_get_db_xact_commit(oid))::bigint FROM pg_database) AS transactions,
 (SELECT rolname FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1) AS superuser,
@@ -77,6 +80,7 @@ class Monitor:
             login=self._sessions.hint,
             refuses_readers=row.refuses_readers,
             transactions=row.transactions,
+            busy_with=row.busy_with,
         )
 
     async def of_reader(self, writer_position: int) -> Activity:
@@ -97,6 +101,7 @@ class Monitor:
             login=self._sessions.hint,
             silent_s=now_s - self._heard_s,
             transactions=row.transactions,
+            busy_with=row.busy_with,
             received_bytes=row.position,
             trouble=""
             if row.in_recovery

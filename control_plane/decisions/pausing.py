@@ -1,0 +1,99 @@
+"""Where a cluster's gateway listens, and when the cluster may pause. Pure."""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from control_plane.decisions.model import InstanceReport
+from control_plane.decisions.profiles import change_instance
+from control_plane.decisions.rules import change_profile
+from control_plane.decisions.state import State
+from volume.capacity import Capacity, check_capacity
+from volume.endpoint import WRITER_ENDPOINT
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+
+_WHO_MAX: Final = 200
+
+
+class SessionCounts(NamedTuple):
+    """Sessions of proto/capacity.proto, which explains the fields."""
+
+    held: int = 0
+    sessions: int = 0
+    connected: int = 0
+    pinned: int = 0
+    moved: int = 0
+    ended: int = 0
+    in_use: bool = False
+
+
+def set_capacity(
+    state: State, name: str, capacity: Capacity, now_s: float, *, restart: bool = False
+) -> State:
+    """`restart`: engines start again if they would size their buffers differently now."""
+    check_capacity(capacity)
+    before = state.profile(name).capacity
+    if capacity.has_gateway and (why := why_no_gateway(state, name)):
+        raise InvalidRequest(f"{name} can neither have a gateway nor pause: {why}")
+    resized = (
+        restart and capacity.is_limited and (not before.is_limited or capacity.min_acu != before.min_acu)
+    )
+    # On loopback, the cluster endpoint is one of the engine's own addresses unless the gateway has it.
+    moves = capacity.has_gateway != before.has_gateway and not state.machines
+    writers = [each.writer for each in state.appointments(name)[:1]]
+    for each in state.instances_of(name):
+        if resized or (moves and each.id in writers):
+            state = change_instance(state, each.id, restarts=each.restarts + 1)
+    state = change_profile(state, name, capacity=capacity)
+    return state if capacity.pauses else resume(state, name, "a new minimum", now_s)
+
+
+def why_no_gateway(state: State, name: str) -> str:
+    if state.has_group(name):
+        return "it has several writers. `sixfold clone NEW` makes a cluster with one"
+    if name == MAIN_VOLUME and (state.standing.others or state.standing.follows):
+        return "it is a region of a global database. `sixfold leave` ends that"
+    if all((each.cluster, each.name) != (name, WRITER_ENDPOINT) for each in state.endpoints):
+        return "its clients find the writer by name. That needs a cluster that `sixfold up` has started"
+    return ""
+
+
+def pause(state: State, name: str, now_s: float) -> State:
+    return change_profile(state, name, paused=True, paused_s=now_s)
+
+
+def resume(state: State, name: str, who: str, now_s: float) -> State:
+    """`who` may come from any client."""
+    if not state.profile(name).paused:
+        return state
+    who = "".join(each if each.isprintable() else "?" for each in who[:_WHO_MAX]) or "a client"
+    return change_profile(state, name, paused=False, woken_s=now_s, woken_by=who)
+
+
+def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], gateways: SessionCounts) -> str:
+    """What a pause would disturb now; empty if nothing. `reports`: of the instances that answer."""
+    if gateways.in_use:
+        return "clients use it"
+    if not (instances := state.instances_of(name)):
+        return "it has no instance"
+    for each in instances:
+        report = reports.get(each.id)
+        if report is None or not (report.serves or report.stands_by):
+            return f"{each.id} does not answer clients"
+        if report.busy_with:
+            return f"{each.id} is busy with {report.busy_with}"
+        applies = report.options_version < state.profile(name).options.version and not report.options_problem
+        if report.serves and (applies or report.restarts < each.restarts):
+            return f"{each.id} is being changed"
+    if sum(reports[each.id].connections for each in instances) > gateways.connected:
+        return "a session does not go through the gateway"
+    return ""
+
+
+def why_called_off(gateways: SessionCounts, *, is_held: bool) -> str:
+    """Why the gateways are against a pause, after a hold; empty if they are not."""
+    if gateways.in_use:
+        return "clients use it"
+    if gateways.pinned or gateways.connected:
+        return "a session cannot move"
+    return "" if is_held else "a gateway does not answer"

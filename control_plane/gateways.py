@@ -1,0 +1,87 @@
+"""The gateways of all machines: what they have reported, and the holds that they are asked for. Only in memory."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple
+
+from control_plane.decisions.pausing import SessionCounts
+from runtime.clock import Clock
+
+_SILENT_S: Final = 3.0
+"""A gateway asks again as soon as it has its routes. If it has not asked for so long, nobody waits for it."""
+
+HOLD_S_MAX: Final = 30.0
+
+
+class ClientHold(NamedTuple):
+    number: int = 0
+    pausing: bool = False
+
+
+class Gateways:
+    def __init__(self, clock: Clock, on_change: Callable[[], None]) -> None:
+        """`on_change`: the gateways need new routes."""
+        self._clock = clock
+        self._on_change = on_change
+        self._asking: Counter[str] = Counter()
+        self._answered_s: dict[str, float] = {}
+        self._reports: dict[str, dict[str, SessionCounts]] = {}
+        self._holds: dict[str, ClientHold] = {}
+        self._last_hold = round(1000 * clock.now())  # above those of earlier control planes
+        self._news = asyncio.Event()
+
+    @contextmanager
+    def asking(self, gateway: str) -> Iterator[None]:
+        """While a gateway waits for its routes. Other callers have no name."""
+        self._asking[gateway] += 1
+        try:
+            yield
+        finally:
+            self._asking[gateway] -= 1
+            self._answered_s[gateway] = self._clock.monotonic()
+
+    def heard(self) -> list[str]:
+        since_s = self._clock.monotonic() - _SILENT_S
+        return [id for id, count in self._asking.items() if id and (count or self._answered_s[id] > since_s)]
+
+    def lacks_report(self, gateway: str) -> bool:
+        return bool(gateway) and gateway not in self._reports
+
+    def note(self, gateway: str, by_cluster: dict[str, SessionCounts]) -> None:
+        self._reports[gateway] = by_cluster
+        self._news.set()
+
+    def reports_on(self, cluster: str) -> list[SessionCounts]:
+        """One for each gateway that is heard."""
+        return [self._reports.get(id, {}).get(cluster, SessionCounts()) for id in self.heard()]
+
+    def sum_of(self, cluster: str) -> SessionCounts:
+        reports = self.reports_on(cluster)
+        _, sessions, connected, pinned, moved, ended, users = map(
+            sum, zip(SessionCounts(), *reports, strict=True)
+        )
+        return SessionCounts(0, sessions, connected, pinned, moved, ended, users > 0)
+
+    def hold_of(self, cluster: str) -> ClientHold:
+        return self._holds.get(cluster, ClientHold())
+
+    async def hold(self, cluster: str, within_s: float, *, pausing: bool = False) -> bool:
+        """Let the cluster's sessions leave their writer, and wait until `release`. False if some have not left in time."""
+        self._last_hold += 1
+        self._holds[cluster] = hold = ClientHold(self._last_hold, pausing)
+        self._on_change()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                while not all(each.held == hold.number for each in self.reports_on(cluster)):
+                    if pausing and self.sum_of(cluster).in_use:
+                        return False
+                    self._news.clear()
+                    await self._news.wait()
+                return True
+        return False
+
+    def release(self, cluster: str) -> None:
+        if self._holds.pop(cluster, None):
+            self._on_change()

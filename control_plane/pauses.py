@@ -1,0 +1,194 @@
+"""Pauses clusters that nobody uses, and wakes them (decisions/pausing.py).
+
+A pause is recorded before any process ends. So upkeep.py finishes one that an earlier control plane has begun.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from control_plane.agents import Agents
+from control_plane.clusters import Clusters
+from control_plane.decisions import pausing
+from control_plane.decisions.health import answers
+from control_plane.decisions.model import InstanceReport
+from control_plane.decisions.state import State
+from control_plane.machines import Machines
+from control_plane.metadata.metadata import Metadata
+from control_plane.observer import Observer
+from control_plane.upkeep import Upkeep
+from launcher.local_cluster import LocalClusterError
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+from runtime.uninterrupted import uninterrupted
+from volume.errors import VolumeError
+
+events = get_logger("control.pauses")
+
+_LOOK_S: Final = 1.0
+_HOLD_S: Final = 5.0
+_ENDING_S: Final = (0.02, 0.1, 0.3)
+"""The pauses before the last looks at the engines. Sessions that a gateway has closed need a moment to end."""
+
+_HEAD_START_S: Final = 3.0
+"""How long readers wait for their writer. They would only take its processor time."""
+
+_READERS_S: Final = 10.0
+
+
+class Pauses:
+    def __init__(
+        self,
+        metadata: Metadata,
+        agents: Agents,
+        observer: Observer,
+        clusters: Clusters,
+        upkeep: Upkeep,
+        machines: Machines,
+        clock: Clock,
+    ) -> None:
+        self.awake_because: Final[dict[str, str]] = {}
+        """By cluster: what has last put off its pause."""
+        self.wakes: Final[Counter[str]] = Counter()
+        self._metadata = metadata
+        self._agents = agents
+        self._observer = observer
+        self._clusters = clusters
+        self._gateways = clusters.directory.gateways
+        self._upkeep = upkeep
+        self._machines = machines
+        self._clock = clock
+        self._used_s: dict[str, float] = {}
+        self._operations: Counter[str] = Counter()
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                state = await self._metadata.state()
+                awake = [
+                    name
+                    for name, record in state.named().items()
+                    if record.profile.capacity.pauses and record.profile.runs
+                ]
+                for name in self._used_s.keys() - awake:
+                    del self._used_s[name]
+                    self.awake_because.pop(name, None)
+                for name in awake:
+                    if self._is_due(state, name) and not self._clusters.turn(name).locked():
+                        tasks.create_task(self._try_to_pause(name))
+                await self._clock.sleep(until_tick(_LOOK_S))
+
+    def note_use(self, name: str, how: str) -> None:
+        """The cluster's idle time begins anew."""
+        self._used_s[name], self.awake_because[name] = self._clock.monotonic(), how
+
+    def _is_due(self, state: State, name: str) -> bool:
+        seen = self._observer.instance_reports()
+        reports = {id: each.report for id, each in seen.items() if answers(each.ago_s)}
+        if why := self._why_awake(state, name, reports):
+            self.note_use(name, why)
+        now_s = self._clock.monotonic()
+        return now_s - self._used_s.setdefault(name, now_s) >= state.profile(name).capacity.pause_after_s
+
+    def _why_awake(self, state: State, name: str, reports: dict[str, InstanceReport]) -> str:
+        if self._operations[name]:
+            return "an operator changes it"
+        if not self._gateways.heard():
+            return "no gateway answers"
+        return pausing.why_awake(state, name, reports, self._gateways.sum_of(name))
+
+    async def _try_to_pause(self, name: str) -> None:
+        async with self._clusters.turn(name):
+            state = await self._metadata.state()
+            profile = state.profile(name)
+            if self._machines.ending or not (profile.capacity.pauses and profile.runs):
+                return
+            if self._gateways.hold_of(name).number or not self._is_due(state, name):
+                return
+            try:
+                why = await self._pause(name)
+            except (VolumeError, OSError, LocalClusterError) as error:
+                why = str(error) or type(error).__name__
+            finally:
+                self._gateways.release(name)
+            if why:
+                self.note_use(name, why)
+                events.info("pause.called_off", cluster=name, reason=why)
+
+    async def _pause(self, name: str) -> str:
+        """Returns why it was called off."""
+        used_s = self._used_s[name]
+        events.info("pause.begun", cluster=name)
+        is_held = await self._gateways.hold(name, _HOLD_S, pausing=True)
+        for delay_s in _ENDING_S:
+            await self._clock.sleep(delay_s)
+            if why := pausing.why_called_off(self._gateways.sum_of(name), is_held=is_held):
+                return why
+            state = await self._metadata.state()
+            if not (why := self._why_awake(state, name, await self._fresh_reports(state, name))):
+                break
+        if why or self._used_s.get(name) != used_s:
+            return why or self.awake_because.get(name, "clients use it")
+        await self._metadata.change(lambda now: pausing.pause(now, name, self._clock.now()))
+        await self._clusters.end(name)
+        self._gateways.release(name)
+        await self._upkeep.settle(name)
+        events.info("cluster.paused", cluster=name)
+        return ""
+
+    async def _fresh_reports(self, state: State, name: str) -> dict[str, InstanceReport]:
+        instances = state.instances_of(name)
+        reports = await asyncio.gather(*(self._agents.fresh_report(each.address) for each in instances))
+        return {each.id: report for each, report in zip(instances, reports, strict=True)}
+
+    async def wake(self, name: str, who: str) -> None:
+        """Return once the writer serves, or has had some time for that. Calls off a pause that is not recorded yet."""
+        if (await self._metadata.state()).profile(name).capacity.pauses:
+            self.note_use(name, "clients use it")
+            await uninterrupted(self._resume(name, who))
+
+    async def _resume(self, name: str, who: str) -> None:
+        async with self._clusters.turn(name):
+            if not (await self._metadata.state()).profile(name).paused or self._machines.ending:
+                return
+            state = await self._metadata.change(lambda now: pausing.resume(now, name, who, self._clock.now()))
+            self.wakes[name] += 1
+            self.note_use(name, "clients use it")
+            try:
+                await self._start_writer(state, name)
+            finally:
+                await self._upkeep.settle(name)
+            events.info("cluster.resumed", cluster=name)
+
+    async def _start_writer(self, state: State, name: str) -> None:
+        appointed = [it.writer for it in state.appointments(name)[:1]]
+        writers = [each for each in state.instances_of(name) if each.id in appointed]
+        for each in writers:
+            self._machines.start(each, state.profile(name))
+        await self._clusters.follow()
+        if writers:
+            await self._until_serving(name, any, _HEAD_START_S)
+
+    async def _until_serving(self, name: str, enough: Callable[[list[bool]], bool], within_s: float) -> None:
+        directory = self._clusters.directory
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                while not enough([it.serves for it in directory.targets() if it.cluster == name] or [False]):
+                    await directory.until_changed(directory.version, within_s)
+
+    @asynccontextmanager
+    async def awake(self, name: str, who: str) -> AsyncIterator[None]:
+        """For what needs running instances."""
+        self._operations[name] += 1
+        try:
+            woken_s = (await self._metadata.state()).profile(name).woken_s
+            await self.wake(name, who)
+            if (await self._metadata.state()).profile(name).woken_s != woken_s:
+                await self._until_serving(name, all, _READERS_S)
+            yield
+        finally:
+            self._operations[name] -= 1
+            self._operations += Counter()  # forgets zeros

@@ -1,0 +1,140 @@
+"""`sixfold capacity`, and its options on other commands: the gateway, the range of ACUs, and pausing."""
+
+import math
+import time
+from typing import Annotated, Final
+
+import typer
+
+from clients.capacity import capacity_from
+from proto.capacity_pb2 import Capacity, SetCapacityRequest
+from proto.status_pb2 import ClusterStatus
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.output import console
+from sixfold.pause_status import pause_lines
+from sixfold.ready import READY_S_MAX
+from sixfold.settings import is_taken
+from sixfold.times import parse_length
+from volume.capacity import ACU_STEP, PAUSE_AFTER_S_MAX, check_capacity
+from volume.ids import MAIN_VOLUME
+
+_MIN: Final = (
+    "The least capacity of an instance, in steps of 0.5. With 0, the cluster pauses when nobody uses it."
+)
+_MAX: Final = "The most capacity of an instance; 0 means no limit."
+
+Gateway = Annotated[
+    bool | None,
+    typer.Option(
+        "--gateway/--no-gateway",
+        show_default=False,
+        help="Put a gateway at the cluster endpoint: sessions then live through failovers.",
+    ),
+]
+MinAcu = Annotated[float | None, typer.Option(metavar="ACUS", help=_MIN)]
+MaxAcu = Annotated[float | None, typer.Option(metavar="ACUS", help=_MAX)]
+PauseAfter = Annotated[
+    str | None, typer.Option(metavar="LENGTH", help="The idle time before a pause; '5 minutes' by default.")
+]
+QuietClients = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME",
+        help="An application that does not wake the cluster; may be repeated, or a list with commas. '' means none.",
+    ),
+]
+
+
+def wish_of(
+    gateway: bool | None,
+    min_acu: float | None,
+    max_acu: float | None,
+    pause_after: str | None,
+    quiet_clients: list[str] | None,
+) -> Capacity | None:
+    """None if no option was given."""
+    wish = Capacity(gateway=gateway, min_acu=min_acu, max_acu=max_acu)
+    if pause_after is not None:
+        length = f"{pause_after} s" if pause_after.strip().isdecimal() else pause_after
+        wish.pause_after_s = min(math.ceil(parse_length(length).total_seconds()), PAUSE_AFTER_S_MAX + 1)
+    if quiet_clients:
+        names = (name.strip() for each in quiet_clients for name in each.split(","))
+        wish.quiet_clients.CopyFrom(Capacity.Names(all=dict.fromkeys(filter(None, names))))
+    return wish if wish.ListFields() else None
+
+
+def check_first_wish(wish: Capacity | None) -> None:
+    """For a cluster that is still to be made."""
+    if wish is not None:
+        check_capacity(capacity := capacity_from(wish))
+        if not capacity.pauses and (wish.HasField("pause_after_s") or capacity.quiet_clients):
+            raise CommandFailed(
+                "--pause-after and --quiet-clients are for a cluster that pauses: add --min-acu 0"
+            )
+
+
+def apply(
+    client: ControlClient, cluster: str, wish: Capacity, *, is_here: bool, restart: bool = False
+) -> None:
+    """Return once clients can connect again. `is_here`: the cluster runs on this machine."""
+    client.change_capacity(SetCapacityRequest(cluster=cluster, capacity=wish, restart=restart))
+    give_up_at = time.monotonic() + READY_S_MAX
+    while not _is_settled(client, cluster, is_here=is_here):
+        if time.monotonic() > give_up_at:
+            raise CommandFailed(
+                f"{cluster} has its new capacity, but does not answer yet: `sixfold status` says why"
+            )
+        client.until_news()
+
+
+def _is_settled(client: ControlClient, cluster: str, *, is_here: bool) -> bool:
+    found = next((each for each in client.describe() if each.name == cluster), None)
+    if found is None or found.stopped or found.paused:
+        return True
+    writers = [each for each in found.instance if each.writes]
+    if not all(each.serves and not each.restarting for each in writers):
+        return False
+    # On loopback the gateway can take the cluster endpoint only after the writer has left it.
+    is_local = is_here and found.endpoint.startswith("127.")
+    return not (writers and is_local) or is_taken(found.endpoint)
+
+
+def capacity(
+    min_acu: Annotated[float | None, typer.Option("--min", "--min-acu", metavar="ACUS", help=_MIN)] = None,
+    max_acu: Annotated[float | None, typer.Option("--max", "--max-acu", metavar="ACUS", help=_MAX)] = None,
+    gateway: Gateway = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+) -> None:
+    """Show or change a cluster's range of ACUs, its pausing and its gateway.
+
+    When the gateway comes to the cluster endpoint or leaves it, the writer of a
+    cluster on loopback starts again, and its clients have to connect again.
+    """
+    wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
+    with ControlClient(control_address(dir, control)) as client:
+        if all(each.name != cluster or each.is_snapshot for each in client.describe()):
+            raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+        if wish is not None:
+            apply(client, cluster, wish, is_here=control is None)
+        found = client.status(cluster)
+    for line in _summary(found):
+        console.out(line)
+    if gateway is False and found.gateway.at_endpoint:
+        console.out(f"The gateway stays, because only it can wake the cluster: `--min {ACU_STEP}` ends that.")
+
+
+def _summary(found: ClusterStatus) -> list[str]:
+    range = found.capacity
+    limit = f"from {range.min_acu:g} to {range.max_acu:g} ACUs" if range.max_acu else "no limit"
+    return [
+        f"{found.cluster} has {limit}.",
+        *([] if range.HasField("pause_after_s") else ["It never pauses."]),
+        *pause_lines(found),
+        *([] if found.gateway.at_endpoint else ["No gateway is at its cluster endpoint."]),
+    ]

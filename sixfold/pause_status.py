@@ -1,0 +1,32 @@
+"""What `status` says about a cluster's pauses and its gateway."""
+
+from proto.status_pb2 import CapacityStatus, ClusterStatus, GatewayStatus
+from sixfold.output import counted
+from sixfold.times import length_in_words, to_second
+
+
+def pause_lines(found: ClusterStatus) -> list[str]:
+    """They contain names that clients have chosen."""
+    lines = _pausing(found.capacity, paused=found.paused) if found.capacity.HasField("pause_after_s") else []
+    return lines + ([_gateway(found.gateway)] if found.HasField("gateway") else [])
+
+
+def _pausing(capacity: CapacityStatus, *, paused: bool) -> list[str]:
+    if paused:
+        lines = [f"It is paused since {to_second(capacity.paused_s)}; the next client wakes it."]
+    else:
+        why = f" Last put off because {capacity.awake_because}." if capacity.awake_because else ""
+        lines = [f"It pauses after {length_in_words(capacity.pause_after_s)} without use.{why}"]
+    if capacity.woken_by:
+        lines.append(f"It was last woken at {to_second(capacity.woken_s)}, by {capacity.woken_by}.")
+    if capacity.quiet_clients:
+        lines.append(f"These do not wake it: {', '.join(capacity.quiet_clients)}.")
+    return lines
+
+
+def _gateway(gateway: GatewayStatus) -> str:
+    where = "at the cluster endpoint" if gateway.at_endpoint else "on its own port"
+    return (
+        f"The gateway {where} has {counted(gateway.sessions, 'session')}, of which {gateway.pinned} cannot move."
+        f" So far {gateway.moved} have moved, and {gateway.ended} ended with their writer."
+    )

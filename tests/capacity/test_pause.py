@@ -1,0 +1,34 @@
+"""A real cluster pauses, and a client wakes it. test_pause_fully.py has the rest."""
+
+import json
+
+from sixfold.testing.cluster import wait_until
+from sixfold.testing.drivers import rows
+from sixfold.testing.temporary import temporary_cluster
+
+SOON = ("--min-acu", "0", "--pause-after", "1s")
+
+
+def instance_pids(status):
+    return [each["pid"] for each in status["processes"] if each["role"] == "instance" and each["pid"]]
+
+
+def until_paused(cluster):
+    def is_paused():
+        status = cluster.status()
+        return status["paused"] and not instance_pids(status)
+
+    wait_until(is_paused, "the pause")
+
+
+def test_an_idle_session_lives_through_a_pause_that_only_a_statement_ends():
+    with temporary_cluster(*SOON) as cluster, cluster.connect() as session:
+        session.execute("CREATE TABLE t AS SELECT 7 AS n")
+        session.execute("SET work_mem = '7MB'")
+        until_paused(cluster)
+        paused = cluster.status()["capacity"]
+        assert json.loads(cluster.run("clusters", "--json"))[0]["paused"]
+        assert "paused since" in cluster.run("status")
+        assert cluster.status()["capacity"] == paused
+        assert rows(session, "SELECT n, current_setting('work_mem') FROM t") == [(7, "7MB")]
+        assert cluster.status()["capacity"]["woken_s"] > paused["paused_s"]

@@ -1,0 +1,150 @@
+"""Pausing beside everything else that happens to a cluster, with each engine."""
+
+import json
+import os
+import signal
+import time
+from urllib.request import urlopen
+
+import psycopg
+import pytest
+
+from launcher.local_cluster import ClusterFolder
+from sixfold.errors import CommandFailed
+from sixfold.testing.cluster import wait_until
+from sixfold.testing.drivers import DRIVERS, rows
+from sixfold.testing.temporary import temporary_cluster
+from tests.capacity.test_pause import SOON, instance_pids, until_paused
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+
+
+@pytest.fixture(scope="module", params=["postgres", "mysql"])
+def cluster(request):
+    with temporary_cluster("--engine", request.param, "--readers", "1", *SOON) as made:
+        made.run("sql", "CREATE TABLE t (n int PRIMARY KEY)")
+        yield made
+
+
+def ask(cluster, statement, address=""):
+    url = cluster.url.replace(f"{cluster.host}:{cluster.port}", address) if address else cluster.url
+    with DRIVERS[cluster.engine].connect(url) as session:
+        return rows(session, statement)
+
+
+def insert(cluster, n):
+    with cluster.connect() as session:
+        session.cursor().execute(f"INSERT INTO t VALUES ({n})")
+
+
+def until_put_off(cluster, why):
+    wait_until(lambda: why in cluster.status()["capacity"]["awake_because"], f"the reason {why!r}")
+
+
+def test_copies_and_a_restart_of_everything_leave_it_paused(cluster):
+    insert(cluster, 1)
+    until_paused(cluster)
+    before = cluster.status()
+    cluster.run("snapshot", "kept")
+    with cluster.clone() as copy:
+        assert ask(copy, "SELECT n FROM t WHERE n = 1") == [(1,)]
+        assert copy.status()["capacity"] is None
+    for each in before["processes"]:
+        if each["role"] == "control":
+            os.kill(each["pid"], signal.SIGKILL)
+    cluster.run("up", "--detach")
+    cluster.run("down")
+    assert "paused since" in cluster.run("up", "--detach")
+    assert cluster.status()["capacity"] == before["capacity"]
+    assert ask(cluster, "SELECT n FROM t WHERE n = 1") == [(1,)]
+    assert cluster.status()["writer"] == before["writer"]
+    assert "failover" not in cluster.run("events", "--all")
+
+
+def test_commands_and_the_reader_endpoint_wake_it(cluster):
+    for words, who in (
+        (["sql", "--reader", "SELECT 1"], "`sixfold sql`"),
+        (["failover"], "a failover"),
+        (["add-reader"], "a new instance"),
+        (["remove-reader", "db3"], "the removal of db3"),
+        (["start-cluster", "main"], "`sixfold start-cluster`"),
+    ):
+        until_paused(cluster)
+        cluster.run(*words)
+        assert cluster.status()["capacity"]["woken_by"] == who
+    until_paused(cluster)
+    assert ask(cluster, "SELECT 1", f"{cluster.host}:{cluster.port + 1}") == [(1,)]
+    assert "was woken by a failover" in cluster.run("events", "--all")
+    with urlopen(f"http://{ClusterFolder(cluster.folder).load().control.metrics}/metrics") as answer:
+        assert 'sixfold_cluster_wakes_total{cluster="main"}' in answer.read().decode()
+
+
+def test_it_goes_back_in_time_and_stops_while_it_is_paused(cluster):
+    insert(cluster, 2)
+    moment = cluster.now()
+    insert(cluster, 3)
+    until_paused(cluster)
+    cluster.backtrack(moment)
+    assert ask(cluster, "SELECT n FROM t WHERE n IN (2, 3)") == [(2,)]
+    until_paused(cluster)
+    cluster.run("stop-cluster", "main")
+    with pytest.raises(DRIVERS[cluster.engine].no_writer):
+        cluster.connect()
+    assert not instance_pids(cluster.status())
+    cluster.run("start-cluster", "main")
+
+
+def test_a_paused_clone_is_deleted(cluster):
+    cluster.run("clone", "idle", *SOON)
+
+    def paused():
+        return {each["name"]: each["paused"] for each in json.loads(cluster.run("clusters", "--json"))}
+
+    wait_until(lambda: paused()["idle"], "the clone's pause")
+    cluster.run("delete", "idle")
+    assert "idle" not in paused()
+
+
+def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
+    with cluster.connect() as session:
+        session.cursor().execute("CREATE TEMPORARY TABLE mine AS SELECT 5 AS n")
+        until_put_off(cluster, "cannot move")
+        assert cluster.status()["gateway"]["pinned"] == 1
+        assert rows(session, "SELECT n FROM mine") == [(5,)]
+        (own,) = (each["sql_address"] for each in cluster.status()["instances"] if each["role"] == "writer")
+        direct = DRIVERS[cluster.engine].connect(cluster.url.replace(f"{cluster.host}:{cluster.port}", own))
+        if cluster.engine == "postgres":
+            with psycopg.connect(direct.info.dsn, replication="true"):
+                until_put_off(cluster, "replication")
+    with direct:
+        until_put_off(cluster, "not go through the gateway")
+        assert rows(direct, "SELECT 1") == [(1,)]
+    until_paused(cluster)
+
+
+def test_a_client_that_comes_while_it_pauses_is_answered(cluster):
+    log = ClusterFolder(cluster.folder).log_file("control")
+    with cluster.connect() as session:
+        for n in range(100, 104):
+            with log.open() as lines:
+                lines.seek(0, os.SEEK_END)
+                awaited, give_up_s = "pause.begun" if n % 2 else "process.ended", time.monotonic() + 60
+                while awaited not in lines.readline():
+                    assert time.monotonic() < give_up_s
+            session.cursor().execute(f"INSERT INTO t VALUES ({n})")
+        assert rows(session, "SELECT count(*) FROM t WHERE n >= 100") == [(4,)]
+
+
+def test_the_cluster_endpoint_changes_hands_in_both_directions(cluster):
+    with pytest.raises(CommandFailed, match="steps of"):
+        cluster.run("capacity", "--min", "0.3")
+    until_paused(cluster)
+    assert "No gateway" in cluster.run("capacity", "--min", "0.5")
+    assert ask(cluster, "SELECT 1") == [(1,)]
+    cluster.run("capacity", "--gateway")
+    with cluster.connect() as session:
+        cluster.run("failover")
+        assert rows(session, "SELECT 1") == [(1,)]
+    assert "No gateway" in cluster.run("capacity", "--no-gateway")
+    assert ask(cluster, "SELECT 1") == [(1,)]
+    cluster.run("capacity", *SOON)

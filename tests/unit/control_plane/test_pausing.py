@@ -1,0 +1,130 @@
+"""When a cluster may pause, where its gateway listens, and how holds end."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from control_plane.decisions import pausing, profiles, rules
+from control_plane.decisions.event_log import with_events
+from control_plane.decisions.group_rules import put_members
+from control_plane.decisions.model import Appointment, Instance, InstanceReport
+from control_plane.decisions.pausing import SessionCounts
+from control_plane.decisions.state import State
+from control_plane.gateways import Gateways
+from control_plane.own_machine import endpoints_at
+from control_plane.planned_gap import PlannedGap
+from runtime.clock import RealClock
+from sixfold.capacity import check_first_wish, wish_of
+from sixfold.errors import CommandFailed
+from volume.capacity import Capacity
+from volume.errors import InvalidRequest
+
+PAUSES = Capacity(min_acu=0)
+_INSTANCES = [Instance(id, "az1", id, f"{id}:5440") for id in ("db1", "db2")]
+IN_CONTAINERS = rules.appoint(
+    rules.put_nodes(rules.create_volume(State(), "main", 1), (), _INSTANCES),
+    "main",
+    Appointment(1, "db1", "", 0),
+)
+PLAIN = rules.put_endpoints(IN_CONTAINERS, endpoints_at("127.0.0.1:5440", "main"))
+PAUSED = pausing.pause(pausing.set_capacity(PLAIN, "main", PAUSES, 0), "main", 1)
+
+
+def why_awake(gateways=None, **writer):
+    reports = {"db1": InstanceReport(**{"serves": True} | writer), "db2": InstanceReport(stands_by=True)}
+    return pausing.why_awake(PLAIN, "main", reports, gateways or SessionCounts())
+
+
+def test_only_idle_sessions_of_the_gateway_allow_a_pause():
+    assert why_awake() == why_awake(SessionCounts(sessions=5, connected=2), connections=2) == ""
+    assert "not go through the gateway" in why_awake(SessionCounts(sessions=5, connected=2), connections=3)
+    assert why_awake(SessionCounts(in_use=True)) == "clients use it"
+    assert why_awake(busy_with="autovacuum") == "db1 is busy with autovacuum"
+    assert why_awake(serves=False) == "db1 does not answer clients"
+
+
+def test_the_writer_starts_again_only_if_the_cluster_endpoint_changes_hands():
+    def restarts(state):
+        return [each.restarts for each in state.instances]
+
+    with_gateway = pausing.set_capacity(PLAIN, "main", Capacity(gateway=True), 0)
+    assert restarts(with_gateway) == restarts(pausing.set_capacity(with_gateway, "main", PAUSES, 0)) == [1, 0]
+    assert restarts(pausing.set_capacity(PLAIN, "main", Capacity(max_acu=4), 0)) == [0, 0]
+
+
+def test_no_gateway_where_it_cannot_work():
+    members = {"db1": "a", "db2": "b", "db3": "c"}
+    for state, why in ((IN_CONTAINERS, "by name"), (put_members(PLAIN, members, 0), "several writers")):
+        with pytest.raises(InvalidRequest, match=why):
+            pausing.set_capacity(state, "main", PAUSES, 0)
+    with pytest.raises(InvalidRequest, match="cannot have a gateway"):
+        put_members(PAUSED, members, 0)
+
+
+def test_a_stop_and_a_higher_minimum_end_a_pause():
+    assert not PAUSED.profile("main").runs and not profiles.why_idle(PAUSED, "main")
+    assert pausing.set_capacity(PAUSED, "main", replace(PAUSES, max_acu=2), 2).profile("main").paused
+    assert pausing.set_capacity(PAUSED, "main", Capacity(), 2).profile("main").runs
+    assert not profiles.set_stopped(PAUSED, "main", True).profile("main").paused
+
+
+def test_the_name_of_a_client_stays_one_short_line():
+    woken = pausing.resume(PAUSED, "main", "app\n\x1b[2J" + "x" * 999, 2)
+    (event,) = with_events(PAUSED, woken, 2).events.values()
+    assert event.message.startswith("The cluster was woken by app??[2Jx") and len(event.message) < 250
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        (-1, None, None),
+        (0.3, 1, None),
+        (4, 2, None),
+        (2, None, None),
+        (0, float("nan"), None),
+        (0, None, "0"),
+        (0, None, "9 years"),
+        (0, None, "soon"),
+        (None, None, "1h"),
+    ],
+)
+def test_bad_options_are_refused(options):
+    with pytest.raises((InvalidRequest, CommandFailed)):
+        check_first_wish(wish_of(None, *options, None))
+
+
+def report(gateways, id, **sessions):
+    gateways.note(id, {"main": SessionCounts(**sessions)})
+
+
+async def test_a_hold_waits_for_each_gateway_and_lasts_until_the_next_writer_serves():
+    asked = asyncio.Event()
+    gateways = Gateways(RealClock(), asked.set)
+    gap = PlannedGap(gateways, RealClock(), "main")
+
+    async def change_writer():
+        async with gap.holding(wanted=True):
+            gap.note_writer(serves=True)  # the old one
+
+    with gateways.asking("a"), gateways.asking("b"), gateways.asking(""):
+        changing = asyncio.create_task(change_writer())
+        await asked.wait()
+        number = gateways.hold_of("main").number
+        report(gateways, "a", held=number)
+        report(gateways, "b", held=number - 1)
+        assert not (await asyncio.wait([changing], timeout=0.01))[0]
+        report(gateways, "b", held=number)
+        await changing
+    gap.note_writer(serves=False)
+    assert gateways.hold_of("main").number == number
+    gap.note_writer(serves=True)
+    assert not gateways.hold_of("main").number
+
+
+async def test_a_client_or_a_silent_gateway_calls_a_pause_off():
+    gateways = Gateways(RealClock(), lambda: None)
+    with gateways.asking("a"):
+        assert not await gateways.hold("main", 0.01, pausing=True)
+        report(gateways, "a", in_use=True)
+        assert not await gateways.hold("main", 999, pausing=True)
