@@ -10,7 +10,7 @@ from control_plane.decisions.machine_places import endpoint_at, port_of
 from control_plane.decisions.profiles import why_idle
 from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
-from control_plane.gateways import Gateways
+from control_plane.gateway_watch import GatewayWatch
 from control_plane.metadata.metadata import Metadata
 from runtime.addresses import address_at, host_and_port
 from runtime.clock import RealClock
@@ -36,7 +36,7 @@ class AddressBook:
         """By cluster."""
         self._primary = ""
         """The region that this one follows."""
-        self.gateways: Final = Gateways(RealClock(), self.note_change)
+        self.gateways: Final = GatewayWatch(RealClock(), self.note_change)
         self._base_port = base_port
         self._metadata = metadata
         self._changed = asyncio.Event()

@@ -9,7 +9,7 @@ from control_plane.decisions import pausing
 from control_plane.decisions.profiles import check_runs
 from control_plane.decisions.scaling import set_scaling
 from control_plane.decisions.state import State
-from control_plane.gateways import Gateways
+from control_plane.gateway_watch import GatewayWatch
 from control_plane.metadata.metadata import Metadata
 from control_plane.pauses import Pauses
 from control_plane.upkeep import Upkeep
@@ -18,12 +18,13 @@ from proto.status_pb2 import ClusterStatus
 from runtime.clock import Clock
 from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
+from volume.capacity import GatewayCounts
 from volume.ids import MAIN_VOLUME
 
 
 class CapacityEdge:
     def __init__(
-        self, metadata: Metadata, upkeep: Upkeep, pauses: Pauses, gateways: Gateways, clock: Clock
+        self, metadata: Metadata, upkeep: Upkeep, pauses: Pauses, gateways: GatewayWatch, clock: Clock
     ) -> None:
         self._metadata = metadata
         self._pauses = pauses
@@ -59,10 +60,9 @@ class CapacityEdge:
             for each in request.cluster
             if each.in_use or self._gateways.sum_of(each.cluster).in_use
         }
-        fields = pausing.SessionCounts._fields
+        fields = GatewayCounts._fields
         counts = {
-            it.cluster: pausing.SessionCounts(*(getattr(it, name) for name in fields))
-            for it in request.cluster
+            it.cluster: GatewayCounts(*(getattr(it, name) for name in fields)) for it in request.cluster
         }
         self._gateways.note(request.gateway, counts)
         for name in used:

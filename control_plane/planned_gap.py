@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from control_plane.gateways import HOLD_S_MAX, Gateways
+from control_plane.gateway_watch import HOLD_S_MAX, GatewayWatch
 from runtime.clock import Clock
 from runtime.events import get_logger
 
@@ -16,7 +16,7 @@ _TRANSACTIONS_S: Final = 5.0
 
 
 class PlannedGap:
-    def __init__(self, gateways: Gateways, clock: Clock, cluster: str) -> None:
+    def __init__(self, gateways: GatewayWatch, clock: Clock, cluster: str) -> None:
         self._gateways = gateways
         self._clock = clock
         self._cluster = cluster

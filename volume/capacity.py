@@ -88,11 +88,11 @@ class Scaling:
 class GatewayCounts(NamedTuple):
     """One cluster's sessions at one gateway. `Sessions` in proto/capacity.proto explains the fields."""
 
-    cluster: str
-    held: int
-    sessions: int
-    connected: int
-    pinned: int
-    moved: int
-    ended: int
-    in_use: bool
+    cluster: str = ""
+    held: int = 0
+    sessions: int = 0
+    connected: int = 0
+    pinned: int = 0
+    moved: int = 0
+    ended: int = 0
+    in_use: bool = False

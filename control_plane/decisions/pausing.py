@@ -1,30 +1,18 @@
 """Where a cluster's gateway listens, and when the cluster may pause. Pure."""
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from control_plane.decisions.model import InstanceReport
 from control_plane.decisions.profiles import change_instance
 from control_plane.decisions.rules import change_profile
 from control_plane.decisions.state import State
-from volume.capacity import Capacity, check_capacity
+from volume.capacity import Capacity, GatewayCounts, check_capacity
 from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 _WHO_MAX: Final = 200
-
-
-class SessionCounts(NamedTuple):
-    """Sessions of proto/capacity.proto, which explains the fields."""
-
-    held: int = 0
-    sessions: int = 0
-    connected: int = 0
-    pinned: int = 0
-    moved: int = 0
-    ended: int = 0
-    in_use: bool = False
 
 
 def set_capacity(
@@ -70,7 +58,7 @@ def resume(state: State, name: str, who: str, now_s: float) -> State:
     return change_profile(state, name, paused=False, woken_s=now_s, woken_by=who)
 
 
-def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], gateways: SessionCounts) -> str:
+def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], gateways: GatewayCounts) -> str:
     """What a pause would disturb now; empty if nothing. `reports`: of the instances that answer."""
     if gateways.in_use:
         return "clients use it"
@@ -90,7 +78,7 @@ def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], ga
     return ""
 
 
-def why_called_off(gateways: SessionCounts, *, is_held: bool) -> str:
+def why_called_off(gateways: GatewayCounts, *, is_held: bool) -> str:
     """Why the gateways are against a pause, after a hold; empty if they are not."""
     if gateways.in_use:
         return "clients use it"

@@ -9,15 +9,14 @@ from control_plane.decisions import pausing, profiles, rules
 from control_plane.decisions.event_log import with_events
 from control_plane.decisions.group_rules import put_members
 from control_plane.decisions.model import Appointment, Instance, InstanceReport
-from control_plane.decisions.pausing import SessionCounts
 from control_plane.decisions.state import State
-from control_plane.gateways import Gateways
+from control_plane.gateway_watch import GatewayWatch
 from control_plane.own_machine import endpoints_at
 from control_plane.planned_gap import PlannedGap
 from runtime.clock import RealClock
 from sixfold.capacity import check_first_wish, wish_of
 from sixfold.errors import CommandFailed
-from volume.capacity import Capacity
+from volume.capacity import Capacity, GatewayCounts
 from volume.errors import InvalidRequest
 
 PAUSES = Capacity(min_acu=0)
@@ -33,13 +32,13 @@ PAUSED = pausing.pause(pausing.set_capacity(PLAIN, "main", PAUSES, 0), "main", 1
 
 def why_awake(gateways=None, **writer):
     reports = {"db1": InstanceReport(**{"serves": True} | writer), "db2": InstanceReport(stands_by=True)}
-    return pausing.why_awake(PLAIN, "main", reports, gateways or SessionCounts())
+    return pausing.why_awake(PLAIN, "main", reports, gateways or GatewayCounts())
 
 
 def test_only_idle_sessions_of_the_gateway_allow_a_pause():
-    assert why_awake() == why_awake(SessionCounts(sessions=5, connected=2), connections=2) == ""
-    assert "not go through the gateway" in why_awake(SessionCounts(sessions=5, connected=2), connections=3)
-    assert why_awake(SessionCounts(in_use=True)) == "clients use it"
+    assert why_awake() == why_awake(GatewayCounts(sessions=5, connected=2), connections=2) == ""
+    assert "not go through the gateway" in why_awake(GatewayCounts(sessions=5, connected=2), connections=3)
+    assert why_awake(GatewayCounts(in_use=True)) == "clients use it"
     assert why_awake(busy_with="autovacuum") == "db1 is busy with autovacuum"
     assert why_awake(serves=False) == "db1 does not answer clients"
 
@@ -95,12 +94,12 @@ def test_bad_options_are_refused(options):
 
 
 def report(gateways, id, **sessions):
-    gateways.note(id, {"main": SessionCounts(**sessions)})
+    gateways.note(id, {"main": GatewayCounts(**sessions)})
 
 
 async def test_a_hold_waits_for_each_gateway_and_lasts_until_the_next_writer_serves():
     asked = asyncio.Event()
-    gateways = Gateways(RealClock(), asked.set)
+    gateways = GatewayWatch(RealClock(), asked.set)
     gap = PlannedGap(gateways, RealClock(), "main")
 
     async def change_writer():
@@ -123,7 +122,7 @@ async def test_a_hold_waits_for_each_gateway_and_lasts_until_the_next_writer_ser
 
 
 async def test_a_client_or_a_silent_gateway_calls_a_pause_off():
-    gateways = Gateways(RealClock(), lambda: None)
+    gateways = GatewayWatch(RealClock(), lambda: None)
     with gateways.asking("a"):
         assert not await gateways.hold("main", 0.01, pausing=True)
         report(gateways, "a", in_use=True)

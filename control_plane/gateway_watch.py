@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
-from control_plane.decisions.pausing import SessionCounts
 from runtime.clock import Clock
+from volume.capacity import GatewayCounts
 
 _SILENT_S: Final = 3.0
 """A gateway asks again as soon as it has its routes. If it has not asked for so long, nobody waits for it."""
@@ -20,14 +20,14 @@ class ClientHold(NamedTuple):
     pausing: bool = False
 
 
-class Gateways:
+class GatewayWatch:
     def __init__(self, clock: Clock, on_change: Callable[[], None]) -> None:
         """`on_change`: the gateways need new routes."""
         self._clock = clock
         self._on_change = on_change
         self._asking: Counter[str] = Counter()
         self._answered_s: dict[str, float] = {}
-        self._reports: dict[str, dict[str, SessionCounts]] = {}
+        self._reports: dict[str, dict[str, GatewayCounts]] = {}
         self._holds: dict[str, ClientHold] = {}
         self._last_hold = round(1000 * clock.now())  # above those of earlier control planes
         self._news = asyncio.Event()
@@ -49,20 +49,19 @@ class Gateways:
     def lacks_report(self, gateway: str) -> bool:
         return bool(gateway) and gateway not in self._reports
 
-    def note(self, gateway: str, by_cluster: dict[str, SessionCounts]) -> None:
+    def note(self, gateway: str, by_cluster: dict[str, GatewayCounts]) -> None:
         self._reports[gateway] = by_cluster
         self._news.set()
 
-    def reports_on(self, cluster: str) -> list[SessionCounts]:
+    def reports_on(self, cluster: str) -> list[GatewayCounts]:
         """One for each gateway that is heard."""
-        return [self._reports.get(id, {}).get(cluster, SessionCounts()) for id in self.heard()]
+        return [self._reports.get(id, {}).get(cluster, GatewayCounts()) for id in self.heard()]
 
-    def sum_of(self, cluster: str) -> SessionCounts:
+    def sum_of(self, cluster: str) -> GatewayCounts:
         reports = self.reports_on(cluster)
-        _, sessions, connected, pinned, moved, ended, users = map(
-            sum, zip(SessionCounts(), *reports, strict=True)
-        )
-        return SessionCounts(0, sessions, connected, pinned, moved, ended, users > 0)
+        numbers = (each[2:] for each in (GatewayCounts(), *reports))
+        sessions, connected, pinned, moved, ended, users = map(sum, zip(*numbers, strict=True))
+        return GatewayCounts(cluster, 0, sessions, connected, pinned, moved, ended, users > 0)
 
     def hold_of(self, cluster: str) -> ClientHold:
         return self._holds.get(cluster, ClientHold())
