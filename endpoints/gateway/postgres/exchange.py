@@ -190,7 +190,7 @@ def needs_server(unsent: bytes) -> bool:
         return False
     kind, length = _unpack(unsent)
     _check(kind, length)
-    return length < len(unsent) or length > WHOLE_BYTES_MAX
+    return not len(unsent) <= length <= WHOLE_BYTES_MAX
 
 
 def is_one_request(unsent: bytes) -> bool:
