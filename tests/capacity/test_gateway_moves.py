@@ -1,20 +1,26 @@
 """What PostgreSQL's gateway takes from one writer to the next, and what it passes through."""
 
 import asyncio
+import os
+import re
 import resource
+import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from pathlib import Path
 
 import asyncpg
 import psycopg
 import pytest
 
+from db_instance.engines.listening import is_free
 from db_instance.engines.programs import POSTGRES
 from endpoints.gateway.postgres.messages import SYNC, message, parse
 from proto import clusters_pb2
 from tests.capacity.gateway_tools import Bare, Gated, pid_of, value
+from tests.harness.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
@@ -143,6 +149,28 @@ def test_a_planned_failover_under_load_costs_no_error(cluster):
         "SELECT count(*), count(DISTINCT n) FROM acknowledged WHERE who >= 0 GROUP BY who ORDER BY who"
     )
     assert stored == [(each.result(), each.result()) for each in runs]
+
+
+@pytest.mark.skipif(not shutil.which("pgbouncer"), reason="needs pgbouncer")
+def test_pgbouncer_with_the_documented_settings(cluster, tmp_path):
+    page, port = (Path(__file__).parents[2] / "docs/gateway.md").read_text(), free_ports(1)
+    settings = re.search(r"```ini\n(.*?)```", page, re.DOTALL)[1].replace(
+        "5440", f"{cluster.gateway_port} user=sixfold"
+    )
+    settings += f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+    (file := tmp_path / "pgbouncer.ini").write_text(settings + "user = nobody\n" * (os.geteuid() == 0))
+    cluster.direct("CREATE TABLE bounced (n int)")
+    with subprocess.Popen(["pgbouncer", "--quiet", file]) as bouncer, ThreadPoolExecutor() as pool:
+        try:
+            cluster.until(lambda: not is_free("127.0.0.1", port))
+            with cluster.session(port=port, prepare_threshold=None) as session:
+                failing, count = pool.submit(_fail_over, cluster), 0
+                while not failing.done():
+                    count += session.execute("INSERT INTO bounced VALUES (1)").rowcount
+                assert value(session, "SELECT count(*) FROM bounced") == count > 0
+                failing.result()
+        finally:
+            bouncer.terminate()
 
 
 def test_a_statement_that_no_longer_fits_ends_the_session(cluster):
