@@ -99,7 +99,8 @@ def gaps(bench: Bench) -> None:
     with bench.side.connect() as connection:
         connection.execute("CREATE TABLE gaps (n int)")
     for name, goal_s in {"planned failover": 1.0, "writer killed": 1.5}.items():
-        found, errors = [], 0
+        found: list[float] = []
+        errors = 0
         for _ in range(bench.settings.rounds + 2):
             _until(lambda: all(each.serves for each in bench.described().instance))
             until_idle(bench.side.pids(), longest_s=2, look_s=0.3)
