@@ -155,6 +155,7 @@ EVENTS: Final = {
 class Loop:
     def __init__(self, cluster: Cluster, events: int) -> None:
         self._cluster = cluster
+        self._events = events
         self._tickets = iter(range(events))
         self._stages: list[Stage] = []
         self._began_s = time.monotonic()
@@ -169,7 +170,7 @@ class Loop:
                     stage.play(event)
                     if event in (KILL, "pause"):
                         stage.check_rows()
-                    if ticket % 10 == 9:
+                    if ticket % 10 == 9 and ticket + 1 < self._events:
                         self.print_counts()
                 stage.check_rows()
             except BaseException as error:
