@@ -28,7 +28,7 @@ from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
-from volume.options import NO_OPTIONS, Options, check_tokens, checked_settings, new_admin
+from volume.options import NO_OPTIONS, Options, checked_settings, new_admin
 from volume.verifiers import SALT_BYTES
 
 
@@ -76,6 +76,7 @@ class ClusterEdge:
             state = profiles.set_end(state, name, request.ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
             state = pausing.set_capacity(state, name, capacity, self._clock.now())
+            state = pausing.with_gateway_for_tokens(state, name, self._clock.now())
             return with_records(state, request.record)
 
         start = Beginning(request.with_writer, request.port, finish)
@@ -108,6 +109,8 @@ class ClusterEdge:
             if request.HasField("capacity"):
                 capacity = capacity_from(request.capacity, state.profile(name).capacity)
                 state = pausing.set_capacity(state, name, capacity, self._clock.now())
+            if request.tokens:
+                state = pausing.with_gateway_for_tokens(state, name, self._clock.now())
             if request.HasField("ttl_s"):
                 state = profiles.set_end(state, name, request.ttl_s, self._clock.now())
             if request.HasField("window_s"):
@@ -200,7 +203,6 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
 
 def _first_options(engine: EngineName, inherited: Options, wish: pb.Options) -> Options:
     """What the request leaves empty is inherited."""
-    check_tokens(engine, wish.tokens)
     admin, told = inherited.admin, wish.admin
     if told.user or told.password or told.database:
         admin = new_admin(engine, told.user, told.database, told.password, os.urandom(SALT_BYTES))
@@ -212,7 +214,6 @@ def _changed_options(engine: EngineName, options: Options, request: pb.ChangeClu
     if request.HasField("settings"):
         options = replace(options, settings=checked_settings(engine, request.settings.all))
     if request.HasField("tokens"):
-        check_tokens(engine, request.tokens)
         options = replace(options, tokens=request.tokens)
     if request.HasField("password"):
         user, database = (options.admin.user, options.admin.database) if options.admin else (request.user, "")

@@ -2,11 +2,13 @@
 
 import asyncio
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from clients.capacity import capacity_from
 from clients.instance import INSTANCE, group_from, options_from
 from clients.regions import standing_from
-from db_instance.engines.engine import AdmitsGateways, EngineError
+from db_instance.engines.engine import AdmitsGateways, EngineError, HelpsMysqlGateways, MysqlGatewayHelp
 from db_instance.instance import DbInstance
 from db_instance.log_files import list_logs, read_log
 from db_instance.member import MemberWriter
@@ -149,6 +151,29 @@ class InstanceService:
         folder, offset = self._instance.config.dir, request.offset if request.HasField("offset") else None
         portion = await asyncio.to_thread(read_log, folder, request.name, offset, request.lines)
         return pb.ReadLogReply(**portion._asdict())
+
+    async def inspect_session(self, request: pb.InspectSessionRequest) -> pb.SessionFacts:
+        with self._mysql() as mysql:
+            facts = await mysql.inspect_session(request.id, only_transaction=request.only_transaction)
+        return pb.SessionFacts(**facts._asdict())
+
+    async def get_token_verifier(self, request: pb.GetTokenVerifierRequest) -> pb.GetTokenVerifierReply:
+        with self._mysql() as mysql:
+            return pb.GetTokenVerifierReply(verifier=await mysql.token_verifier())
+
+    async def admit_token(self, request: pb.AdmitTokenRequest) -> pb.AdmitTokenReply:
+        with self._mysql() as mysql:
+            return pb.AdmitTokenReply(password=await mysql.admit_token(request.user, request.token))
+
+    @contextmanager
+    def _mysql(self) -> Iterator[MysqlGatewayHelp]:
+        life = self._instance.life
+        if life is None or not isinstance(life.engine, HelpsMysqlGateways):
+            raise VolumeBusy(f"{self._instance.config.id} runs no MySQL now")
+        try:
+            yield life.engine.for_gateways
+        except EngineError as error:
+            raise VolumeBusy(str(error)) from error
 
     def _report(self) -> pb.StatusReply:
         instance = self._instance

@@ -118,9 +118,3 @@ def _check_name(what: str, name: str, length_max: int) -> None:
         raise InvalidRequest(
             f"the name of a {what} begins with a letter, and has at most {length_max} letters, digits and underscores"
         )
-
-
-def check_tokens(engine: EngineName, tokens: bool) -> None:
-    """Raises InvalidRequest."""
-    if tokens and engine is EngineName.MYSQL:
-        raise InvalidRequest("IAM tokens work only with PostgreSQL: an unmodified MySQL cannot check them")

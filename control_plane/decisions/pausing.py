@@ -1,6 +1,7 @@
 """Where a cluster's gateway listens, and when the cluster may pause. Pure."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from control_plane.decisions.model import InstanceReport
@@ -8,6 +9,7 @@ from control_plane.decisions.profiles import change_instance
 from control_plane.decisions.rules import change_profile
 from control_plane.decisions.state import State
 from volume.capacity import Capacity, GatewayCounts, check_capacity
+from volume.database import EngineName
 from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
@@ -34,6 +36,16 @@ def set_capacity(
             state = change_instance(state, each.id, restarts=each.restarts + 1)
     state = change_profile(state, name, capacity=capacity)
     return state if capacity.pauses else resume(state, name, "a new minimum", now_s)
+
+
+def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
+    """An unmodified MySQL cannot check IAM tokens, so its gateway does."""
+    profile = state.profile(name)
+    if not profile.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
+        return state
+    if why := why_no_gateway(state, name):
+        raise InvalidRequest(f"with MySQL, IAM tokens need a gateway, and {name} can have none: {why}")
+    return set_capacity(state, name, replace(profile.capacity, gateway=True), now_s)
 
 
 def why_no_gateway(state: State, name: str) -> str:

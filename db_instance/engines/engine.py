@@ -155,6 +155,37 @@ def buffer_mib(memory_bytes: int) -> int:
     return min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB
 
 
+class SessionFacts(NamedTuple):
+    """What only an administrator of MySQL can see of a client's idle session."""
+
+    obstacle: str = ""
+    """What keeps it from moving to another connection. Then the other fields are empty."""
+    variables: str = ""
+    """Its system variables, as a JSON object."""
+    user_variable: tuple[str, ...] = ()
+    """Their names."""
+    statement: tuple[str, ...] = ()
+    """The names of the statements of its PREPAREs."""
+    transaction: str = ""
+    """The open transaction's characteristics, in the words of SET TRANSACTION."""
+
+
+class MysqlGatewayHelp(Protocol):
+    """`mysql.gateways.ForGateways` describes the methods."""
+
+    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionFacts: ...
+
+    async def token_verifier(self) -> str: ...
+
+    async def admit_token(self, user: str, token: str) -> str: ...
+
+
+@runtime_checkable
+class HelpsMysqlGateways(Protocol):
+    @property
+    def for_gateways(self) -> MysqlGatewayHelp: ...
+
+
 class Shipping(Protocol):
     """The engine's log between regions. volume/regions.py explains the words. All methods may raise EngineError."""
 

@@ -10,6 +10,7 @@ from clients.control import Routes
 from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import Footing, Front, Gate, Outlook
 from endpoints.gateway.listener import GatewayListener
+from endpoints.gateway.mysql.front import MySqlFront
 from endpoints.gateway.postgres.front import PostgresFront
 from runtime.tls import Tls
 from runtime.transport import Transport
@@ -20,6 +21,7 @@ from volume.errors import VolumeError
 
 FRONTS: Final[Mapping[EngineName, Callable[[Gate, GatewayTls, Transport], Front]]] = {
     EngineName.POSTGRES: PostgresFront,
+    EngineName.MYSQL: MySqlFront,
 }
 
 _CALM_S: Final = 0.2

@@ -30,7 +30,7 @@ class Wire(asyncio.Protocol):
         self._on_data: Callable[[bytes], None] = self._keep
         self._on_lost: Callable[[], None] | None = None
         self._source: Wire | None = None
-        self._is_slow = False
+        self.is_slow = False
         self._arrival: asyncio.Future[None] | None = None
 
     @property
@@ -71,7 +71,7 @@ class Wire(asyncio.Protocol):
         """While one of the two is slow to take data, the other one is not read."""
         self._source, other._source = other, self
         for each in (self, other):
-            if each._is_slow:
+            if each.is_slow:
                 each.pause_writing()
 
     def pipe(self, other: "Wire") -> None:
@@ -87,7 +87,7 @@ class Wire(asyncio.Protocol):
     @property
     def waits_for_peer(self) -> bool:
         """It is not read, because the other one of its pair is slow."""
-        return self._source is not None and self._source._is_slow
+        return self._source is not None and self._source.is_slow
 
     def resume(self) -> None:
         if not self.transport.is_closing() and not self.waits_for_peer:
@@ -146,17 +146,17 @@ class Wire(asyncio.Protocol):
         self._on_data(data)
 
     def pause_writing(self) -> None:
-        self._is_slow = True
+        self.is_slow = True
         if self._source is not None:
             self._source.pause()
 
     def resume_writing(self) -> None:
-        self._is_slow = False
+        self.is_slow = False
         if self._source is not None:
             self._source.resume()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.is_lost, self._is_slow = True, False
+        self.is_lost, self.is_slow = True, False
         self._wake_reader()
         if self._source is not None and self._source._source is self:
             self._source.resume()

@@ -22,12 +22,14 @@ from db_instance.engines.mysql.applying import MysqlOptions
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.gateways import ForGateways
 from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import SqlError, root_session
 from db_instance.engines.mysql.settings import FOLLOWER, OF_COPY, READER, with_defaults
 from db_instance.engines.mysql.shipping import FOLLOWING, BinlogShipping, executed_by
+from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from volume.database import Login
 from volume.limits import MIB, READER_SILENCE_S
@@ -78,6 +80,10 @@ class Mysql:
         self.ended = self._server.ended
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
         self._options = MysqlOptions(self._server, self._sandbox.folder, self._chosen)
+        self.for_gateways: Final = ForGateways(
+            root_session(self._sandbox.folder), self._data, TokenCheck(place.key_file, place.people)
+        )
+        self.ended.add_done_callback(lambda _: self.for_gateways.close())
         self._replication: Replication | None = None
         self._is_reader = False
 
@@ -87,8 +93,10 @@ class Mysql:
 
     async def prepare(self, wishes: Wishes) -> None:
         self._options.prepare(wishes)
+        self.for_gateways.take(wishes)
 
     async def apply(self, wishes: Wishes) -> Applied:
+        self.for_gateways.take(wishes)
         return await self._options.apply(wishes, with_defaults({**of_machine(self._place), **self._of_copy}))
 
     async def initialise(self) -> None:

@@ -1,0 +1,110 @@
+"""What a gateway cannot learn with a client's own rights: what a session holds, and whether a token is good."""
+
+import asyncio
+import hmac
+import json
+from typing import Final
+
+from db_instance.engines.engine import NotYet, SessionFacts, Wishes
+from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.sessions import SqlSession
+from db_instance.engines.tokens import TokenCheck
+from runtime.events import get_logger
+from volume.database import EngineName
+from volume.verifiers import SALT_BYTES, verifier_of
+
+events = get_logger("instance")
+
+_USER_VARIABLES_MAX: Final = 1000
+_USER_VARIABLE_BYTES_MAX: Final = 1 << 20
+
+_NOT_COPIED: Final = frozenset(
+    "pseudo_thread_id statement_id timestamp last_insert_id identity warning_count error_count rand_seed1 rand_seed2"  # noqa: SIM905
+    " character_set_database collation_database original_commit_timestamp proxy_user external_user".split()
+)
+"""They belong to one connection or statement, or the gateway reads them in the session."""
+
+# Each column but the last three is a reason why the session cannot move. An administrator may switch parts of performance_schema off.
+_OBSTACLES: Final = f"""
+SELECT instrumented <> 'YES'
+    OR EXISTS (SELECT 1 FROM performance_schema.setup_consumers WHERE enabled <> 'YES'
+                AND (name LIKE '%%instrumentation' OR name = 'events_transactions_current'))
+    OR EXISTS (SELECT 1 FROM performance_schema.setup_instruments
+                WHERE name IN ('wait/lock/metadata/sql/mdl', 'transaction', 'statement/sql/prepare_sql') AND enabled <> 'YES')
+    OR 0 IN (@@performance_schema_max_metadata_locks, @@performance_schema_max_prepared_statements_instances)
+         AS `a state that performance_schema does not record`,
+       EXISTS (SELECT 1 FROM performance_schema.metadata_locks WHERE owner_thread_id = t.thread_id) AS `a lock`,
+       EXISTS (SELECT 1 FROM information_schema.innodb_session_temp_tablespaces
+                WHERE id = t.processlist_id AND purpose = 'USER') AS `a temporary table`,
+       resource_group <> 'USR_default' AS `a resource group`,
+       (SELECT count(*) > {_USER_VARIABLES_MAX} OR sum(length(variable_value)) > {_USER_VARIABLE_BYTES_MAX}
+          FROM performance_schema.user_variables_by_thread WHERE thread_id = t.thread_id) AS `too much in user variables`,
+       (SELECT json_arrayagg(statement_name) FROM performance_schema.prepared_statements_instances
+         WHERE owner_thread_id = t.thread_id AND statement_name IS NOT NULL) AS statements,
+       (SELECT json_arrayagg(variable_name) FROM performance_schema.user_variables_by_thread
+         WHERE thread_id = t.thread_id) AS user_variables,
+       (SELECT json_objectagg(variable_name, variable_value) FROM performance_schema.variables_by_thread
+         WHERE thread_id = t.thread_id) AS variables
+  FROM performance_schema.threads t WHERE processlist_id = %s
+"""
+
+_TRANSACTION: Final = """
+SELECT isolation_level AS level, access_mode AS mode FROM performance_schema.events_transactions_current
+ WHERE state = 'ACTIVE' AND thread_id = ps_thread_id(%s)
+"""
+
+
+class ForGateways:
+    """Methods raise EngineError."""
+
+    def __init__(self, session: SqlSession, data: MysqlData, tokens: TokenCheck) -> None:
+        self._session = session
+        self._data = data
+        self._tokens = tokens
+        self._takes_tokens = False
+        self._verifier = ""
+
+    def take(self, wishes: Wishes) -> None:
+        self._tokens.reached_at, self._takes_tokens = wishes.reached_at, wishes.options.tokens
+
+    def close(self) -> None:
+        self._session.close()
+
+    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionFacts:
+        rows = await self._session.ask(_TRANSACTION if only_transaction else _OBSTACLES, id)
+        if not rows:
+            return SessionFacts("a state that performance_schema does not record")
+        (row,) = rows
+        if only_transaction:
+            return SessionFacts(transaction=f"ISOLATION LEVEL {row['level']}, {row['mode']}")
+        names, statements = (
+            tuple(json.loads(row.pop(each) or "[]")) for each in ("user_variables", "statements")
+        )
+        variables = json.loads(row.pop("variables"))
+        if obstacle := ", ".join(reason for reason, applies in row.items() if applies):
+            return SessionFacts(obstacle)
+        copied = {name: value for name, value in variables.items() if name not in _NOT_COPIED}
+        return SessionFacts(variables=json.dumps(copied), user_variable=names, statement=statements)
+
+    async def token_verifier(self) -> str:
+        """An account takes tokens exactly if it has this verifier. No person knows its password."""
+        if not self._verifier:
+            password, salt = await self._token_password(), b"tokens".ljust(SALT_BYTES, b"!")
+            self._verifier = await asyncio.to_thread(verifier_of, EngineName.MYSQL, password, salt)
+        return self._verifier
+
+    async def admit_token(self, user: str, token: str) -> str:
+        """The password of the accounts that take tokens; empty if the token is refused."""
+        marked = "SELECT 1 FROM mysql.user WHERE user = %s AND authentication_string = %s"
+        reason = await self._tokens.refusal(user, token) if self._takes_tokens else "tokens are off"
+        if not reason and not await self._session.ask(marked, user, await self.token_verifier()):
+            reason = "the account is not IDENTIFIED WITH AWSAuthenticationPlugin"
+        if reason:
+            events.info("token.refused", user=user[:80], reason=reason)
+        return "" if reason else await self._token_password()
+
+    async def _token_password(self) -> str:
+        """It follows from a secret on the volume, so all instances and copies agree."""
+        if not (secret := await self._data.replica_password()):
+            raise NotYet("the volume has no database of MySQL")
+        return hmac.digest(secret.encode(), b"accounts that take tokens", "sha256").hex()

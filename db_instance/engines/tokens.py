@@ -1,0 +1,55 @@
+"""Checks IAM tokens, whatever the engine is.
+
+It needs only the key file, so logins work while the api process and the control plane are down. A person's key pair is known
+only to the control plane.
+"""
+
+import asyncio
+import time
+from collections.abc import Collection
+from pathlib import Path
+
+from clients.rights import People
+from runtime.aws_signature import BadSignature, KeyPair, check_token, read_key_pair
+from volume.errors import VolumeError
+from volume.rights import Act, Who, key_id_in, may, why_not
+
+
+class TokenCheck:
+    def __init__(self, key_file: Path | None, people: People | None = None) -> None:
+        self.reached_at: Collection[str] = ()
+        """A token must name one of these: the clusters of one machine share their key pair."""
+        self._key_file = key_file
+        self._people = people
+
+    async def refusal(self, user: str, token: str) -> str:
+        """Empty if the user may log in."""
+        if self._people and (key_id := key_id_in(token)):
+            return await self._refusal_of_person(self._people, key_id, user, token)
+        if self._key_file is None:
+            return "this instance has no --key-file"
+        if "/?" not in token:
+            return "the password is no token"
+        try:
+            self._check(await asyncio.to_thread(read_key_pair, self._key_file), user, token)
+        except (BadSignature, OSError, ValueError) as error:
+            return str(error)
+        return ""
+
+    async def _refusal_of_person(self, people: People, key_id: str, user: str, token: str) -> str:
+        try:
+            who, keys = await people.key_of(key_id)
+            self._check(keys, user, token)
+            reason = "" if may(who, Act.USE) else why_not(who, Act.USE, "a login")
+        except (BadSignature, VolumeError) as error:
+            who, reason = Who("", key_id=key_id), str(error)
+        if reason:
+            await people.note(who, "", "IAM token", f"login user={user}", reason)
+        return reason
+
+    def _check(self, keys: KeyPair, user: str, token: str) -> None:
+        address = check_token(keys, token, user, time.time())
+        if address.replace("localhost:", "127.0.0.1:") not in self.reached_at:
+            raise BadSignature(
+                "AccessDenied", f"the token is for {address}, which is no address of this cluster"
+            )

@@ -1,0 +1,255 @@
+"""Keeps a session on the writer: connects it, parks it, and decides whether it outlives a connection."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from endpoints.gateway.certificate import GatewayTls
+from endpoints.gateway.gate import PATIENCE_S, TICK_S, Footing, Gate, NoWriter, is_same_writer
+from endpoints.gateway.mysql import state, texts, tokens
+from endpoints.gateway.mysql.link import Link
+from endpoints.gateway.mysql.login import LOGIN_S, Credentials
+from endpoints.gateway.mysql.packets import Command, Refused, refusal
+from endpoints.gateway.mysql.prepared import PreparedStatements
+from endpoints.gateway.mysql.state import CannotMove, State
+from endpoints.gateway.wire import Wire, wire_to
+from runtime.events import get_logger
+from runtime.transport import Transport
+from volume.endpoint import Target
+from volume.errors import VolumeError
+
+events = get_logger("endpoints")
+
+_IDLE_TICKS: Final = round(5 / TICK_S)
+_IDLE_TICKS_WITH_WARNINGS: Final = round(60 / TICK_S)
+"""Parking loses the warnings, and a person may still want to read them."""
+_ASK_S: Final = 30.0
+_AGAIN_S: Final = 0.1
+_WRITER_IS_GONE_S: Final = 10.0
+"""A connection was lost with its writer if the control plane reports a change so soon."""
+_REPEATED_MAX: Final = 8
+_SHUTTING_DOWN: Final = 1053
+
+
+class Berth:
+    """The `GatewaySession` of a client. `nudge` tells its task that there is something to do."""
+
+    def __init__(
+        self,
+        gate: Gate,
+        tls: GatewayTls,
+        transport: Transport,
+        client: Wire,
+        credentials: Credentials,
+        nudge: Callable[[], None],
+    ) -> None:
+        self.credentials = credentials
+        self.link: Link | None = None
+        self.statements = PreparedStatements()
+        self.status = 0
+        """The last one of the last link."""
+        self.has_warnings = False
+        self.has_failed = False
+        self.has_forgotten = False
+        """The server does not know the client's last statement any more."""
+        self.idle_ticks = 0
+        self.is_busy = False
+        self.left_by_force: Target | None = None
+        """The writer that closed the last link. If that writer still lives, it has killed the session."""
+        self._gate = gate
+        self._tls = tls
+        self._transport = transport
+        self._client = client
+        self._nudge = nudge
+        self._writer: Target | None = None
+        self._state: State | None = None
+        """None: as after the login."""
+        self._since: list[bytes] | None = []
+        """The queries that lead from `_state` to the present state; None if the present state is unknown."""
+        self._is_asked = False
+        """Its state was asked for since its last command."""
+        self._is_pinned = False
+        self._program = credentials.hello.program
+
+    def on_hold(self) -> None:
+        self._is_asked = False
+        if not self.is_busy:
+            self._unpin()
+            self._nudge()
+
+    def on_writer(self, writer: Target) -> None:
+        if self.link is not None and not is_same_writer(self.link.target, writer):
+            self.link.wire.abort()
+
+    def on_tick(self, now_s: float) -> None:
+        works = self.is_busy or not self.idle_ticks or (self.link and self.link.in_transaction)
+        if works and not self._is_quiet:
+            self._gate.note_use()
+        if not self.is_busy:
+            self.idle_ticks += 1
+            if self.should_park:
+                self._nudge()
+
+    @property
+    def _is_quiet(self) -> bool:
+        return self._program in self._gate.outlook.quiet_clients
+
+    def note_change(self, repeatable: bytes = b"") -> None:
+        """The next command may change the state. `repeatable`: it is this query, and has succeeded."""
+        self._is_asked = False
+        if not self._gate.holds:
+            self._unpin()
+        if repeatable and self._since is not None and len(self._since) < _REPEATED_MAX:
+            self._since.append(repeatable)
+        else:
+            self._since = None
+
+    @property
+    def should_park(self) -> bool:
+        if self.link is None or self._is_asked or (self.link.in_transaction and not self.has_failed):
+            return False
+        idle_ticks = _IDLE_TICKS_WITH_WARNINGS if self.has_warnings else _IDLE_TICKS
+        return self._gate.holds or self.idle_ticks >= idle_ticks
+
+    async def park(self) -> None:
+        """Learn the state. Leave the writer only for a hold, or so that it can pause. Raises OSError if the session must end."""
+        link = self.link
+        assert link is not None
+        async with asyncio.timeout(_ASK_S):
+            if self.has_failed:  # an error does not say whether a transaction is open
+                self.has_failed, self.has_forgotten = False, True
+                await link.run(Command.PING)
+            if link.in_transaction:
+                return
+            self.status = link.status
+            if self._since is None and not await self._learn_state(link):
+                return
+        if not (self._gate.holds or self._gate.outlook.may_pause):
+            self._is_asked = True
+            return
+        self.link, self.has_forgotten, self._is_pinned = None, True, False
+        link.close()
+        self._gate.place(self, Footing.PARKED)
+
+    async def _learn_state(self, link: Link) -> bool:
+        try:
+            if not self.statements.can_move:
+                raise CannotMove("a prepared statement that is in use, or too long")
+            facts = await state.inspect(link, self._transport)
+            self.has_forgotten = True
+            found = await state.capture(link, facts, self.statements)
+        except (CannotMove, Refused, VolumeError, ValueError) as error:
+            if self._gate.holds:
+                events.info("gateway.pinned", cluster=self._gate.cluster, reason=str(error))
+            self._is_asked = True
+            self.pin()
+            return False
+        try:
+            self._state, self._since = await state.with_next_transaction(found, link, self._transport), []
+        except (CannotMove, Refused, VolumeError) as error:
+            raise ConnectionAbortedError(f"its next transaction is unknown: {error}") from error
+        return True
+
+    def pin(self) -> None:
+        self._is_pinned = True
+        self._gate.place(self, Footing.PINNED)
+
+    def _unpin(self) -> None:
+        if self._is_pinned:
+            self._is_pinned = False
+            self._gate.place(self, Footing.ATTACHED)
+
+    def on_link_lost(self) -> None:
+        """While idle. Raises ConnectionError if the session must end."""
+        link = self.link
+        assert link is not None
+        if self._since is None or link.last_words:
+            raise ConnectionResetError("the session's state is lost")
+        self.link, self.status, self.left_by_force, self.has_forgotten = None, link.status, link.target, True
+        self._gate.place(self, Footing.PARKED)
+
+    async def attach(self) -> tuple[Link, bytes]:
+        """Returns the link and the server's OK. Raises Refused."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE_S):
+                while True:
+                    self._gate.place(self, Footing.PARKED)
+                    if found := await self._try(await self._serving_writer()):
+                        return found
+                    self._gate.place(self, Footing.PARKED)
+                    await self._gate.news(_AGAIN_S)
+        raise refusal(_SHUTTING_DOWN, "08S01", f"No writer has answered for {PATIENCE_S:.0f} s")
+
+    async def _serving_writer(self) -> Target:
+        name = self._program or self.credentials.hello.user.decode(errors="replace")
+        try:
+            return await self._gate.writer(
+                "" if self._is_quiet else f"{name[:63]} (from {self._client.host})"
+            )
+        except NoWriter as error:
+            raise refusal(3032, "HY000", f"No writer: {error}") from error
+
+    async def _try(self, writer: Target) -> tuple[Link, bytes] | None:
+        if self._client.is_lost:
+            raise ConnectionResetError("the client has gone")
+        self._gate.place(self, Footing.ATTACHED)
+        try:
+            async with asyncio.timeout(LOGIN_S):
+                if texts.is_token(self.credentials.password):
+                    self.credentials = await tokens.redeem(self._transport, writer, self.credentials)
+                link = self.link = Link(await wire_to(writer.sql, self._client.host), writer)
+                accepted = await link.log_in(self._login(), self._tls.for_engines(), self._nudge)
+            await self._resume(link)
+        except PermissionError as error:
+            raise refusal(1130, "HY000", f"This host is not allowed to connect: {error}") from error
+        except (OSError, Refused) as error:
+            if isinstance(error, Refused) and error.number != _SHUTTING_DOWN:
+                raise
+            self._drop_link()
+            return None
+        if self._writer is not None and not is_same_writer(self._writer, writer):
+            self._gate.counts["moved"] += 1
+        self._writer, self.left_by_force, self.idle_ticks, self._is_asked = writer, None, 0, False
+        self._client.pair(link.wire)
+        return link, accepted
+
+    def _login(self) -> Credentials:
+        hello = self.credentials.hello
+        return Credentials(hello._replace(schema=b"") if self._state else hello, self.credentials.password)
+
+    async def _resume(self, link: Link) -> None:
+        assert self._since is not None
+        if self.left_by_force and is_same_writer(self.left_by_force, link.target):
+            raise refusal(3169, "HY000", "Session was killed")
+        try:
+            if self._state is not None:
+                await state.restore(link, self._state, self.statements)
+            for query in self._since:
+                await link.run(Command.QUERY, query)
+        except (CannotMove, Refused, ValueError) as error:
+            if isinstance(error, Refused) and error.number == _SHUTTING_DOWN:
+                raise
+            self._gate.counts["ended"] += 1
+            raise refusal(1152, "08S01", f"The session cannot go on with this writer: {error}") from error
+
+    def _drop_link(self) -> None:
+        link, self.link = self.link, None
+        if link is not None:
+            link.close()
+
+    def close(self) -> None:
+        if (link := self.link) is not None and link.wire.is_lost and not self._client.is_lost:
+            self._client.write(link.last_words)
+            self._gate.start(self._count_if_gone(link.target))
+        self._drop_link()
+        self._gate.forget(self)
+
+    async def _count_if_gone(self, writer: Target) -> None:
+        """KILL and wait_timeout close a connection, too."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_WRITER_IS_GONE_S):
+                while self._gate.outlook.writer == writer:
+                    await self._gate.news(_WRITER_IS_GONE_S)
+            self._gate.counts["ended"] += 1
+            self._gate.forget(self)  # the gate reports its counts

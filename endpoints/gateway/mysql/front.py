@@ -1,0 +1,84 @@
+"""Greets MySQL's clients, and lets them log in."""
+
+import asyncio
+import secrets
+from contextlib import closing, suppress
+from typing import Final
+
+from endpoints.gateway.certificate import GatewayTls
+from endpoints.gateway.gate import Gate
+from endpoints.gateway.mysql import handshake
+from endpoints.gateway.mysql.berth import Berth
+from endpoints.gateway.mysql.handshake import Greeting, Server
+from endpoints.gateway.mysql.inbox import Inbox
+from endpoints.gateway.mysql.login import LOGIN_S, Credentials, Dialogue, greeting_of, new_nonce, password_of
+from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, refusal
+from endpoints.gateway.mysql.session import Session
+from endpoints.gateway.wire import Wire, wire_to
+from runtime.transport import Transport
+
+_FIRST_ID: Final = 1 << 30
+"""A client is greeted before it has a server. Its id is far above those that a server counts up to."""
+_LOOK_S: Final = 1.0
+
+
+class MySqlFront:
+    def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
+        self._gate = gate
+        self._tls = tls
+        self._transport = transport
+        self._server: Server | None = None
+        """What the writer has said last."""
+        self._sessions: dict[int, Session] = {}
+
+    async def serve(self, client: Wire) -> None:
+        dialogue, id = Dialogue(client), _FIRST_ID + secrets.randbelow(_FIRST_ID)
+        try:
+            greeting = Greeting(self._server or await self._look(client), id, new_nonce())
+            async with asyncio.timeout(LOGIN_S):
+                credentials = await self._login_of(dialogue, greeting)
+            while change := await self._run(dialogue, credentials, greeting):
+                async with asyncio.timeout(LOGIN_S):
+                    hello = handshake.read_change_of_user(change, credentials.hello)
+                    credentials = Credentials(hello, await password_of(dialogue, hello, None, greeting.nonce))
+        except Refused as error:
+            dialogue.send(error.payload)
+        except ValueError:
+            dialogue.send(refusal(1043, "08S01", "Bad handshake").payload)
+        client.close()
+
+    async def _look(self, client: Wire) -> Server:
+        """A writer that does not serve is neither awaited nor woken for a bare connection."""
+        if (writer := self._gate.outlook.writer) and writer.serves:
+            with suppress(OSError, Refused, ValueError):
+                async with asyncio.timeout(_LOOK_S):
+                    with closing(await wire_to(writer.sql, client.host)) as wire:
+                        self._server = (await greeting_of(Dialogue(wire))).server
+        return self._server or Server()
+
+    async def _login_of(self, dialogue: Dialogue, greeting: Greeting) -> Credentials:
+        payload = await dialogue.ask(greeting.payload())
+        if handshake.asks_for_tls(payload):
+            await dialogue.wire.start_tls(self._tls.for_clients().context)
+            payload = await dialogue.receive()
+        hello, proof = handshake.read_hello(payload, has_tls=dialogue.wire.has_tls)
+        return Credentials(hello, await password_of(dialogue, hello, proof, greeting.nonce))
+
+    async def _run(self, dialogue: Dialogue, credentials: Credentials, greeting: Greeting) -> bytes:
+        """One user's session. Returns what `Session.run` returns."""
+        client, inbox = dialogue.wire, Inbox(dialogue.wire)
+        berth = Berth(self._gate, self._tls, self._transport, client, credentials, inbox.nudge)
+        session = Session(client, inbox, berth, self._transport, self._sessions)
+        try:
+            link, accepted = await berth.attach()
+            self._server = link.greeting.server
+            if (greeting.server.status ^ self._server.status) & AUTOCOMMIT:  # drivers rely on the greeting
+                raise refusal(1043, "08S01", "The writer has another default of autocommit: connect again")
+            dialogue.send(accepted)
+            dialogue.end_login()
+            self._sessions[greeting.connection_id] = session
+            return await session.run()
+        finally:
+            self._sessions.pop(greeting.connection_id, None)
+            inbox.close()
+            berth.close()

@@ -1,0 +1,116 @@
+"""A session's connection to the writer."""
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from typing import Final
+
+from endpoints.gateway.mysql.answers import Answer, Cell, rows_in
+from endpoints.gateway.mysql.handshake import Greeting
+from endpoints.gateway.mysql.login import Credentials, Dialogue, greeting_of, log_in
+from endpoints.gateway.mysql.packets import IN_TRANSACTION, Command, Refused, packet, payloads
+from endpoints.gateway.wire import Wire
+from volume.endpoint import Target
+
+_LAST_WORDS_BYTES_MAX: Final = 1024
+
+
+class Link:
+    greeting: Greeting
+
+    def __init__(self, wire: Wire, target: Target) -> None:
+        self.wire: Final = wire
+        self.target: Final = target
+        self.is_open = False
+        """The login has succeeded."""
+        self.status = 0
+        """The server's last one. An error tells none."""
+        self.tables_created = 0
+        """By statements of the client that begin with CREATE TABLE."""
+        self.statements_named = 0
+        """By queries that `texts.PREPARE` matches."""
+        self.last_words = b""
+        """What the server has sent unasked: why it closes the connection."""
+        self._answer: Answer | None = None
+        self._sink: Callable[[bytes], object] = wire.write
+        self._news: asyncio.Future[None] | None = None
+
+    @property
+    def in_transaction(self) -> bool:
+        return bool(self.status & IN_TRANSACTION)
+
+    async def log_in(
+        self, credentials: Credentials, tls: ssl.SSLContext, on_lost: Callable[[], None]
+    ) -> bytes:
+        """Returns the server's OK. Raises Refused and OSError."""
+
+        def lose() -> None:
+            self._tell()
+            on_lost()
+
+        server = Dialogue(self.wire)
+        self.greeting = await greeting_of(server)
+        accepted = await log_in(server, self.greeting.nonce, credentials, tls)
+        self.expect(Command.PING, len)
+        self._on_data(packet(accepted))
+        self.is_open = True
+        self.wire.follow(self._on_data, lose)
+        return accepted
+
+    def expect(self, command: int, sink: Callable[[bytes], object]) -> Answer:
+        """Call it before the command is sent. `sink` gets the answer's bytes."""
+        self._answer, self._sink = Answer(command), sink
+        return self._answer
+
+    async def until_answered(self, answer: Answer) -> None:
+        """Or until the server wants a file. Raises ConnectionError."""
+        while not (answer.is_whole or answer.wants_file):
+            if self.wire.is_lost:
+                raise ConnectionResetError("the writer has closed the connection")
+            self._news = asyncio.get_running_loop().create_future()
+            await self._news
+
+    async def run(self, command: Command, argument: bytes = b"") -> bytes:
+        """A command of the gateway's own. Returns the whole answer. Raises Refused and ConnectionError."""
+        parts: list[bytes] = []
+        answer = self.expect(command, parts.append)
+        self.wire.write(packet(bytes([command]) + argument))
+        await self.until_answered(answer)
+        if answer.failed:
+            raise Refused(payloads(b"".join(parts))[-1])
+        return b"".join(parts)
+
+    async def rows(self, query: bytes) -> list[list[Cell]]:
+        return rows_in(await self.run(Command.QUERY, query))
+
+    async def values(self, *expressions: bytes) -> list[bytes | None]:
+        """As bytes, which the session's character set and sql_select_limit cannot change."""
+        columns = b", ".join(b"CAST(%b AS BINARY)" % each for each in expressions)
+        (row,) = await self.rows(b"SELECT %b LIMIT 1" % columns)
+        return [each.value for each in row]
+
+    def close(self) -> None:
+        self.wire.unfollow()
+        if self._answer is None and self.is_open:
+            self.wire.write(packet(bytes([Command.QUIT])))
+            self.wire.close()
+        else:
+            self.wire.abort()
+
+    def _on_data(self, data: bytes) -> None:
+        if (answer := self._answer) is None:
+            self.last_words = (self.last_words + data)[:_LAST_WORDS_BYTES_MAX]
+            return
+        self._sink(data)
+        answer.feed(data)
+        if answer.is_whole:
+            self._answer = None
+            if answer.status is not None:
+                self.status = answer.status
+            self._tell()
+        elif answer.wants_file:
+            self._tell()
+
+    def _tell(self) -> None:
+        if self._news is not None and not self._news.done():
+            self._news.set_result(None)

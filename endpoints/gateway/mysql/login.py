@@ -1,0 +1,144 @@
+"""Both logins: the client's to the gateway, and the gateway's to the server.
+
+The gateway cannot check a password. It takes the password as a server with an empty cache would, and the server checks it.
+"""
+
+import secrets
+import ssl
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Final
+
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
+
+from endpoints.gateway.mysql import handshake
+from endpoints.gateway.mysql.handshake import CLEAR, NATIVE, SHA2, SHA256, Greeting, Hello, Proof
+from endpoints.gateway.mysql.packets import (
+    EOF,
+    ERROR,
+    HEADER_BYTES,
+    MORE_DATA,
+    OK,
+    Fields,
+    Refused,
+    number,
+    packet,
+    refusal,
+)
+from endpoints.gateway.wire import Wire
+
+LOGIN_S: Final = 10.0
+_LOGIN_BYTES_MAX: Final = 80 * 1024
+"""MySQL allows 64 KiB of attributes."""
+_OAEP: Final = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)
+
+
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    hello: Hello
+    password: bytes = field(repr=False)
+
+
+class Dialogue:
+    """The numbered packets of a login."""
+
+    def __init__(self, wire: Wire, sequence: int = 0) -> None:
+        self.wire: Final = wire
+        self._sequence = sequence
+
+    def send(self, payload: bytes) -> None:
+        self.wire.write(packet(payload, self._sequence))
+        self._sequence += 1
+
+    async def receive(self) -> bytes:
+        """Raises ValueError and ConnectionError."""
+        header = await self.wire.read(HEADER_BYTES)
+        if number(header[:3]) > _LOGIN_BYTES_MAX or header[3] != self._sequence & 0xFF:
+            raise ValueError("this is no packet of a login")
+        self._sequence += 1
+        return await self.wire.read(number(header[:3]))
+
+    def end_login(self) -> None:
+        """What is sent from now on answers a command."""
+        self._sequence = 1
+
+    async def ask(self, payload: bytes) -> bytes:
+        self.send(payload)
+        return await self.receive()
+
+
+def new_nonce() -> bytes:
+    return secrets.token_urlsafe(handshake.NONCE_BYTES).encode()[: handshake.NONCE_BYTES]
+
+
+def denied(hello: Hello, reason: str) -> Refused:
+    return refusal(1045, "28000", f"Access denied for user '{hello.user.decode(errors='replace')}': {reason}")
+
+
+@cache
+def _own_key() -> rsa.RSAPrivateKey:
+    return rsa.generate_private_key(65537, 2048)
+
+
+async def password_of(client: Dialogue, hello: Hello, proof: Proof | None, nonce: bytes) -> bytes:
+    """Raises Refused, ValueError and ConnectionError."""
+    if proof and proof.method == CLEAR and client.wire.has_tls:
+        return proof.data.removesuffix(b"\0")
+    if proof is None or proof.method != SHA2:
+        proof = Proof(SHA2, await client.ask(handshake.switch_to_sha2(nonce)))
+    if proof.data in (b"", b"\0"):
+        return b""
+    sent = await client.ask(handshake.SEND_PASSWORD)
+    if client.wire.has_tls:
+        return sent.removesuffix(b"\0")
+    if sent == handshake.SEND_KEY:
+        form = serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+        sent = await client.ask(bytes([MORE_DATA]) + _own_key().public_key().public_bytes(*form))
+    with suppress(ValueError):
+        return handshake.masked(_own_key().decrypt(sent, _OAEP), nonce).removesuffix(b"\0")
+    raise denied(hello, "use TLS, or let the client ask for the gateway's public key")
+
+
+async def greeting_of(server: Dialogue) -> Greeting:
+    return handshake.read_greeting(_checked(await server.receive()))
+
+
+async def log_in(server: Dialogue, nonce: bytes, credentials: Credentials, tls: ssl.SSLContext) -> bytes:
+    """With TLS exactly if the client has it, so that REQUIRE SSL keeps its meaning. Returns the server's OK."""
+    hello, password = credentials.hello, credentials.password
+    if hello.flags & handshake.TLS:
+        server.send(hello.start())
+        await server.wire.start_tls(tls)
+    answer = await server.ask(hello.payload(handshake.scramble(SHA2, password, nonce)))
+    if answer[0] == EOF:
+        fields = Fields(answer[1:])
+        method, nonce = fields.text(), fields.take(min(fields.left, handshake.NONCE_BYTES))
+        if method == SHA256:
+            answer = await _send_password(server, password, nonce, bytes([MORE_DATA]))
+        elif method in (SHA2, NATIVE):
+            answer = await server.ask(handshake.scramble(method, password, nonce))
+        else:
+            raise denied(hello, f"the gateway does not know {method.decode()}: use the instance's own port")
+    if answer == handshake.IS_CACHED:
+        answer = await server.receive()
+    elif answer == handshake.SEND_PASSWORD:
+        answer = await _send_password(server, password, nonce, handshake.SEND_KEY)
+    if _checked(answer)[0] != OK:
+        raise denied(hello, "the gateway knows only passwords: use the instance's own port")
+    return answer
+
+
+async def _send_password(server: Dialogue, password: bytes, nonce: bytes, send_key: bytes) -> bytes:
+    if server.wire.has_tls or not password:
+        return await server.ask(password + b"\0")
+    key = serialization.load_pem_public_key(_checked(await server.ask(send_key))[1:])
+    assert isinstance(key, rsa.RSAPublicKey)
+    return await server.ask(key.encrypt(handshake.masked(password + b"\0", nonce), _OAEP))
+
+
+def _checked(payload: bytes) -> bytes:
+    if payload[0] == ERROR:
+        raise Refused(payload)
+    return payload

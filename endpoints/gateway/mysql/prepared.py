@@ -1,0 +1,97 @@
+"""A session's prepared statements. The client knows them by ids that outlast a connection to the server. Pure."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from endpoints.gateway.mysql.packets import HEADER_BYTES, Command, number
+
+_ID: Final = slice(1, 5)
+_NULLS_AT: Final = 10
+"""Where the bitmap of NULL parameters begins in an EXECUTE."""
+_NAMED_MAX: Final = 100
+_KEPT_BYTES_MAX: Final = 8 << 20
+
+
+class Reading(NamedTuple):
+    """What gives a statement's text its meaning. A prepared statement keeps that of its PREPARE."""
+
+    schema: bytes | None
+    sql_mode: bytes
+    character_set: bytes
+    collation: bytes
+
+
+@dataclass(slots=True)
+class Prepared:
+    server_id: bytes
+    """Empty for a statement of SQL's PREPARE. Then `text` is that whole query."""
+    parameters: int
+    text: bytes
+    reading: Reading | None
+    """None if the statement cannot be prepared again."""
+    may_change_reading: bool
+    types: bytes = b""
+    """A client sends the types of the parameters only when they change."""
+    server_has_types: bool = True
+    is_in_use: bool = False
+    """The server has an open cursor, or a part of a parameter."""
+
+
+class PreparedStatements:
+    def __init__(self) -> None:
+        self.by_id: Final[dict[bytes, Prepared]] = {}
+        self.by_name: dict[str, Prepared] = {}
+        self._last_id = self._kept_bytes = 0
+
+    @property
+    def can_move(self) -> bool:
+        return all(each.reading and not each.is_in_use for each in self.by_id.values())
+
+    def add(self, answer: bytes, text: bytes, reading: Reading | None, may_change_reading: bool) -> bytes:
+        """Takes the server's answer to a PREPARE, and returns the client's."""
+        if reading is None or self._kept_bytes + len(text) > _KEPT_BYTES_MAX:
+            text, reading = b"", None
+        self._kept_bytes += len(text)
+        self._last_id = self._last_id % 0x7FFFFFFF + 1
+        id, start = self._last_id.to_bytes(4, "little"), HEADER_BYTES + _ID.start
+        self.by_id[id] = Prepared(id_in(answer), number(answer[11:13]), text, reading, may_change_reading)
+        return answer[:start] + id + answer[start + len(id) :]
+
+    def add_named(self, name: str, query: bytes, reading: Reading | None) -> None:
+        self.by_name.pop(name.lower(), None)
+        if reading is not None and len(self.by_name) < _NAMED_MAX:
+            self.by_name[name.lower()] = Prepared(b"", 0, query, reading, may_change_reading=True)
+
+    def keep_named(self, names: Collection[str]) -> bool:
+        """The server has only these. False if one of them is unknown."""
+        wanted = {each.lower() for each in names}
+        self.by_name = {name: each for name, each in self.by_name.items() if name in wanted}
+        return len(self.by_name) == len(wanted)
+
+    def named_by(self, payload: bytes) -> Prepared | None:
+        return self.by_id.get(payload[_ID])
+
+    def remove(self, payload: bytes) -> None:
+        if found := self.by_id.pop(payload[_ID], None):
+            self._kept_bytes -= len(found.text)
+
+
+def id_in(answer: bytes) -> bytes:
+    return answer[HEADER_BYTES:][_ID]
+
+
+def for_server(payload: bytes, statement: Prepared | None) -> bytes:
+    """The start of a command about this statement, as the server needs it. No statement has the id 0."""
+    if statement is None:
+        return payload[:1] + bytes(len(payload[_ID])) + payload[_ID.stop :]
+    payload = payload[:1] + statement.server_id + payload[_ID.stop :]
+    at = _NULLS_AT + (statement.parameters + 7) // 8
+    if payload[0] != Command.EXECUTE or not statement.parameters or len(payload) <= at:
+        return payload
+    if payload[at]:
+        statement.types = payload[at + 1 : at + 1 + 2 * statement.parameters]
+    elif statement.types and not statement.server_has_types:
+        payload = payload[:at] + b"\x01" + statement.types + payload[at + 1 :]
+    statement.server_has_types = True
+    return payload

@@ -1,0 +1,180 @@
+"""Takes an idle session's state from one connection, and gives it to another one.
+
+The server is asked, so it does not matter which statement or stored program has made the state. An ordinary account may
+not read all of it, so the instance looks, too. Functions raise Refused, ValueError, VolumeError and ConnectionError.
+"""
+
+import json
+import re
+import sys
+from typing import Final, NamedTuple
+
+from clients.instance import INSTANCE
+from endpoints.gateway.mysql.answers import Cell
+from endpoints.gateway.mysql.link import Link
+from endpoints.gateway.mysql.packets import Command, Refused
+from endpoints.gateway.mysql.prepared import PreparedStatements, Reading, id_in
+from proto import instance_pb2 as pb
+from runtime.transport import Transport
+
+_INSPECT_S: Final = 10.0
+"""The instance looks at one session after the other."""
+
+_DOUBLE, _INTEGER, _DECIMAL = 5, 8, 246
+_NOT_THE_USERS: Final = (1227, 1238, 1621)
+"""MySQL's errors for a variable that this session cannot set. So it has not set it before, either."""
+
+_COUNTERS: Final = b"SHOW SESSION STATUS WHERE Variable_name IN ('Com_create_table', 'Com_ha_open', 'Com_ha_close', 'Com_prepare_sql')"
+_VARIABLES: Final = (
+    b"(SELECT JSON_OBJECTAGG(variable_name, variable_value) FROM performance_schema.session_variables)"
+)
+_IDENTITY: Final = (b"CURRENT_USER()", b"CURRENT_ROLE()", b"DATABASE()")
+
+
+class CannotMove(Exception):
+    """The message names what the session has."""
+
+
+class State(NamedTuple):
+    identity: tuple[bytes | None, ...]
+    """The values of _IDENTITY."""
+    variables: str
+    """The system variables as JSON. Sessions with the same ones share the string."""
+    assignments: tuple[bytes, ...]
+    """For SET."""
+    next_transaction: bytes
+    """What SET TRANSACTION has chosen."""
+
+
+async def reading_of(link: Link) -> Reading:
+    names = b"DATABASE()", b"@@sql_mode", b"@@character_set_client", b"@@collation_connection"
+    schema, *rest = await link.values(*names)
+    return Reading(schema, *(each or b"" for each in rest))
+
+
+async def inspect(link: Link, transport: Transport, *, only_transaction: bool = False) -> pb.SessionFacts:
+    """It sends the session nothing. Raises CannotMove."""
+    request = pb.InspectSessionRequest(id=link.greeting.connection_id, only_transaction=only_transaction)
+    facts = await INSTANCE.ask(transport, link.target.address, request, pb.SessionFacts, _INSPECT_S)
+    if facts.obstacle:
+        raise CannotMove(facts.obstacle)
+    return facts
+
+
+async def capture(link: Link, facts: pb.SessionFacts, statements: PreparedStatements) -> State:
+    """All but the next transaction. Only what the server knows about the last statement is lost. Raises CannotMove."""
+    (clock,) = await link.values(b"@@timestamp")
+    counters = {name.value: int(count.value or 0) for name, count in await link.rows(_COUNTERS)}
+    if counters.get(b"Com_create_table", -1) not in range(link.tables_created + 1):
+        raise CannotMove("a table that may be temporary")  # the instance sees only those of InnoDB
+    if counters.get(b"Com_ha_open", 1) > counters.get(b"Com_ha_close", 0):
+        raise CannotMove("a HANDLER")
+    has_seen_all = counters.get(b"Com_prepare_sql") == link.statements_named
+    if not statements.keep_named(facts.statement) or (facts.statement and not has_seen_all):
+        raise CannotMove("a statement of a PREPARE that the gateway has not seen")
+    assignments = [await _user_variable(link, name) for name in facts.user_variable]
+    later, last_id, *identity = await link.values(b"@@timestamp", b"LAST_INSERT_ID()", *_IDENTITY)
+    assignments.append(b"last_insert_id = %b" % last_id)
+    if later == clock:  # the session has stopped its clock
+        assignments.append(b"timestamp = %b" % clock)
+    return State(tuple(identity), sys.intern(facts.variables), tuple(assignments), b"")
+
+
+async def with_next_transaction(state: State, link: Link, transport: Transport) -> State:
+    """Only a transaction shows what SET TRANSACTION has chosen, and it uses the choice up."""
+    await link.run(Command.QUERY, b"START TRANSACTION")
+    chosen = (await inspect(link, transport, only_transaction=True)).transaction
+    state = state._replace(next_transaction=chosen.encode())
+    await _choose_next_transaction(link, state)
+    return state
+
+
+async def _choose_next_transaction(link: Link, state: State) -> None:
+    """It first ends the gateway's own one, which is open without autocommit."""
+    await link.run(Command.QUERY, b"ROLLBACK AND NO CHAIN NO RELEASE")
+    await link.run(Command.QUERY, b"SET TRANSACTION " + state.next_transaction)
+
+
+async def _user_variable(link: Link, name: str) -> bytes:
+    if not name.isascii():
+        raise CannotMove("a user variable whose name is not ASCII")
+    variable = b"@`%b`" % name.encode().replace(b"`", b"``")
+    ((typed,),) = await link.rows(b"SELECT %b LIMIT 1" % variable)
+    text, character_set, collation = await link.values(
+        variable, b"CHARSET(%b)" % variable, b"COLLATION(%b)" % variable
+    )
+    if typed.value is None or text is None:
+        return variable + b" = NULL"
+    string = b"_%b x'%b' COLLATE `%b`" % (character_set, text.hex().encode(), collation)
+    return variable + b" = " + (_number(typed, text) or string)
+
+
+def _number(typed: Cell, text: bytes) -> bytes:
+    if typed.type == _INTEGER:
+        return b"CAST(%b AS %b)" % (text, b"UNSIGNED" if typed.is_unsigned else b"SIGNED")
+    if typed.type == _DECIMAL:
+        return b"CAST('%b' AS DECIMAL(65, %d))" % (text, len(text.partition(b".")[2]))
+    return b"CAST('%b' AS DOUBLE)" % text if typed.type == _DOUBLE else b""
+
+
+async def restore(link: Link, state: State, statements: PreparedStatements) -> None:
+    """On a new connection without a schema. Raises CannotMove if the result differs."""
+    _, role, schema = state.identity
+    await link.run(Command.QUERY, b"SET NAMES utf8mb4")
+    if [role] != await link.values(b"CURRENT_ROLE()"):
+        await link.run(Command.QUERY, b"SET ROLE %b" % role)
+    await _prepare_again(link, statements)
+    await _use(link, schema)
+    for assignment in state.assignments:
+        await link.run(Command.QUERY, b"SET " + assignment)
+    await _set_variables(link, json.loads(state.variables))
+    if tuple(await link.values(*_IDENTITY)) != state.identity:
+        raise CannotMove("another account, role or schema")
+    await _choose_next_transaction(link, state)
+
+
+async def _use(link: Link, schema: bytes | None) -> None:
+    if schema is not None:
+        await link.run(Command.QUERY, b"SET NAMES utf8mb4")
+        await link.run(Command.INIT_DB, schema)
+
+
+async def _prepare_again(link: Link, statements: PreparedStatements) -> None:
+    """No USE leads back to having no schema, so those statements come first."""
+    reading, found = None, [*statements.by_id.values(), *statements.by_name.values()]
+    for each in sorted(found, key=lambda it: bool(it.reading and it.reading.schema)):
+        assert each.reading is not None
+        if reading != (reading := each.reading):
+            await _use(link, reading.schema)
+            settings = b"SET sql_mode = '%b', character_set_client = '%b', collation_connection = '%b'"
+            await link.run(Command.QUERY, settings % reading[1:])
+        if each.server_id:
+            each.server_id, each.server_has_types = id_in(await link.run(Command.PREPARE, each.text)), False
+        else:
+            await link.run(Command.QUERY, each.text)
+            link.statements_named += 1
+
+
+async def _set_variables(link: Link, wanted: dict[str, str | None]) -> None:
+    """One variable may change another one, as a character set changes the collation. So it takes turns."""
+    for _ in range(3):
+        (text,) = await link.values(_VARIABLES)
+        present = json.loads(text or b"{}")
+        if not (names := sorted(name for name, value in wanted.items() if present.get(name) != value)):
+            return
+        for name in names:
+            try:
+                await link.run(
+                    Command.QUERY, f"SET SESSION `{name}` = {_literal(name, wanted[name])}".encode()
+                )
+            except Refused as error:
+                if error.number not in _NOT_THE_USERS:
+                    raise
+                del wanted[name]
+    raise CannotMove(f"other values of {', '.join(names)}")
+
+
+def _literal(name: str, value: str | None) -> str:
+    if value is None or (not value and name in ("character_set_results", "innodb_tmpdir")):
+        return "NULL"
+    return value if re.fullmatch(r"-?\d+(\.\d+)?", value) else f"_utf8mb4 x'{value.encode().hex()}'"
