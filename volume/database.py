@@ -68,3 +68,18 @@ class StaleIndex(NamedTuple):
     database: str
     schema: str
     name: str
+
+
+class SessionFacts(NamedTuple):
+    """What only an administrator of MySQL can see of a client's idle session."""
+
+    obstacle: str = ""
+    """What keeps it from moving to another connection. Then the other fields are empty."""
+    variables: str = ""
+    """Its system variables, as a JSON object."""
+    user_variable: tuple[str, ...] = ()
+    """Their names."""
+    statement: tuple[str, ...] = ()
+    """The names of the statements of its PREPAREs."""
+    transaction: str = ""
+    """The open transaction's characteristics, in the words of SET TRANSACTION."""

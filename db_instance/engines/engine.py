@@ -13,7 +13,7 @@ from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
 from runtime.memory import usable_bytes
-from volume.database import Login, LoginRules, StaleIndex
+from volume.database import Login, LoginRules, SessionFacts, StaleIndex
 from volume.limits import GIB, MIB
 from volume.options import NO_OPTIONS, Options, Sibling
 from volume.regions import Progress
@@ -153,21 +153,6 @@ class Place:
 def buffer_mib(memory_bytes: int) -> int:
     """An engine's buffers take an eighth of the memory. Its makers advise more, but a machine may run several instances."""
     return min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB
-
-
-class SessionFacts(NamedTuple):
-    """What only an administrator of MySQL can see of a client's idle session."""
-
-    obstacle: str = ""
-    """What keeps it from moving to another connection. Then the other fields are empty."""
-    variables: str = ""
-    """Its system variables, as a JSON object."""
-    user_variable: tuple[str, ...] = ()
-    """Their names."""
-    statement: tuple[str, ...] = ()
-    """The names of the statements of its PREPAREs."""
-    transaction: str = ""
-    """The open transaction's characteristics, in the words of SET TRANSACTION."""
 
 
 class MysqlGatewayHelp(Protocol):

@@ -48,8 +48,8 @@ _MOVES = {
     "INSERT INTO numbered VALUES ()": "SELECT LAST_INSERT_ID()",
     "DO GET_LOCK('gone', 0), RELEASE_LOCK('gone')": "SELECT 1",
     "CREATE TABLE lasting (a int)": "SELECT 1",
-    "SELECT @i := -5, @u := ~0, @d := 1.50, @f := 1e0 / 3, @b := x'00ff27', @`a``b` := _latin1 x'fc', @n := NULL": (
-        "SELECT @i, @u, CAST(@d AS CHAR), @d * 2, @f, @b, @`a``b`, COLLATION(@`a``b`), @n"
+    "SELECT @i := -5, @u := ~0, @d := 1.50, @f := 1e0 / 3, @b := x'00ff27', @`a``b` := _latin1 x'fc', @n := NULL, @e := ''": (
+        "SELECT @i, @u, CAST(@d AS CHAR), @d * 2, @f, @b, @`a``b`, COLLATION(@`a``b`), @n, @e"
     ),
 }
 
@@ -275,7 +275,7 @@ def test_a_planned_failover_costs_busy_clients_no_error(cluster):
 def test_only_a_known_session_outlives_a_killed_writer(cluster):
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         fresh, known, locking, halfway, waiting = (stack.enter_context(cluster.session()) for _ in range(5))
-        [(id,)] = ask(known, "SELECT @id := CONNECTION_ID()")
+        [(id,)] = ask(known, "SELECT CONNECTION_ID(); SET @id = CONNECTION_ID()")
         last = f"SELECT sql_text FROM performance_schema.events_statements_current WHERE thread_id = ps_thread_id({id})"
         cluster.until(lambda: "SET TRANSACTION" in str(cluster.admin(last)))
         ask(halfway, "BEGIN; INSERT INTO numbered (note) VALUES ('first')")

@@ -46,6 +46,7 @@ PURE: Final = (
         f"endpoints/gateway/postgres/{it}.py"
         for it in ("clues", "exchange", "failed", "messages", "scram", "state")
     ),
+    *(f"endpoints/gateway/mysql/{it}.py" for it in ("answers", "handshake", "packets", "prepared", "texts")),
     "launcher/plan.py",
     "db_instance/capacity/rule.py",
     "db_instance/files/",

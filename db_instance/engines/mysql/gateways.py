@@ -5,12 +5,12 @@ import hmac
 import json
 from typing import Final
 
-from db_instance.engines.engine import NotYet, SessionFacts, Wishes
+from db_instance.engines.engine import NotYet, Wishes
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.sessions import SqlSession
 from db_instance.engines.tokens import TokenCheck
 from runtime.events import get_logger
-from volume.database import EngineName
+from volume.database import EngineName, SessionFacts
 from volume.verifiers import SALT_BYTES, verifier_of
 
 events = get_logger("instance")

@@ -43,7 +43,7 @@ _FIRST: Final[dict[int, _Next]] = {
 }
 
 
-class Answer:
+class MysqlAnswer:
     status: int | None = None
     """None after an error, and for commands whose answer has none."""
     warnings = 0

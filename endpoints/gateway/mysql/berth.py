@@ -12,7 +12,7 @@ from endpoints.gateway.mysql.link import Link
 from endpoints.gateway.mysql.login import LOGIN_S, Credentials
 from endpoints.gateway.mysql.packets import Command, Refused, refusal
 from endpoints.gateway.mysql.prepared import PreparedStatements
-from endpoints.gateway.mysql.state import CannotMove, State
+from endpoints.gateway.mysql.state import CannotMove, MysqlState
 from endpoints.gateway.wire import Wire, wire_to
 from runtime.events import get_logger
 from runtime.transport import Transport
@@ -63,7 +63,7 @@ class Berth:
         self._client = client
         self._nudge = nudge
         self._writer: Target | None = None
-        self._state: State | None = None
+        self._state: MysqlState | None = None
         """None: as after the login."""
         self._since: list[bytes] | None = []
         """The queries that lead from `_state` to the present state; None if the present state is unknown."""

@@ -9,11 +9,11 @@ from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import Gate
 from endpoints.gateway.mysql import handshake
 from endpoints.gateway.mysql.berth import Berth
-from endpoints.gateway.mysql.handshake import Greeting, Server
+from endpoints.gateway.mysql.handshake import Greeting, ServerTraits
 from endpoints.gateway.mysql.inbox import Inbox
 from endpoints.gateway.mysql.login import LOGIN_S, Credentials, Dialogue, greeting_of, new_nonce, password_of
 from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, refusal
-from endpoints.gateway.mysql.session import Session
+from endpoints.gateway.mysql.session import ClientSession
 from endpoints.gateway.wire import Wire, wire_to
 from runtime.transport import Transport
 
@@ -27,9 +27,9 @@ class MySqlFront:
         self._gate = gate
         self._tls = tls
         self._transport = transport
-        self._server: Server | None = None
+        self._server: ServerTraits | None = None
         """What the writer has said last."""
-        self._sessions: dict[int, Session] = {}
+        self._sessions: dict[int, ClientSession] = {}
 
     async def serve(self, client: Wire) -> None:
         dialogue, id = Dialogue(client), _FIRST_ID + secrets.randbelow(_FIRST_ID)
@@ -47,14 +47,14 @@ class MySqlFront:
             dialogue.send(refusal(1043, "08S01", "Bad handshake").payload)
         client.close()
 
-    async def _look(self, client: Wire) -> Server:
+    async def _look(self, client: Wire) -> ServerTraits:
         """A writer that does not serve is neither awaited nor woken for a bare connection."""
         if (writer := self._gate.outlook.writer) and writer.serves:
             with suppress(OSError, Refused, ValueError):
                 async with asyncio.timeout(_LOOK_S):
                     with closing(await wire_to(writer.sql, client.host)) as wire:
                         self._server = (await greeting_of(Dialogue(wire))).server
-        return self._server or Server()
+        return self._server or ServerTraits()
 
     async def _login_of(self, dialogue: Dialogue, greeting: Greeting) -> Credentials:
         payload = await dialogue.ask(greeting.payload())
@@ -65,10 +65,10 @@ class MySqlFront:
         return Credentials(hello, await password_of(dialogue, hello, proof, greeting.nonce))
 
     async def _run(self, dialogue: Dialogue, credentials: Credentials, greeting: Greeting) -> bytes:
-        """One user's session. Returns what `Session.run` returns."""
+        """One user's session. Returns what `ClientSession.run` returns."""
         client, inbox = dialogue.wire, Inbox(dialogue.wire)
         berth = Berth(self._gate, self._tls, self._transport, client, credentials, inbox.nudge)
-        session = Session(client, inbox, berth, self._transport, self._sessions)
+        session = ClientSession(client, inbox, berth, self._transport, self._sessions)
         try:
             link, accepted = await berth.attach()
             self._server = link.greeting.server

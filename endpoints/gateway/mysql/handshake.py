@@ -33,7 +33,7 @@ NONCE_BYTES: Final = 20
 TLS_REQUEST_BYTES: Final = 32
 
 
-class Server(NamedTuple):
+class ServerTraits(NamedTuple):
     """What a greeting says about the server."""
 
     version: bytes = b"8.4.0"
@@ -42,7 +42,7 @@ class Server(NamedTuple):
 
 
 class Greeting(NamedTuple):
-    server: Server
+    server: ServerTraits
     connection_id: int
     nonce: bytes
 
@@ -61,7 +61,7 @@ class Greeting(NamedTuple):
 def read_greeting(payload: bytes) -> Greeting:
     fields = Fields(payload[1:])
     version, connection_id, nonce = fields.text(), fields.fixed(4), fields.take(11)[:8]
-    server = Server(version, fields.fixed(1), fields.fixed(2))
+    server = ServerTraits(version, fields.fixed(1), fields.fixed(2))
     return Greeting(server, connection_id, nonce + fields.take(25)[13:])
 
 
@@ -94,7 +94,7 @@ class Hello(NamedTuple):
         return self.start() + login + counted(self.attributes)
 
 
-class Proof(NamedTuple):
+class FirstProof(NamedTuple):
     method: bytes
     data: bytes
 
@@ -103,7 +103,7 @@ def asks_for_tls(payload: bytes) -> bool:
     return len(payload) == TLS_REQUEST_BYTES and bool(Fields(payload).fixed(4) & TLS)
 
 
-def read_hello(payload: bytes, *, has_tls: bool) -> tuple[Hello, Proof]:
+def read_hello(payload: bytes, *, has_tls: bool) -> tuple[Hello, FirstProof]:
     fields = Fields(payload)
     flags, packet_bytes_max, collation = fields.fixed(4) & OFFERED, fields.fixed(4), fields.take(24)[0]
     if ~flags & (PROTOCOL_41 | _SECURE):
@@ -114,7 +114,7 @@ def read_hello(payload: bytes, *, has_tls: bool) -> tuple[Hello, Proof]:
     method = fields.text() if flags & _METHODS else NATIVE
     attributes = fields.counted() if flags & _ATTRIBUTES and fields.left else b""
     flags = flags | TLS if has_tls else flags & ~TLS
-    return Hello(flags, packet_bytes_max, collation, user, schema, attributes), Proof(method, proof)
+    return Hello(flags, packet_bytes_max, collation, user, schema, attributes), FirstProof(method, proof)
 
 
 def read_change_of_user(payload: bytes, before: Hello) -> Hello:

@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from endpoints.gateway.mysql.answers import Answer, Cell, rows_in
+from endpoints.gateway.mysql.answers import Cell, MysqlAnswer, rows_in
 from endpoints.gateway.mysql.handshake import Greeting
 from endpoints.gateway.mysql.login import Credentials, Dialogue, greeting_of, log_in
 from endpoints.gateway.mysql.packets import IN_TRANSACTION, Command, Refused, packet, payloads
@@ -31,7 +31,7 @@ class Link:
         """By queries that `texts.PREPARE` matches."""
         self.last_words = b""
         """What the server has sent unasked: why it closes the connection."""
-        self._answer: Answer | None = None
+        self._answer: MysqlAnswer | None = None
         self._sink: Callable[[bytes], object] = wire.write
         self._news: asyncio.Future[None] | None = None
 
@@ -57,12 +57,12 @@ class Link:
         self.wire.follow(self._on_data, lose)
         return accepted
 
-    def expect(self, command: int, sink: Callable[[bytes], object]) -> Answer:
+    def expect(self, command: int, sink: Callable[[bytes], object]) -> MysqlAnswer:
         """Call it before the command is sent. `sink` gets the answer's bytes."""
-        self._answer, self._sink = Answer(command), sink
+        self._answer, self._sink = MysqlAnswer(command), sink
         return self._answer
 
-    async def until_answered(self, answer: Answer) -> None:
+    async def until_answered(self, answer: MysqlAnswer) -> None:
         """Or until the server wants a file. Raises ConnectionError."""
         while not (answer.is_whole or answer.wants_file):
             if self.wire.is_lost:
@@ -83,11 +83,11 @@ class Link:
     async def rows(self, query: bytes) -> list[list[Cell]]:
         return rows_in(await self.run(Command.QUERY, query))
 
-    async def values(self, *expressions: bytes) -> list[bytes | None]:
-        """As bytes, which the session's character set and sql_select_limit cannot change."""
+    async def values(self, *expressions: bytes) -> list[bytes]:
+        """As bytes, which the session's character set and sql_select_limit cannot change. NULL is empty."""
         columns = b", ".join(b"CAST(%b AS BINARY)" % each for each in expressions)
         (row,) = await self.rows(b"SELECT %b LIMIT 1" % columns)
-        return [each.value for each in row]
+        return [each.value or b"" for each in row]
 
     def close(self) -> None:
         self.wire.unfollow()

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from endpoints.gateway.mysql import handshake
-from endpoints.gateway.mysql.handshake import CLEAR, NATIVE, SHA2, SHA256, Greeting, Hello, Proof
+from endpoints.gateway.mysql.handshake import CLEAR, NATIVE, SHA2, SHA256, FirstProof, Greeting, Hello
 from endpoints.gateway.mysql.packets import (
     EOF,
     ERROR,
@@ -82,12 +82,12 @@ def _own_key() -> rsa.RSAPrivateKey:
     return rsa.generate_private_key(65537, 2048)
 
 
-async def password_of(client: Dialogue, hello: Hello, proof: Proof | None, nonce: bytes) -> bytes:
+async def password_of(client: Dialogue, hello: Hello, proof: FirstProof | None, nonce: bytes) -> bytes:
     """Raises Refused, ValueError and ConnectionError."""
     if proof and proof.method == CLEAR and client.wire.has_tls:
         return proof.data.removesuffix(b"\0")
     if proof is None or proof.method != SHA2:
-        proof = Proof(SHA2, await client.ask(handshake.switch_to_sha2(nonce)))
+        proof = FirstProof(SHA2, await client.ask(handshake.switch_to_sha2(nonce)))
     if proof.data in (b"", b"\0"):
         return b""
     sent = await client.ask(handshake.SEND_PASSWORD)

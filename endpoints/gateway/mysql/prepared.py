@@ -13,24 +13,24 @@ _NAMED_MAX: Final = 100
 _KEPT_BYTES_MAX: Final = 8 << 20
 
 
-class Reading(NamedTuple):
+class TextContext(NamedTuple):
     """What gives a statement's text its meaning. A prepared statement keeps that of its PREPARE."""
 
-    schema: bytes | None
+    schema: bytes
     sql_mode: bytes
     character_set: bytes
     collation: bytes
 
 
 @dataclass(slots=True)
-class Prepared:
+class PreparedStatement:
     server_id: bytes
     """Empty for a statement of SQL's PREPARE. Then `text` is that whole query."""
     parameters: int
     text: bytes
-    reading: Reading | None
+    context: TextContext | None
     """None if the statement cannot be prepared again."""
-    may_change_reading: bool
+    may_change_context: bool
     types: bytes = b""
     """A client sends the types of the parameters only when they change."""
     server_has_types: bool = True
@@ -40,28 +40,30 @@ class Prepared:
 
 class PreparedStatements:
     def __init__(self) -> None:
-        self.by_id: Final[dict[bytes, Prepared]] = {}
-        self.by_name: dict[str, Prepared] = {}
+        self.by_id: Final[dict[bytes, PreparedStatement]] = {}
+        self.by_name: dict[str, PreparedStatement] = {}
         self._last_id = self._kept_bytes = 0
 
     @property
     def can_move(self) -> bool:
-        return all(each.reading and not each.is_in_use for each in self.by_id.values())
+        return all(each.context and not each.is_in_use for each in self.by_id.values())
 
-    def add(self, answer: bytes, text: bytes, reading: Reading | None, may_change_reading: bool) -> bytes:
+    def add(self, answer: bytes, text: bytes, context: TextContext | None, may_change_context: bool) -> bytes:
         """Takes the server's answer to a PREPARE, and returns the client's."""
-        if reading is None or self._kept_bytes + len(text) > _KEPT_BYTES_MAX:
-            text, reading = b"", None
+        if context is None or self._kept_bytes + len(text) > _KEPT_BYTES_MAX:
+            text, context = b"", None
         self._kept_bytes += len(text)
         self._last_id = self._last_id % 0x7FFFFFFF + 1
         id, start = self._last_id.to_bytes(4, "little"), HEADER_BYTES + _ID.start
-        self.by_id[id] = Prepared(id_in(answer), number(answer[11:13]), text, reading, may_change_reading)
+        self.by_id[id] = PreparedStatement(
+            id_in(answer), number(answer[11:13]), text, context, may_change_context
+        )
         return answer[:start] + id + answer[start + len(id) :]
 
-    def add_named(self, name: str, query: bytes, reading: Reading | None) -> None:
+    def add_named(self, name: str, query: bytes, context: TextContext | None) -> None:
         self.by_name.pop(name.lower(), None)
-        if reading is not None and len(self.by_name) < _NAMED_MAX:
-            self.by_name[name.lower()] = Prepared(b"", 0, query, reading, may_change_reading=True)
+        if context is not None and len(self.by_name) < _NAMED_MAX:
+            self.by_name[name.lower()] = PreparedStatement(b"", 0, query, context, may_change_context=True)
 
     def keep_named(self, names: Collection[str]) -> bool:
         """The server has only these. False if one of them is unknown."""
@@ -69,7 +71,7 @@ class PreparedStatements:
         self.by_name = {name: each for name, each in self.by_name.items() if name in wanted}
         return len(self.by_name) == len(wanted)
 
-    def named_by(self, payload: bytes) -> Prepared | None:
+    def named_by(self, payload: bytes) -> PreparedStatement | None:
         return self.by_id.get(payload[_ID])
 
     def remove(self, payload: bytes) -> None:
@@ -81,7 +83,7 @@ def id_in(answer: bytes) -> bytes:
     return answer[HEADER_BYTES:][_ID]
 
 
-def for_server(payload: bytes, statement: Prepared | None) -> bytes:
+def for_server(payload: bytes, statement: PreparedStatement | None) -> bytes:
     """The start of a command about this statement, as the server needs it. No statement has the id 0."""
     if statement is None:
         return payload[:1] + bytes(len(payload[_ID])) + payload[_ID.stop :]

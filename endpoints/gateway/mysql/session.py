@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from endpoints.gateway.mysql import handshake, texts, tokens
-from endpoints.gateway.mysql.answers import Answer
+from endpoints.gateway.mysql.answers import MysqlAnswer
 from endpoints.gateway.mysql.berth import Berth
 from endpoints.gateway.mysql.inbox import START_BYTES, Inbox
 from endpoints.gateway.mysql.link import Link
@@ -21,8 +21,8 @@ from endpoints.gateway.mysql.packets import (
     packet,
     refusal,
 )
-from endpoints.gateway.mysql.prepared import PreparedStatements, Reading, for_server
-from endpoints.gateway.mysql.state import reading_of
+from endpoints.gateway.mysql.prepared import PreparedStatements, TextContext, for_server
+from endpoints.gateway.mysql.state import context_of
 from endpoints.gateway.wire import Wire
 from runtime.transport import Transport
 
@@ -46,7 +46,7 @@ _FORGOTTEN: Final = refusal(
 )
 
 
-class Session:
+class ClientSession:
     """`sessions`: all of the gate, by the id that their clients were greeted with."""
 
     def __init__(
@@ -55,14 +55,14 @@ class Session:
         inbox: Inbox,
         berth: Berth,
         transport: Transport,
-        sessions: Mapping[int, "Session"],
+        sessions: Mapping[int, "ClientSession"],
     ) -> None:
         self._client = client
         self._inbox = inbox
         self._berth = berth
         self._transport = transport
         self._sessions = sessions
-        self._reading: Reading | None = None
+        self._context: TextContext | None = None
         self._looks_back = 0
 
     async def run(self) -> bytes:
@@ -144,7 +144,7 @@ class Session:
             await self._other(link, start)
         berth.idle_ticks = 0
 
-    async def _exchange(self, link: Link, start: bytes, parts: list[bytes] | None = None) -> Answer:
+    async def _exchange(self, link: Link, start: bytes, parts: list[bytes] | None = None) -> MysqlAnswer:
         """`parts` gets the answer instead of the client."""
         answer = link.expect(start[0], self._client.write if parts is None else parts.append)
         await self._inbox.pass_command(link.wire, start)
@@ -161,14 +161,14 @@ class Session:
 
     async def _query(self, link: Link, start: bytes) -> None:
         is_whole = len(start) < START_BYTES
-        if self._reading and (not is_whole or texts.MAY_CHANGE_READING.search(start)):
-            self._reading = None
+        if self._context and (not is_whole or texts.MAY_CHANGE_CONTEXT.search(start)):
+            self._context = None
         if is_whole and (kill := texts.KILL.match(start, 1)):
             start = self._kill(int(kill[2]), only_query=bool(kill[1])) or start
         elif is_whole and (marking := texts.TOKEN_ACCOUNT.match(start[1:])):
             start = start[:1] + await tokens.marking_for_server(self._transport, link.target, marking)
         elif is_whole and (named := texts.PREPARE.match(start, 1)):
-            self._berth.statements.add_named(named[1].decode(), start[1:], await self._learn_reading(link))
+            self._berth.statements.add_named(named[1].decode(), start[1:], await self._learn_context(link))
             link.statements_named += 1
         answer = await self._exchange(link, start)
         if not answer.failed and texts.CREATE_TABLE.match(start, 1):
@@ -189,21 +189,21 @@ class Session:
             return b""
         return bytes([Command.QUERY]) + text
 
-    async def _learn_reading(self, link: Link) -> Reading | None:
+    async def _learn_context(self, link: Link) -> TextContext | None:
         with suppress(Refused):
-            self._reading = self._reading or await reading_of(link)
-        return self._reading
+            self._context = self._context or await context_of(link)
+        return self._context
 
     async def _prepare(self, link: Link, start: bytes) -> None:
         text, parts = start[1:], list[bytes]()
         self._berth.note_change()
         if not texts.looks_back(text):
-            await self._learn_reading(link)
+            await self._learn_context(link)
         answer = await self._exchange(link, start, parts)
         whole, is_short = b"".join(parts), len(start) < START_BYTES
         if not answer.failed:
-            may_change = not is_short or bool(texts.MAY_CHANGE_READING.search(text))
-            whole = self._berth.statements.add(whole, text, self._reading if is_short else None, may_change)
+            may_change = not is_short or bool(texts.MAY_CHANGE_CONTEXT.search(text))
+            whole = self._berth.statements.add(whole, text, self._context if is_short else None, may_change)
         self._client.write(whole)
 
     async def _use_statement(self, link: Link, start: bytes) -> None:
@@ -221,12 +221,12 @@ class Session:
             self._berth.statements.remove(start)
         elif statement is not None:
             statement.is_in_use = is_in_use
-            if statement.may_change_reading:
-                self._reading = None
+            if statement.may_change_context:
+                self._context = None
 
     async def _other(self, link: Link, start: bytes) -> None:
         berth, command = self._berth, start[0]
-        self._reading = None
+        self._context = None
         berth.note_change()
         if command == Command.PROCESS_KILL and len(start) < START_BYTES:
             start = self._kill(number(start[1:5]), only_query=False) or start

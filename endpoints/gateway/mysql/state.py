@@ -9,16 +9,13 @@ import re
 import sys
 from typing import Final, NamedTuple
 
-from clients.instance import INSTANCE
+from clients.mysql_gateway import inspect_session
 from endpoints.gateway.mysql.answers import Cell
 from endpoints.gateway.mysql.link import Link
 from endpoints.gateway.mysql.packets import Command, Refused
-from endpoints.gateway.mysql.prepared import PreparedStatements, Reading, id_in
-from proto import instance_pb2 as pb
+from endpoints.gateway.mysql.prepared import PreparedStatements, TextContext, id_in
 from runtime.transport import Transport
-
-_INSPECT_S: Final = 10.0
-"""The instance looks at one session after the other."""
+from volume.database import SessionFacts
 
 _DOUBLE, _INTEGER, _DECIMAL = 5, 8, 246
 _NOT_THE_USERS: Final = (1227, 1238, 1621)
@@ -35,8 +32,8 @@ class CannotMove(Exception):
     """The message names what the session has."""
 
 
-class State(NamedTuple):
-    identity: tuple[bytes | None, ...]
+class MysqlState(NamedTuple):
+    identity: tuple[bytes, ...]
     """The values of _IDENTITY."""
     variables: str
     """The system variables as JSON. Sessions with the same ones share the string."""
@@ -46,22 +43,21 @@ class State(NamedTuple):
     """What SET TRANSACTION has chosen."""
 
 
-async def reading_of(link: Link) -> Reading:
+async def context_of(link: Link) -> TextContext:
     names = b"DATABASE()", b"@@sql_mode", b"@@character_set_client", b"@@collation_connection"
-    schema, *rest = await link.values(*names)
-    return Reading(schema, *(each or b"" for each in rest))
+    return TextContext(*await link.values(*names))
 
 
-async def inspect(link: Link, transport: Transport, *, only_transaction: bool = False) -> pb.SessionFacts:
+async def inspect(link: Link, transport: Transport, *, only_transaction: bool = False) -> SessionFacts:
     """It sends the session nothing. Raises CannotMove."""
-    request = pb.InspectSessionRequest(id=link.greeting.connection_id, only_transaction=only_transaction)
-    facts = await INSTANCE.ask(transport, link.target.address, request, pb.SessionFacts, _INSPECT_S)
+    id = link.greeting.connection_id
+    facts = await inspect_session(transport, link.target.address, id, only_transaction=only_transaction)
     if facts.obstacle:
         raise CannotMove(facts.obstacle)
     return facts
 
 
-async def capture(link: Link, facts: pb.SessionFacts, statements: PreparedStatements) -> State:
+async def capture(link: Link, facts: SessionFacts, statements: PreparedStatements) -> MysqlState:
     """All but the next transaction. Only what the server knows about the last statement is lost. Raises CannotMove."""
     (clock,) = await link.values(b"@@timestamp")
     counters = {name.value: int(count.value or 0) for name, count in await link.rows(_COUNTERS)}
@@ -77,10 +73,10 @@ async def capture(link: Link, facts: pb.SessionFacts, statements: PreparedStatem
     assignments.append(b"last_insert_id = %b" % last_id)
     if later == clock:  # the session has stopped its clock
         assignments.append(b"timestamp = %b" % clock)
-    return State(tuple(identity), sys.intern(facts.variables), tuple(assignments), b"")
+    return MysqlState(tuple(identity), sys.intern(facts.variables), tuple(assignments), b"")
 
 
-async def with_next_transaction(state: State, link: Link, transport: Transport) -> State:
+async def with_next_transaction(state: MysqlState, link: Link, transport: Transport) -> MysqlState:
     """Only a transaction shows what SET TRANSACTION has chosen, and it uses the choice up."""
     await link.run(Command.QUERY, b"START TRANSACTION")
     chosen = (await inspect(link, transport, only_transaction=True)).transaction
@@ -89,7 +85,7 @@ async def with_next_transaction(state: State, link: Link, transport: Transport) 
     return state
 
 
-async def _choose_next_transaction(link: Link, state: State) -> None:
+async def _choose_next_transaction(link: Link, state: MysqlState) -> None:
     """It first ends the gateway's own one, which is open without autocommit."""
     await link.run(Command.QUERY, b"ROLLBACK AND NO CHAIN NO RELEASE")
     await link.run(Command.QUERY, b"SET TRANSACTION " + state.next_transaction)
@@ -103,7 +99,7 @@ async def _user_variable(link: Link, name: str) -> bytes:
     text, character_set, collation = await link.values(
         variable, b"CHARSET(%b)" % variable, b"COLLATION(%b)" % variable
     )
-    if typed.value is None or text is None:
+    if typed.value is None:
         return variable + b" = NULL"
     string = b"_%b x'%b' COLLATE `%b`" % (character_set, text.hex().encode(), collation)
     return variable + b" = " + (_number(typed, text) or string)
@@ -117,7 +113,7 @@ def _number(typed: Cell, text: bytes) -> bytes:
     return b"CAST('%b' AS DOUBLE)" % text if typed.type == _DOUBLE else b""
 
 
-async def restore(link: Link, state: State, statements: PreparedStatements) -> None:
+async def restore(link: Link, state: MysqlState, statements: PreparedStatements) -> None:
     """On a new connection without a schema. Raises CannotMove if the result differs."""
     _, role, schema = state.identity
     await link.run(Command.QUERY, b"SET NAMES utf8mb4")
@@ -133,21 +129,21 @@ async def restore(link: Link, state: State, statements: PreparedStatements) -> N
     await _choose_next_transaction(link, state)
 
 
-async def _use(link: Link, schema: bytes | None) -> None:
-    if schema is not None:
+async def _use(link: Link, schema: bytes) -> None:
+    if schema:
         await link.run(Command.QUERY, b"SET NAMES utf8mb4")
         await link.run(Command.INIT_DB, schema)
 
 
 async def _prepare_again(link: Link, statements: PreparedStatements) -> None:
     """No USE leads back to having no schema, so those statements come first."""
-    reading, found = None, [*statements.by_id.values(), *statements.by_name.values()]
-    for each in sorted(found, key=lambda it: bool(it.reading and it.reading.schema)):
-        assert each.reading is not None
-        if reading != (reading := each.reading):
-            await _use(link, reading.schema)
+    context, found = None, [*statements.by_id.values(), *statements.by_name.values()]
+    for each in sorted(found, key=lambda it: bool(it.context and it.context.schema)):
+        assert each.context is not None
+        if context != (context := each.context):
+            await _use(link, context.schema)
             settings = b"SET sql_mode = '%b', character_set_client = '%b', collation_connection = '%b'"
-            await link.run(Command.QUERY, settings % reading[1:])
+            await link.run(Command.QUERY, settings % context[1:])
         if each.server_id:
             each.server_id, each.server_has_types = id_in(await link.run(Command.PREPARE, each.text)), False
         else:
@@ -159,7 +155,7 @@ async def _set_variables(link: Link, wanted: dict[str, str | None]) -> None:
     """One variable may change another one, as a character set changes the collation. So it takes turns."""
     for _ in range(3):
         (text,) = await link.values(_VARIABLES)
-        present = json.loads(text or b"{}")
+        present = json.loads(text)
         if not (names := sorted(name for name, value in wanted.items() if present.get(name) != value)):
             return
         for name in names:

@@ -18,15 +18,19 @@ CREATE_TABLE: Final = re.compile(rb"\s*CREATE\s+TABLE\s", _FLAGS)
 PREPARE: Final = re.compile(rb"\s*PREPARE\s+(\w+)\s+FROM\s+(?:'[^'\\]*+')++[\s;]*\Z", _FLAGS)
 """One statement, whose text stands in it."""
 
-MAY_CHANGE_READING: Final = re.compile(rb"\b(?:use|names|execute|drop)\b|sql_mode|char|collation_", _FLAGS)
+MAY_CHANGE_CONTEXT: Final = re.compile(rb"\b(?:use|names|execute|drop)\b|sql_mode|char|collation_", _FLAGS)
 """Other statements leave the schema, sql_mode and the character set as they are. Stored programs put these back."""
 
-_FIRST_STATEMENT: Final = rb"(?!\s*(?:CREATE|/\*!))[^;]*?"
+_FIRST_STATEMENT: Final = rb"""(?!\s*(?:CREATE|/\*!))(?:[^;']|'(?:[^'\\]|\\.)*+')*?"""
+"""Any start of the first statement that does not end within a string."""
 ASKS_FOR_ROWS: Final = re.compile(
     rb"\s*GET\s[^;]*ROW_COUNT|" + _FIRST_STATEMENT + rb"\b(?:ROW_COUNT|FOUND_ROWS)\s*\(\s*\)", _FLAGS
 )
 ASKS_FOR_WARNINGS: Final = re.compile(
-    rb"\s*(?:SHOW\s+(?:WARNINGS|ERRORS|COUNT)\b|GET\s)|[^;]*?@@(?:\w+\.)?(?:warning|error)_count", _FLAGS
+    rb"\s*(?:SHOW\s+(?:WARNINGS|ERRORS|COUNT)\b|GET\s)|"
+    + _FIRST_STATEMENT
+    + rb"@@(?:\w+\.)?(?:warning|error)_count",
+    _FLAGS,
 )
 
 TOKEN_ACCOUNT: Final = re.compile(

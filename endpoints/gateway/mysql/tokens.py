@@ -2,11 +2,10 @@
 
 import re
 
-from clients.instance import INSTANCE
+from clients.mysql_gateway import admit_token, token_verifier
 from endpoints.gateway.mysql import texts
 from endpoints.gateway.mysql.handshake import TLS
 from endpoints.gateway.mysql.login import Credentials, denied
-from proto import instance_pb2 as pb
 from runtime.transport import Transport
 from volume.endpoint import Target
 from volume.errors import VolumeError
@@ -17,23 +16,20 @@ async def redeem(transport: Transport, writer: Target, given: Credentials) -> Cr
     hello = given.hello
     if not hello.flags & TLS:
         raise denied(hello, "a token needs TLS")
-    request = pb.AdmitTokenRequest(
-        user=hello.user.decode(errors="replace"), token=given.password.decode(errors="replace")
-    )
+    user, token = (each.decode(errors="replace") for each in (hello.user, given.password))
     try:
-        reply = await INSTANCE.ask(transport, writer.address, request, pb.AdmitTokenReply)
+        password = await admit_token(transport, writer.address, user, token)
     except VolumeError as error:
         raise ConnectionResetError(f"the writer has not checked the token: {error}") from error
-    if not reply.password:
+    if not password:
         raise denied(hello, "the token is refused, and the writer's log says why")
-    return Credentials(hello, reply.password.encode())
+    return Credentials(hello, password.encode())
 
 
 async def marking_for_server(transport: Transport, writer: Target, marking: re.Match[bytes]) -> bytes:
     """The statement that gives an account this password. Raises ConnectionError."""
-    request = pb.GetTokenVerifierRequest()
     try:
-        reply = await INSTANCE.ask(transport, writer.address, request, pb.GetTokenVerifierReply)
+        verifier = await token_verifier(transport, writer.address)
     except VolumeError as error:
         raise ConnectionResetError(f"the writer does not answer: {error}") from error
-    return texts.with_verifier(marking, reply.verifier)
+    return texts.with_verifier(marking, verifier)

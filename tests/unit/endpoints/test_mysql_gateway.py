@@ -5,8 +5,8 @@ import random
 import pytest
 
 from endpoints.gateway.mysql import handshake, texts
-from endpoints.gateway.mysql.answers import Answer
-from endpoints.gateway.mysql.handshake import Greeting, Hello, Server
+from endpoints.gateway.mysql.answers import MysqlAnswer
+from endpoints.gateway.mysql.handshake import Greeting, Hello, ServerTraits
 from endpoints.gateway.mysql.packets import (
     CURSOR_EXISTS,
     MORE_RESULTS,
@@ -17,7 +17,7 @@ from endpoints.gateway.mysql.packets import (
     packet,
     refusal,
 )
-from endpoints.gateway.mysql.prepared import PreparedStatements, Reading, for_server
+from endpoints.gateway.mysql.prepared import PreparedStatements, TextContext, for_server
 
 COLUMN, ROW, ERROR = b"\x03def" + bytes(20), b"\x01a", refusal(1317, "70100", "interrupted").payload
 HELLO = Hello(handshake.OFFERED, 1 << 24, 255, b"jane", b"shop", b"\x0cprogram_name\x05mysql")
@@ -51,7 +51,7 @@ def prepared(id, columns, parameters):
 def test_an_answer_ends_at_its_last_byte_however_it_is_cut(command, payloads, status):
     data = b"".join(map(packet, payloads))
     for step in range(1, len(data) + 1):
-        answer = Answer(command)
+        answer = MysqlAnswer(command)
         for at in range(0, len(data), step):
             assert not answer.is_whole
             answer.feed(data[at : at + step])
@@ -59,7 +59,7 @@ def test_an_answer_ends_at_its_last_byte_however_it_is_cut(command, payloads, st
 
 
 def test_the_rest_of_a_long_row_is_no_end():
-    answer = Answer(Command.FETCH)
+    answer = MysqlAnswer(Command.FETCH)
     answer.feed(header(PAYLOAD_BYTES_MAX) + bytes(PAYLOAD_BYTES_MAX) + packet(eof()))
     assert not answer.is_whole
     answer.feed(packet(eof()))
@@ -67,7 +67,7 @@ def test_the_rest_of_a_long_row_is_no_end():
 
 
 def test_login_packets_are_read_as_they_are_written():
-    greeting = Greeting(Server(b"8.4.2", 8, 0), 1 << 30, bytes(range(65, 85)))
+    greeting = Greeting(ServerTraits(b"8.4.2", 8, 0), 1 << 30, bytes(range(65, 85)))
     assert handshake.read_greeting(greeting.payload()) == greeting
     hello, proof = handshake.read_hello(HELLO.payload(b"proof"), has_tls=True)
     assert (hello, proof.data, hello.program) == (HELLO, b"proof", "mysql")
@@ -86,8 +86,8 @@ def test_a_damaged_login_raises_only_value_errors():
 
 
 def test_a_new_server_gets_its_own_id_and_the_types_of_the_parameters():
-    statements, reading = PreparedStatements(), Reading(None, b"", b"latin1", b"latin1_bin")
-    assert statements.add(packet(prepared(9, 0, 1)), b"DO ?", reading, False) == packet(prepared(1, 0, 1))
+    statements, context = PreparedStatements(), TextContext(b"", b"", b"latin1", b"latin1_bin")
+    assert statements.add(packet(prepared(9, 0, 1)), b"DO ?", context, False) == packet(prepared(1, 0, 1))
     start, types = bytes([Command.EXECUTE, 1, 0, 0, 0, 0, 1, 0, 0, 0, 0]), b"\x01\x01\0"
     statement = statements.named_by(start)
     assert for_server(start + types + b"7", statement)[1] == 9
@@ -109,9 +109,15 @@ def test_only_the_marking_of_an_account_is_rewritten():
 
 
 def test_questions_about_the_last_statement_are_recognised():
-    asking = (b"SELECT ROW_COUNT()", b"select found_rows( )", b"SHOW WARNINGS", b"SELECT @@warning_count")
+    asking = (
+        b"SELECT 'a;', ROW_COUNT()",
+        b"select found_rows( )",
+        b"SHOW WARNINGS",
+        b"SELECT @@warning_count",
+    )
     others = (
         b"SELECT row_count FROM t",
+        b"INSERT INTO t VALUES ('ROW_COUNT() @@warning_count')",
         b"DELETE FROM t; SELECT ROW_COUNT()",
         b"CREATE VIEW v AS SELECT ROW_COUNT()",
     )

@@ -1,0 +1,33 @@
+"""What MySQL's gateway asks of the writer's instance. Functions raise VolumeError."""
+
+from typing import Final
+
+from clients.instance import INSTANCE
+from proto import instance_pb2 as pb
+from runtime.transport import Transport
+from volume.database import SessionFacts
+
+_INSPECT_S: Final = 10.0
+"""The instance looks at one session after the other."""
+
+
+async def inspect_session(
+    transport: Transport, address: str, id: int, *, only_transaction: bool
+) -> SessionFacts:
+    request = pb.InspectSessionRequest(id=id, only_transaction=only_transaction)
+    it = await INSTANCE.ask(transport, address, request, pb.SessionFacts, _INSPECT_S)
+    return SessionFacts(
+        it.obstacle, it.variables, tuple(it.user_variable), tuple(it.statement), it.transaction
+    )
+
+
+async def token_verifier(transport: Transport, address: str) -> str:
+    return (
+        await INSTANCE.ask(transport, address, pb.GetTokenVerifierRequest(), pb.GetTokenVerifierReply)
+    ).verifier
+
+
+async def admit_token(transport: Transport, address: str, user: str, token: str) -> str:
+    """The password of the accounts that take tokens; empty if the token is refused."""
+    request = pb.AdmitTokenRequest(user=user, token=token)
+    return (await INSTANCE.ask(transport, address, request, pb.AdmitTokenReply)).password
