@@ -2,7 +2,8 @@
 
 import hashlib
 import hmac
-from base64 import b64encode
+import re
+from base64 import b64decode, b64encode
 from itertools import cycle, islice
 from typing import Final
 
@@ -21,10 +22,20 @@ def verifier_of(engine: EngineName, password: str, salt: bytes) -> str:
     assert len(salt) == SALT_BYTES
     if engine is EngineName.MYSQL:
         return f"$A$005${_base64(salt)}{_crypt_text(_sha256_crypt(password.encode(), b64encode(salt)))}"
-    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, _SCRAM_ROUNDS)
+    return _scram(password, salt, _SCRAM_ROUNDS)
+
+
+def is_scram_of(verifier: str, password: str) -> bool:
+    """False, too, if PostgreSQL has normalised the password. It does so only beyond ASCII."""
+    found = re.match(r"SCRAM-SHA-256\$([1-9]\d{0,5}):((?:[A-Za-z\d+/=]{4})+)\$", verifier)
+    return found is not None and verifier == _scram(password, b64decode(found[2]), int(found[1]))
+
+
+def _scram(password: str, salt: bytes, rounds: int) -> str:
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, rounds)
     stored = _sha256(hmac.digest(salted, b"Client Key", "sha256"))
     server = hmac.digest(salted, b"Server Key", "sha256")
-    return f"SCRAM-SHA-256${_SCRAM_ROUNDS}:{_base64(salt)}${_base64(stored)}:{_base64(server)}"
+    return f"SCRAM-SHA-256${rounds}:{_base64(salt)}${_base64(stored)}:{_base64(server)}"
 
 
 def _sha256_crypt(password: bytes, salt: bytes) -> bytes:

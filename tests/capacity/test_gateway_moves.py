@@ -5,6 +5,7 @@ import os
 import re
 import resource
 import shutil
+import signal
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -12,13 +13,16 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import asyncpg
+import botocore.session
 import psycopg
 import pytest
 
 from db_instance.engines.listening import is_free
 from db_instance.engines.programs import POSTGRES
-from endpoints.gateway.postgres.messages import SYNC, message, parse
+from endpoints.gateway.postgres.messages import HEAD, SYNC, message, parse
+from endpoints.gateway.postgres.state import state_of
 from proto import clusters_pb2
+from runtime.aws_signature import KEY_FILE, read_key_pair
 from tests.capacity.gateway_tools import Bare, Gated, pid_of, value
 from tests.harness.ports import free_ports
 
@@ -95,6 +99,64 @@ def test_a_session_moves_whole_or_ends(cluster):
             with pytest.raises(psycopg.errors.ConnectionFailure):
                 sessions[statement].execute("SELECT 1")
     assert cluster.direct("SELECT nextval('other') > 51") == [(True,)]
+
+
+def test_restoring_currval_leaves_the_sequence_alone(cluster):
+    cluster.direct("CREATE SEQUENCE cached CACHE 10; GRANT USAGE ON cached TO guest")
+    with cluster.session(user="guest") as session:
+        assert value(session, "SELECT nextval('cached')") == 1
+        _fail_over(cluster)
+        [(taken,)] = cluster.direct("SELECT nextval('cached')")
+        with session.transaction():
+            assert value(session, "SELECT currval('cached')") == 1
+            assert value(session, "SELECT nextval('cached')") == taken + 10
+
+
+def test_no_custom_setting_escapes_while_others_write(cluster):
+    def write():
+        with cluster.session() as session:
+            while not stop.is_set():
+                session.execute("INSERT INTO acknowledged VALUES (-1, 0)")
+
+    stop, ask = threading.Event(), "SELECT sixfold_session_state('a.b', '')"
+    with ThreadPoolExecutor() as pool, cluster.session(user="guest") as session:
+        writers = [pool.submit(write) for _ in range(4)]
+        try:
+            session.execute("SET a.b = 1")
+            for number in range(150):
+                assert not state_of(value(session, ask).encode(), "guest").pin
+                session.execute("SELECT compute(%s)", [f"n{number}"])
+                assert "custom setting" in state_of(value(session, ask).encode(), "guest").pin
+                session.execute(f"RESET x.n{number}")
+        finally:
+            stop.set()
+    assert [each.exception() for each in writers] == [None] * 4
+
+
+def test_half_a_message_is_waited_for_within_a_bound(cluster):
+    port = cluster.gateway_port
+    with Bare(port, b"\0\0") as early, Bare(port) as small, Bare(port) as large:
+        for client, length in ((small, 100), (large, 2**29)):
+            client.answer()
+            client.socket.sendall(HEAD.pack(ord("Q"), length) + b"SELECT")
+        assert early.answer() == ["closed"]
+        assert small.answer() == large.answer() == ["08P01", "closed"]
+
+
+def test_a_statement_that_waits_for_a_writer_can_be_cancelled(cluster):
+    with cluster.session() as session, ThreadPoolExecutor() as pool:
+        cluster.until_asked(pid_of(session))
+        pids, writer = cluster.pids(), cluster.writer()
+        os.kill(pids["control"], signal.SIGSTOP)
+        try:
+            cluster.kill_at_once([pids[writer]])
+            cluster.until(lambda: cluster.metric("parked"))
+            waiting = pool.submit(session.execute, "INSERT INTO acknowledged VALUES (-2, 0)")
+            cluster.until(lambda: session.cancel_safe() or waiting.done())
+            assert isinstance(waiting.exception(), psycopg.errors.QueryCanceled)
+        finally:
+            os.kill(pids["control"], signal.SIGCONT)
+        assert value(session, "SELECT count(*) FROM acknowledged WHERE who = -2") == 0
 
 
 def test_questions_disturb_neither_the_unnamed_statement_nor_notifications(cluster):
@@ -268,6 +330,30 @@ def test_scram_and_tls_outlive_a_failover(cluster):
         assert _cancels(cluster, bound)
     cluster.change(settings=clusters_pb2.ChangeClusterRequest.Settings(all={"rds.force_ssl": "1"}))
     cluster.until(lambda: is_refused("pg_hba.conf rejects", sslmode="disable"))
+
+
+def test_a_token_passes_through(cluster):
+    cluster.change(tokens=True)
+    cluster.until(
+        lambda: cluster.direct(
+            "SELECT 1 FROM pg_hba_file_rules WHERE auth_method = 'ldap' AND to_regrole('rds_iam') > 0"
+        )
+    )
+    cluster.direct("CREATE USER tom IN ROLE rds_iam")
+    keys = read_key_pair(cluster.folder.data_dir("api") / KEY_FILE)
+    signer = botocore.session.get_session().create_client(
+        "rds",
+        "us-west-2",
+        endpoint_url=f"http://127.0.0.1:{cluster.port + 17}",
+        aws_access_key_id=keys.id,
+        aws_secret_access_key=keys.secret,
+    )
+    with cluster.session(
+        user="tom", password=signer.generate_db_auth_token("127.0.0.1", cluster.port, "tom")
+    ) as tom:
+        assert value(tom, "SELECT current_user") == "tom" and cluster.metric("pinned") == 1
+    with pytest.raises(psycopg.OperationalError, match="LDAP authentication failed"):
+        cluster.session(user="tom", password="wrong", sslmode="require")
 
 
 def test_a_cluster_with_its_own_rules_passes_through(tmp_path):

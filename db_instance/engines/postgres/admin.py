@@ -12,6 +12,7 @@ from psycopg.sql import SQL, Identifier, Literal
 from db_instance.engines.postgres.access import TOKEN_ROLE
 from db_instance.engines.postgres.sessions import MAINTENANCE
 from volume.options import Admin, Options
+from volume.verifiers import is_scram_of
 
 EXTENSIONS: Final = (
     *("amcheck", "bloom", "earthdistance", "pg_buffercache", "pg_freespacemap", "pg_prewarm"),
@@ -56,7 +57,13 @@ async def make_accounts(session: AsyncConnection, options: Options) -> None:
 
 
 async def set_own_password(session: AsyncConnection, password: str) -> None:
-    """Of the session's user, as whom readers log in. Nobody waits for a standby, or is stopped by a read-only default."""
+    """Of the session's user, as whom readers log in. Nobody waits for a standby, or is stopped by a read-only default.
+
+    A password that is right stays as it is: a new salt would spoil the keys with which gateways move sessions.
+    """
+    found = await session.execute("SELECT rolpassword FROM pg_authid WHERE rolname = session_user")
+    if any(is_scram_of(stored or "", password) for (stored,) in await found.fetchall()):
+        return
     verifier = session.pgconn.encrypt_password(
         password.encode(), session.info.user.encode(), b"scram-sha-256"
     )
