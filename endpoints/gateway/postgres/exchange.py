@@ -59,7 +59,7 @@ class Exchange:
         self._parses: deque[tuple[int, bytes | None]] = deque()
         """Unconfirmed Parse messages, with the number of their request. None for a named statement."""
         self._last_request = _QUERY
-        self._streams_text = False
+        self._streams_text = self._streams_alone = False
         self._stops = _OF_CLIENT
 
     @property
@@ -69,6 +69,11 @@ class Exchange:
     @property
     def is_idle(self) -> bool:
         return self.status == IDLE and self.is_quiet
+
+    @property
+    def is_in_mid_request(self) -> bool:
+        """Earlier messages are under way. During COPY and in pipelines, libpq keeps half a message until it has more."""
+        return not self._streams_alone if self.client_left else bool(self.waiting or self.is_open)
 
     def sent(self, data: bytes) -> int:
         """How many of the client's bytes go to the server now. The others must come again. Raises BadMessage."""
@@ -96,7 +101,9 @@ class Exchange:
 
     def _on_sent(self, kind: int, data: bytes, at: int, end: int) -> int:
         """Returns where to go on."""
-        self._streams_text = kind in (_QUERY, _PARSE)
+        if end > len(data):
+            self._streams_text = kind in (_QUERY, _PARSE)
+            self._streams_alone = not (self.waiting or self.is_open)
         if kind in (_QUERY, _CALL, _SYNC):
             self.waiting += 1
             self.is_open, self._last_request = False, kind

@@ -150,7 +150,7 @@ class MovingSession:
 
     def _on_rest_missing(self) -> None:
         if self._unsent or self._exchange.client_left:
-            if self._step or self._exchange.waiting or self._client.waits_for_peer:
+            if self._step or self._exchange.is_in_mid_request or self._client.waits_for_peer:
                 return self._await_rest()
             self._end(fatal("08P01", f"the rest of a message has not come within {HALF_MESSAGE_S:.0f} s"))
 

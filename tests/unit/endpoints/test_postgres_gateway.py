@@ -52,7 +52,7 @@ def test_a_row_that_looks_like_the_end_is_not_the_end(size):
 
 def test_a_large_message_is_passed_on_as_it_arrives():
     exchange, large = Exchange(), _query(b"x" * 1_000_000)
-    assert exchange.sent(large[:100]) == 100 and not exchange.is_quiet
+    assert exchange.sent(large[:100]) == 100 and not exchange.is_quiet and not exchange.is_in_mid_request
     assert _in_pieces(exchange.sent, large[100:] + SYNC, 65_536) == large[100:] + SYNC
     assert (exchange.waiting, exchange.client_left) == (2, 0)
 
@@ -70,6 +70,7 @@ def test_a_sync_during_copy_gets_no_answer():
     exchange = Exchange()
     exchange.sent(_USE + SYNC)
     exchange.received(message(b"G", bytes(3)))
+    assert exchange.is_in_mid_request
     exchange.sent(message(b"d", b"1\n") * 2 + message(b"c") + SYNC)
     exchange.received(ready(b"I"))
     assert exchange.is_idle
