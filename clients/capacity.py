@@ -10,6 +10,8 @@ from volume.capacity import NO_CAPACITY, Capacity, GatewayCounts, Load, Scaling
 from volume.errors import InvalidRequest
 
 CAPACITIES: Final = Service(pb.DESCRIPTOR)
+_WAKE_S: Final = 30.0
+"""The answer comes when the writer serves."""
 
 
 def capacity_message(capacity: Capacity) -> pb.Capacity:
@@ -38,7 +40,9 @@ def scaling_from(told: pb.Scaling) -> Scaling:
 
 async def wake(transport: Transport, control: str, cluster: str, who: str) -> None:
     """Raises VolumeError."""
-    await CAPACITIES.ask(transport, control, pb.WakeRequest(cluster=cluster, who=who), pb.CapacityReply)
+    await CAPACITIES.ask(
+        transport, control, pb.WakeRequest(cluster=cluster, who=who), pb.CapacityReply, _WAKE_S
+    )
 
 
 async def report_gateway(transport: Transport, control: str, name: str, counts: list[GatewayCounts]) -> None:

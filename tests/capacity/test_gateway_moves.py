@@ -101,6 +101,23 @@ def test_a_session_moves_whole_or_ends(cluster):
     assert cluster.direct("SELECT nextval('other') > 51") == [(True,)]
 
 
+async def test_prepared_statements_that_name_other_things_move(cluster):
+    session = await asyncpg.connect(
+        host="127.0.0.1", port=cluster.gateway_port, user="sixfold", database="main"
+    )
+    await session.execute("PREPARE mine AS SELECT 1")
+    assert await session.fetchval("EXECUTE mine") == 1
+    async with session.transaction():
+        await session.execute("DECLARE c CURSOR FOR SELECT 2")
+        assert await session.fetchval("FETCH c") == 2
+    _fail_over(cluster)
+    assert await session.fetchval("EXECUTE mine") == 1
+    async with session.transaction():
+        await session.execute("DECLARE c CURSOR FOR SELECT 3")
+        assert await session.fetchval("FETCH c") == 3
+    await session.close()
+
+
 def test_restoring_currval_leaves_the_sequence_alone(cluster):
     cluster.direct("CREATE SEQUENCE cached CACHE 10; GRANT USAGE ON cached TO guest")
     with cluster.session(user="guest") as session:

@@ -5,6 +5,7 @@ may use any encoding. The questions use a named statement, so the session's unna
 """
 
 import json
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
@@ -19,6 +20,8 @@ _SET: Final = b"SELECT pg_catalog.set_config(%s, %s, false) IS NULL" % (_TEXT % 
 _GIVE: Final = b"SELECT pg_catalog.sixfold_take_sequences($1, $2)"
 _CLEAN_UP: Final = SYNC + close(_OWN) + SYNC
 """After an error, the server skips everything up to the Sync."""
+
+_BORROWS_COLUMNS: Final = re.compile(r"\s*(?:execute|fetch)\b", re.IGNORECASE)
 
 
 class Question(NamedTuple):
@@ -46,6 +49,7 @@ class SessionState:
     settings: Mapping[str, str] = field(default_factory=dict)
     encoding: str = ""
     statements: tuple[Prepared, ...] = ()
+    """Those of PREPARE come first, because the others may name them."""
     sequences: Mapping[str, int | None] = field(default_factory=dict)
     """What currval returns, by OID. None if the session may not read it."""
     last_sequence: str = ""
@@ -72,7 +76,7 @@ def state_of(answer: bytes, user: str) -> SessionState:
     told: dict[str, Any] = json.loads(bytes.fromhex(answer.decode()))
     if told.get("pin"):
         return SessionState(told["pin"])
-    statements = tuple(Prepared(*each) for each in told["statements"])
+    statements = tuple(sorted(map(_prepared, told["statements"]), key=lambda each: not each.is_sql))
     if any(each.is_sql and ";" in each.text.rstrip("; \t\r\n") for each in statements):
         return SessionState("a PREPARE that was sent together with other statements")
     identity = [("session_authorization", told["user"])] if told["user"] != user else []
@@ -87,6 +91,12 @@ def state_of(answer: bytes, user: str) -> SessionState:
         told["last_sequence"],
         reads or told["reads_sequences"],
     )
+
+
+def _prepared(row: list[Any]) -> Prepared:
+    """EXECUTE and FETCH have the columns of a statement or a cursor that may be gone. The server never checks those."""
+    found = Prepared(*row)
+    return found._replace(results=None) if _BORROWS_COLUMNS.match(found.text) else found
 
 
 def restoring(state: SessionState) -> Question | None:
