@@ -26,7 +26,7 @@ from control_plane.group_keeper import GroupKeeper
 from control_plane.machines import WITH_WRITER, Beginning, Machines, start_cluster
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
-from runtime.clock import Clock, until_tick
+from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
 from volume.database import EngineName
 from volume.errors import InvalidRequest, VolumeError
@@ -73,7 +73,9 @@ class Clusters:
                 await self.follow()
                 await self._forget_past()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(until_tick(_LOOK_S)):
+                    async with asyncio.timeout(
+                        until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S)
+                    ):
                         await self._news.wait()
         finally:
             for name in list(self._running):

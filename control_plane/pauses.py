@@ -20,7 +20,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from control_plane.upkeep import Upkeep
 from launcher.local_cluster import LocalClusterError
-from runtime.clock import Clock, until_tick
+from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
 from runtime.uninterrupted import uninterrupted
 from volume.errors import VolumeError
@@ -62,6 +62,7 @@ class Pauses:
         self._clock = clock
         self._used_s: dict[str, float] = {}
         self._operations: Counter[str] = Counter()
+        self._woken = asyncio.Event()
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -79,7 +80,10 @@ class Pauses:
                 for name in awake:
                     if self._is_due(state, name) and not self._clusters.turn(name).locked():
                         tasks.create_task(self._try_to_pause(name))
-                await self._clock.sleep(until_tick(_LOOK_S))
+                self._woken.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(until_tick(RESTING_TICK_S if state.rests else _LOOK_S)):
+                        await self._woken.wait()
 
     def note_use(self, name: str, how: str) -> None:
         """The cluster's idle time begins anew."""
@@ -156,6 +160,7 @@ class Pauses:
                 return
             state = await self._metadata.change(lambda now: pausing.resume(now, name, who, self._clock.now()))
             self.wakes[name] += 1
+            self._woken.set()
             self.note_use(name, "clients use it")
             try:
                 await self._start_writer(state, name)

@@ -13,7 +13,7 @@ from control_plane.decisions.state import Rule, State
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
 from launcher.local_cluster import LocalClusterError
-from runtime.clock import Clock, until_tick
+from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError
 
@@ -41,7 +41,7 @@ class Upkeep:
                     await self._look_after(name)
                 except (VolumeError, OSError, LocalClusterError) as error:
                     events.warning("upkeep.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
-            await self._clock.sleep(until_tick(_LOOK_S))
+            await self._clock.sleep(until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S))
 
     def _due(self, state: State) -> list[str]:
         now_s = self._clock.now()

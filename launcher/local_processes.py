@@ -26,7 +26,7 @@ from launcher.plan import (
     restart_delay_s,
 )
 from runtime import engine_lock
-from runtime.clock import Clock, until_tick
+from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
 from volume.errors import InvalidRequest, VolumeBusy
 
@@ -129,8 +129,10 @@ class LocalProcesses:
         now = self._clock.monotonic()
         restarts = [each.start_at - now for each in self._watched.values() if each.start_at > now]
         begins = self._nursery is not None and not self._nursery.is_ready()
+        rests = {each.wanted for each in self._spec.instances} == {Wanted.STOPPED}
+        look_s = until_tick(RESTING_TICK_S if rests else _LOOK_S)
         with suppress(TimeoutError):
-            async with asyncio.timeout(_BEGIN_S if begins else min([until_tick(_LOOK_S), *restarts])):
+            async with asyncio.timeout(_BEGIN_S if begins else min([look_s, *restarts])):
                 await self._news.wait()
         self._news.clear()
 

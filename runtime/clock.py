@@ -31,6 +31,10 @@ class RealClock:
         await asyncio.sleep(seconds)
 
 
+RESTING_TICK_S: Final = 4.0
+"""For loops that have nothing to expect while no instance runs."""
+
+
 def until_tick(every_s: float) -> float:
     """The time until the next multiple of `every_s`. Loops that usually find nothing to do sleep for this long. So all of
     them wake at the same moment, and an idle machine wakes once instead of many times."""

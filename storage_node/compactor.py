@@ -8,6 +8,7 @@ import asyncio
 from operator import attrgetter
 from typing import Final
 
+from runtime.clock import RESTING_TICK_S, until_tick
 from runtime.events import get_logger
 from storage_node.flusher import Flusher
 from storage_node.layers.compaction import Plan, write_image
@@ -86,7 +87,8 @@ class Compactor:
     async def run(self) -> None:
         found_work = False
         while True:
-            await asyncio.sleep(_TICK_S if found_work else _IDLE_TICK_S)
+            idle_s = until_tick(RESTING_TICK_S) if self._host.rests else _IDLE_TICK_S
+            await asyncio.sleep(_TICK_S if found_work else idle_s)
             found_work = False
             for segment in list(self._host.segments.values()):
                 if segment.failed is None:

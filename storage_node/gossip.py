@@ -37,6 +37,9 @@ _EVERY_S: Final = 0.25
 _QUIET_EVERY_S: Final = 4.0
 """The longest time between two requests, reached while answers bring nothing."""
 
+_RESTING_EVERY_S: Final = 16.0
+"""The same while nobody writes, and all peers answer."""
+
 _PATIENCE_S: Final = 0.5
 """How long a peer may take to answer. After that, another peer is asked: somebody may be waiting for log."""
 
@@ -78,7 +81,8 @@ class Gossip:
     async def run(self) -> None:
         loop, every_s = asyncio.get_running_loop(), _EVERY_S
         while True:
-            every_s = _EVERY_S if self._is_worth_it() else min(2 * every_s, _QUIET_EVERY_S)
+            longest_s = _RESTING_EVERY_S if self._host.rests and not self._silent else _QUIET_EVERY_S
+            every_s = _EVERY_S if self._is_worth_it() else min(2 * every_s, longest_s)
             handle = loop.call_later(every_s * self._dice.uniform(0.5, 1.5), self._wake.set)
             await self._wake.wait()
             handle.cancel()
@@ -105,7 +109,7 @@ class Gossip:
                 if self._copying or any(map(self._needs_layers, self._host.segments.values())):
                     await asyncio.sleep(_COPY_EVERY_S * self._dice.uniform(0.5, 1.5))
                 else:
-                    await asyncio.sleep(until_tick(_QUIET_COPY_EVERY_S))
+                    await asyncio.sleep(until_tick(_QUIET_COPY_EVERY_S * (2 if self._host.rests else 1)))
                 for segment in filter(self._needs_layers, self._host.segments.values()):
                     self._begin_copy(segment)
         finally:

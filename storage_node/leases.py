@@ -22,7 +22,8 @@ class Leases:
         for segment in self._host.segments_of(volume):
             if segment.failed is None:
                 segment.chain.check_promised(epoch, "beat")
-        self._granted[volume] = (epoch, self._host.clock.monotonic() + LEASE_S)
+        now_s = self._host.written_s = self._host.clock.monotonic()
+        self._granted[volume] = (epoch, now_s + LEASE_S)
 
     def left_s(self, volume: VolumeId, epoch: Epoch) -> float:
         """How long a writer older than `epoch` may still answer reads. A node that has just started assumes LEASE_S."""

@@ -9,7 +9,7 @@ import asyncio
 import random
 from typing import Final
 
-from runtime.clock import Clock, until_tick
+from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.disk import Disk
 from runtime.events import get_logger
 from runtime.keyring import Keyring
@@ -252,7 +252,7 @@ class StorageNode:
     async def _housekeeping(self) -> None:
         """Check the free space, sync log that nobody waits for, and flush segments with much log in memory."""
         while True:
-            if await self.host.wait_for_log(until_tick(_IDLE_TICK_S)):
+            if await self.host.wait_for_log(until_tick(RESTING_TICK_S if self.host.rests else _IDLE_TICK_S)):
                 await asyncio.sleep(_TICK_S)
             self.host.lacks_room = self.host.free_bytes < RESERVE_BYTES
             if self.host.has_room_again():

@@ -33,6 +33,8 @@ LOG_RESERVE_BYTES: Final = 2 * HOT_BYTES_MAX
 """Layers leave this much of the disk free for the log: twice the log that may be in memory. A disk that was full has room
 again once this much is free."""
 
+_REST_AFTER_S: Final = 30.0
+
 
 class SegmentHost:
     def __init__(self, id: str, disk: Disk, clock: Clock) -> None:
@@ -46,10 +48,17 @@ class SegmentHost:
         self.pages_read = 0
         self.lacks_room = False
         """The disk is nearly full."""
+        self.written_s = clock.monotonic()
+        """When a writer was last heard, or log came."""
         self._log_arrived = asyncio.Event()
         self.memory_freed = asyncio.Event()
         """Set when a segment was flushed or has failed."""
         self._watchers: list[Callable[[SegmentStore], None]] = []
+
+    @property
+    def rests(self) -> bool:
+        """No volume here has had a writer for a while. Loops that find nothing to do then look more rarely."""
+        return self.clock.monotonic() - self.written_s > _REST_AFTER_S
 
     @property
     def served(self) -> int:
@@ -201,6 +210,8 @@ class SegmentHost:
                 await self._log_arrived.wait()
         came = self._log_arrived.is_set()
         self._log_arrived.clear()
+        if came:
+            self.written_s = self.clock.monotonic()
         return came
 
     def has_room_again(self) -> bool:

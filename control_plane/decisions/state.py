@@ -131,6 +131,12 @@ class State:
     def profile(self, name: str) -> Profile:
         return next((it.profile for it in self.records.values() if it.volume.name == name), NO_PROFILE)
 
+    @property
+    def rests(self) -> bool:
+        """Is every cluster that has instances paused or stopped?"""
+        resting = {it.volume.name for it in self.records.values() if it.profile.paused or it.profile.stopped}
+        return bool(resting) and all(each.cluster in resting for each in self.instances)
+
     def is_cluster(self, name: str) -> bool:
         return name == MAIN_VOLUME or self.profile(name).is_cluster or bool(self.instances_of(name))
 

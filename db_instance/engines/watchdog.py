@@ -20,9 +20,8 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from db_instance.engines.lease_file import LeaseFile
 from runtime import engine_lock, linux
@@ -38,9 +37,8 @@ _HANDLED: Final = (*_FORWARDED, signal.SIGCHLD)
 _IGNORED_BY_PYTHON: Final = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
-@dataclass(frozen=True, slots=True)
-class Launch:
-    """What to run, as whom, and what it sees."""
+class Launch(NamedTuple):
+    """What to run, as whom, and what it sees. No dataclass: that import would delay each start of an engine."""
 
     command: tuple[str, ...]
     environment: Mapping[str, str]
@@ -59,7 +57,7 @@ class Launch:
     """Process id of the instance."""
 
     def arguments(self) -> list[str]:
-        return [sys.executable, "-P", "-S", "-m", __name__, json.dumps(asdict(self))]
+        return [sys.executable, "-P", "-S", "-m", __name__, json.dumps(self._asdict())]
 
 
 def main() -> NoReturn:
