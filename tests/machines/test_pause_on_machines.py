@@ -1,0 +1,35 @@
+"""A cluster on two machines pauses, and a client of either one wakes it."""
+
+import psycopg
+import pytest
+
+from tests.machines.growing import grow
+from tests.machines.hosts import SQL_PORT, hosts, needs_root, until
+
+pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+
+
+def test_it_pauses_only_when_no_machine_has_a_busy_client(tmp_path):
+    with hosts(2, tmp_path / "logs") as (a, b):
+        usual = {"port": SQL_PORT, "user": "sixfold", "dbname": "main", "autocommit": True}
+        usual["password"] = grow([a, b], "--base-port", str(SQL_PORT))
+
+        def is_paused():
+            status = a.status()
+            return status["paused"] and not any(
+                it["pid"] for it in status["processes"] if it["role"] == "instance"
+            )
+
+        b.must("capacity", "--min", "0", "--pause-after", "2s")
+        until(is_paused, "the first pause")
+        with psycopg.connect(**usual, host=b.address) as session:
+            session.execute("SET work_mem = '7MB'")
+            session.execute("SELECT pg_sleep(5)")
+            until(is_paused, "the second pause")
+            assert "paused since" in b.must("up", "--detach")
+            assert session.execute("SHOW work_mem").fetchone() == ("7MB",)
+        until(is_paused, "the third pause")
+        assert "42" in a.must("sql", "SELECT 42")
+        assert "No gateway" in a.must("capacity", "--min", "0.5")
+        with psycopg.connect(**usual, host=a.address) as session:
+            assert session.execute("SELECT 1").fetchone() == (1,)
