@@ -114,7 +114,7 @@ def capacity(
     """Show or change a cluster's range of ACUs, its pausing and its gateway.
 
     When the gateway comes to the cluster endpoint or leaves it, the writer of a
-    cluster on loopback starts again, and its clients have to connect again.
+    cluster on loopback starts again, and clients may have to connect again.
     """
     wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
     with ControlClient(control_address(dir, control)) as client:
