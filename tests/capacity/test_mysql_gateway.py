@@ -298,6 +298,19 @@ def test_only_a_known_session_outlives_a_killed_writer(cluster):
         assert ask(fresh, "SELECT count(note) FROM numbered") == [(0,)]
 
 
+def test_a_frozen_writer_keeps_no_session_waiting(cluster):
+    cluster.until(lambda: not cluster.unequal_readers())
+    with cluster.session() as fresh, cluster.session() as writing:
+        cluster.pause(writer := cluster.status()["writer"])
+        try:
+            with pytest.raises(pymysql.OperationalError, match="2013"):
+                ask(writing, "INSERT INTO numbered VALUES ()")
+            cluster.until(lambda: cluster.status()["writer"] != writer)
+            assert ask(fresh, "SELECT @@read_only") == [(0,)]
+        finally:
+            cluster.resume(writer)
+
+
 def test_a_token_opens_only_a_marked_account(cluster):
     keys = read_key_pair(cluster.folder.path / "api/credentials")
     rds = botocore.session.get_session().create_client(
