@@ -162,7 +162,7 @@ bench-mysql: $(VENV)/dev-ready ## compare with MySQL and two semi-synchronous re
 bench-idle: $(VENV)/dev-ready ## measure the processor time of an idle cluster
 	@$(BIN)/python -m bench.idle $(ARGS)
 
-bench-acus: $(VENV)/dev-ready ## draw capacity against a load that comes and goes, into docs/capacity.png
+bench-acus: $(VENV)/plot-ready ## draw capacity against a load that comes and goes, into docs/capacity.png
 	@$(BIN)/python -m bench.acus $(ARGS)
 
 bench-recovery: $(VENV)/dev-ready ## measure the time from kill -9 of the writer to the next commit

@@ -4,6 +4,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from importlib import import_module
+from importlib.util import find_spec
 from itertools import pairwise
 from pathlib import Path
 from statistics import mean
@@ -87,7 +88,7 @@ def _draw(samples: list[Sample], phases: list[Phase], picture: Path) -> None:
     )
     edges = [*(each.begin_s for each in phases), phases[-1].end_s]
     above.stairs([each.answered for each in phases], edges, fill=True, color="0.7")
-    above.set_ylabel("selects a second")
+    above.set_ylabel("selects/s")
     counted = list({each.age_s: each for each in reversed(samples)}.values())[::-1]
     used = [(b.cpu_s - a.cpu_s) / (b.age_s - a.age_s) / CORES_PER_ACU for a, b in pairwise(counted)]
     below.stairs(used, [each.time_s for each in counted], fill=True, color="0.7", label="CPU in use")
@@ -103,6 +104,8 @@ def main() -> int:
     parser = parser_of("bench.acus", __doc__)
     parser.add_argument("--picture", type=Path, default=REPOSITORY / "docs/capacity.png")
     settings = parser.parse_args()
+    if find_spec("matplotlib") is None:
+        parser.error("it draws with matplotlib, which `make bench-acus` installs")
     table = TextTable(("seconds", "selects a second, asked", "answered", "mean ACUs"))
     return report(
         "Capacity and load",
