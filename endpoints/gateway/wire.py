@@ -74,12 +74,6 @@ class Wire(asyncio.Protocol):
             if each.is_slow:
                 each.pause_writing()
 
-    def pipe(self, other: "Wire") -> None:
-        """Pass all bytes on in both directions, until one of the two ends."""
-        self.follow(other.write, other.close)
-        other.follow(self.write, self.close)
-        self.pair(other)
-
     def pause(self) -> None:
         if not self.transport.is_closing():
             self.transport.pause_reading()
