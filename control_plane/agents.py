@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from archive.envelope import wrap
 from archive.recipes import Recipe
+from clients.capacity import capacity_message
 from clients.instance import INSTANCE, group_message, options_message
 from clients.regions import standing_message
 from clients.storage import StorageClient
@@ -177,6 +178,11 @@ class Agents:
         request = instance_pb2.StepDownRequest(instance=writer, term=term)
         await INSTANCE.ask(self._transport, address, request, instance_pb2.StepDownReply, timeout_s)
 
+    async def fresh_report(self, address: str) -> InstanceReport:
+        """The instance asks its engine first."""
+        request = instance_pb2.StatusRequest(fresh=True)
+        return await INSTANCE.ask(self._transport, address, request, InstanceReport)
+
     async def attend(
         self, instance: Instance, orders: ClusterOrders, known_version: int, wait_s: float, timeout_s: float
     ) -> InstanceReport:
@@ -195,6 +201,7 @@ class Agents:
             restarts=instance.restarts,
             sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in orders.setup.siblings],
             reached_at=orders.setup.reached_at,
+            capacity=capacity_message(orders.setup.capacity),
             known_version=known_version,
             wait_ms=round(1000 * wait_s),
             database=instance_pb2.Database(

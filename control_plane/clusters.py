@@ -5,8 +5,8 @@ A cluster has the name of its volume. After a backtrack that name belongs to a f
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -26,7 +26,7 @@ from control_plane.group_keeper import GroupKeeper
 from control_plane.machines import WITH_WRITER, Beginning, Machines, start_cluster
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
-from runtime.clock import Clock, until_tick
+from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
 from volume.database import EngineName
 from volume.errors import InvalidRequest, VolumeError
@@ -52,7 +52,9 @@ class Clusters:
         clock: Clock,
     ) -> None:
         self.forks: Final = forks
-        self.directory: Final = AddressBook(metadata)
+        self.directory: Final = AddressBook(metadata, lambda: machines.first_port)
+        self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
+        """Wakes a paused cluster in somebody's name, and keeps it awake within the block (pauses.py)."""
         self._agents = agents
         self._metadata = metadata
         self._observer = observer
@@ -71,7 +73,9 @@ class Clusters:
                 await self.follow()
                 await self._forget_past()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(until_tick(_LOOK_S)):
+                    async with asyncio.timeout(
+                        until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S)
+                    ):
                         await self._news.wait()
         finally:
             for name in list(self._running):
@@ -92,6 +96,11 @@ class Clusters:
         if isinstance(found := self._keeper_of(name), GroupKeeper):
             raise InvalidRequest(_SEVERAL)
         return found
+
+    def holding(self, name: str) -> AbstractAsyncContextManager[None]:
+        """For a block that makes the cluster's writer start again."""
+        keeper, _ = self._running.get(name, (None, None))
+        return keeper.holding() if isinstance(keeper, Failover) else nullcontext()
 
     def refuse_group(self, state: State, name: str) -> None:
         if state.has_group(name):

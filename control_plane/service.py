@@ -14,6 +14,7 @@ from control_plane.agents import Agents
 from control_plane.audit import Audit
 from control_plane.backup.backups import Backups
 from control_plane.backup.edge import BackupEdge
+from control_plane.capacity_edge import CapacityEdge
 from control_plane.cluster_edge import ClusterEdge
 from control_plane.clusters import Clusters
 from control_plane.config import Config
@@ -39,12 +40,14 @@ from control_plane.meter_edge import MeterEdge
 from control_plane.mover import Mover
 from control_plane.observer import Observer
 from control_plane.own_machine import OwnMachine
+from control_plane.pauses import Pauses
 from control_plane.region_edge import RegionEdge
 from control_plane.region_report import RegionMetrics
 from control_plane.regions import Regions
 from control_plane.repairs import Repairs
 from control_plane.restore_edge import RestoreEdge
 from control_plane.restores import Restores
+from control_plane.scaling import Scaler
 from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import Supervisor
 from control_plane.trust import RegionTransport, adopt_authority
@@ -102,6 +105,9 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
 
     clusters = Clusters(agents, metadata, observer, Forks(metadata, agents, volumes), machines, clock)
     upkeep = Upkeep(metadata, clusters, machines, clock)
+    pauses = Pauses(metadata, agents, observer, clusters, upkeep, machines, clock)
+    clusters.awake = pauses.awake
+    registry.register(capacity := CapacityEdge(metadata, upkeep, pauses, clusters.directory.gateways, clock))
     cluster_edge = ClusterEdge(metadata, observer, clusters, upkeep, machines, clock)
     keyring = Keyring(config.dir / "backup", key=metadata.key)
     backups = Backups(
@@ -128,6 +134,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         stop.set,
         backup=backup,
         regions=region_edge,
+        capacity=capacity,
     )
     machine_edge = MachineEdge(metadata, fleet, config.machine, clock)
     # Keys that may only read must not replace those of a backup to the same place.
@@ -136,6 +143,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     handlers = RestoreEdge(restores).beside(
         meter_edge.beside(cluster_edge.beside(machine_edge.beside(control.handlers()), EndpointEdge(upkeep)))
     )
+    handlers = capacity.beside(handlers)
     council = CouncilKeeper(metadata, leadership, fleet.heard, fleet.wake, clock) if fleet else None
     handlers = council.beside(handlers) if council else handlers
     audit = Audit(metadata, clock, registry)
@@ -156,6 +164,8 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
         supervisor.run(),
         clusters.run(),
         upkeep.run(),
+        Scaler(metadata, observer, clusters, upkeep, machines, clock).run(),
+        pauses.run(),
         restores.run(),
         backups.run(),
         meter.run(),

@@ -2,10 +2,13 @@
 
 import asyncio
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+from clients.capacity import capacity_from
 from clients.instance import INSTANCE, group_from, options_from
 from clients.regions import standing_from
-from db_instance.engines.engine import EngineError
+from db_instance.engines.engine import AdmitsGateways, EngineError, HelpsMysqlGateways, MysqlGatewayHelp
 from db_instance.instance import DbInstance
 from db_instance.log_files import list_logs, read_log
 from db_instance.member import MemberWriter
@@ -34,6 +37,10 @@ class InstanceService:
         return INSTANCE.answered_by(self)
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
+        life = self._instance.life
+        asks = request.fresh and life is not None and life.serves
+        if asks and life and life.engine and not await life.refresh_activity(life.engine):
+            raise VolumeBusy(f"the engine of {self._instance.config.id} does not answer")
         return self._report()
 
     async def attend(self, request: pb.AttendRequest) -> pb.StatusReply:
@@ -61,6 +68,7 @@ class InstanceService:
                 request.restarts,
                 tuple(Sibling(each.name, each.host) for each in request.sibling),
                 tuple(request.reached_at),
+                capacity_from(request.capacity),
             )
         )
         if request.writer_serves and isinstance(self._instance.life, Reader):
@@ -108,7 +116,8 @@ class InstanceService:
         """Write a checkpoint before another instance takes over. That instance then has little WAL to repeat."""
         life = self._instance.life
         if isinstance(life, Writer) and life.serves and life.engine is not None:
-            await life.engine.checkpoint()
+            with self._instance.governor.unlimited():
+                await life.engine.checkpoint()
             return pb.CheckpointReply(start_files=await life.engine.start_files())
         return pb.CheckpointReply()
 
@@ -125,6 +134,15 @@ class InstanceService:
         if is_meant and isinstance(instance.life, Writer):
             await instance.life.step_down()
 
+    async def get_login(self, request: pb.GetLoginRequest) -> pb.GetLoginReply:
+        life = self._instance.life
+        if life is None or not life.serves or not isinstance(life.engine, AdmitsGateways):
+            raise VolumeBusy(f"{self._instance.config.id} does not serve clients now")
+        try:
+            return pb.GetLoginReply(**(await life.engine.login_rules(request.user))._asdict())
+        except EngineError as error:
+            raise VolumeBusy(str(error)) from error
+
     async def list_logs(self, request: pb.ListLogsRequest) -> pb.ListLogsReply:
         files = await asyncio.to_thread(list_logs, self._instance.config.dir)
         return pb.ListLogsReply(file=[pb.ListLogsReply.File(**each._asdict()) for each in files])
@@ -133,6 +151,29 @@ class InstanceService:
         folder, offset = self._instance.config.dir, request.offset if request.HasField("offset") else None
         portion = await asyncio.to_thread(read_log, folder, request.name, offset, request.lines)
         return pb.ReadLogReply(**portion._asdict())
+
+    async def inspect_session(self, request: pb.InspectSessionRequest) -> pb.SessionFacts:
+        with self._mysql() as mysql:
+            facts = await mysql.inspect_session(request.id, only_transaction=request.only_transaction)
+        return pb.SessionFacts(**facts._asdict())
+
+    async def get_token_verifier(self, request: pb.GetTokenVerifierRequest) -> pb.GetTokenVerifierReply:
+        with self._mysql() as mysql:
+            return pb.GetTokenVerifierReply(verifier=await mysql.token_verifier())
+
+    async def admit_token(self, request: pb.AdmitTokenRequest) -> pb.AdmitTokenReply:
+        with self._mysql() as mysql:
+            return pb.AdmitTokenReply(password=await mysql.admit_token(request.user, request.token))
+
+    @contextmanager
+    def _mysql(self) -> Iterator[MysqlGatewayHelp]:
+        life = self._instance.life
+        if life is None or not isinstance(life.engine, HelpsMysqlGateways):
+            raise VolumeBusy(f"{self._instance.config.id} runs no MySQL now")
+        try:
+            yield life.engine.for_gateways
+        except EngineError as error:
+            raise VolumeBusy(str(error)) from error
 
     def _report(self) -> pb.StatusReply:
         instance = self._instance
@@ -152,9 +193,13 @@ class InstanceService:
             options_problem=instance.tuning.applied.problem,
             restarts=instance.tuning.restarts,
         )
+        if (governor := instance.governor).acus:
+            reply.capacity.acus = governor.acus
+            reply.capacity.limited, reply.capacity.why_not = governor.limited, governor.why_not
         if (life := instance.life) is not None:
             reply.serves = instance.serves
             reply.connections = life.activity.connections
+            reply.busy_with = life.activity.busy_with
             reply.wal_bytes = life.activity.redo_bytes
             reply.lag_bytes = life.activity.lag_bytes
             reply.lag_ms = round(1000 * life.activity.lag_s)

@@ -34,6 +34,7 @@ from runtime.installation import module_name
 from runtime.master_key import ENCRYPTION_FILE
 from runtime.sealed_disk import is_sealed
 from volume.database import EngineName
+from volume.endpoint import GATEWAY_METRICS_PORT
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
@@ -214,7 +215,7 @@ class ClusterSpec:
         for each in self.instances:
             if each.id == target and each.wanted is Wanted.STOPPED:
                 raise LocalClusterError(
-                    f"{target} belongs to {each.cluster}, which is stopped; `sixfold start-cluster {each.cluster}` starts it"
+                    f"{target} belongs to {each.cluster}, which is stopped or paused; `sixfold start-cluster {each.cluster}` starts it"
                 )
         return tuple(each for each in self.matching(target) if each.wanted is not Wanted.STOPPED)
 
@@ -384,6 +385,10 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
     match process.role:
         case "endpoints":
             words += [*control, *(["--host", machine.host] if machine else [])]
+            words += [
+                "--metrics",
+                f"{process.address.rpartition(':')[0]}:{spec.base_port + GATEWAY_METRICS_PORT}",
+            ]
         case "api":
             words += ["--listen", process.address, *control]
         case "etcd":

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import capacity_pb2 as _capacity_pb2
 from proto import regions_pb2 as _regions_pb2
 import builtins as _builtins
 import sys
@@ -23,16 +24,71 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class StatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    FRESH_FIELD_NUMBER: _builtins.int
+    fresh: _builtins.bool
+    """ask the engine first; VolumeBusy if it does not answer"""
     def __init__(
         self,
+        *,
+        fresh: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fresh", b"fresh"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusRequest: _TypeAlias = StatusRequest  # noqa: Y015
+
+@_typing.final
+class GetLoginRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    """empty if no verifier is needed"""
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetLoginRequest: _TypeAlias = GetLoginRequest  # noqa: Y015
+
+@_typing.final
+class GetLoginReply(_message.Message):
+    """LoginRules in volume/database.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_USERS_OWN_FIELD_NUMBER: _builtins.int
+    HAS_TLS_FIELD_NUMBER: _builtins.int
+    MAX_CONNECTIONS_FIELD_NUMBER: _builtins.int
+    VERIFIER_FIELD_NUMBER: _builtins.int
+    is_users_own: _builtins.bool
+    has_tls: _builtins.bool
+    max_connections: _builtins.int
+    verifier: _builtins.str
+    def __init__(
+        self,
+        *,
+        is_users_own: _builtins.bool = ...,
+        has_tls: _builtins.bool = ...,
+        max_connections: _builtins.int = ...,
+        verifier: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_tls", b"has_tls", "is_users_own", b"is_users_own", "max_connections", b"max_connections", "verifier", b"verifier"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetLoginReply: _TypeAlias = GetLoginReply  # noqa: Y015
 
 @_typing.final
 class AttendRequest(_message.Message):
@@ -58,6 +114,7 @@ class AttendRequest(_message.Message):
     RESTARTS_FIELD_NUMBER: _builtins.int
     SIBLING_FIELD_NUMBER: _builtins.int
     REACHED_AT_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """grows with each new writer: orders of an older term are ignored"""
     writer: _builtins.str
@@ -95,6 +152,8 @@ class AttendRequest(_message.Message):
     def reached_at(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """HOST:PORT of each endpoint and instance of the cluster: an IAM token must name one"""
 
+    @_builtins.property
+    def capacity(self) -> _capacity_pb2.Capacity: ...
     def __init__(
         self,
         *,
@@ -114,10 +173,11 @@ class AttendRequest(_message.Message):
         restarts: _builtins.int = ...,
         sibling: _abc.Iterable[Global___Sibling] | None = ...,
         reached_at: _abc.Iterable[_builtins.str] | None = ...,
+        capacity: _capacity_pb2.Capacity | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "group", b"group", "options", b"options"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -877,6 +937,8 @@ class StatusReply(_message.Message):
     NEEDS_RESTART_FIELD_NUMBER: _builtins.int
     OPTIONS_PROBLEM_FIELD_NUMBER: _builtins.int
     RESTARTS_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
+    BUSY_WITH_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first orders"""
@@ -924,6 +986,8 @@ class StatusReply(_message.Message):
     """what the engine did not take, and why"""
     restarts: _builtins.int
     """of the orders under which the engine that serves has started"""
+    busy_with: _builtins.str
+    """what a pause would interrupt, besides `connections`"""
     @_builtins.property
     def node(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeSeen]: ...
     @_builtins.property
@@ -945,6 +1009,10 @@ class StatusReply(_message.Message):
     @_builtins.property
     def needs_restart(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """settings that wait for the next start of the engine"""
+
+    @_builtins.property
+    def capacity(self) -> Global___CapacityStatus:
+        """only in a cluster with a maximum"""
 
     def __init__(
         self,
@@ -983,14 +1051,43 @@ class StatusReply(_message.Message):
         needs_restart: _abc.Iterable[_builtins.str] | None = ...,
         options_problem: _builtins.str = ...,
         restarts: _builtins.int = ...,
+        capacity: Global___CapacityStatus | None = ...,
+        busy_with: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes", b"cache_bytes", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class CapacityStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACUS_FIELD_NUMBER: _builtins.int
+    LIMITED_FIELD_NUMBER: _builtins.int
+    WHY_NOT_FIELD_NUMBER: _builtins.int
+    acus: _builtins.float
+    limited: _builtins.str
+    """"cpu and memory", "cpu", or "" if nothing is"""
+    why_not: _builtins.str
+    """why not both are limited"""
+    def __init__(
+        self,
+        *,
+        acus: _builtins.float = ...,
+        limited: _builtins.str = ...,
+        why_not: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acus", b"acus", "limited", b"limited", "why_not", b"why_not"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CapacityStatus: _TypeAlias = CapacityStatus  # noqa: Y015
 
 @_typing.final
 class Counts(_message.Message):
@@ -1006,6 +1103,7 @@ class Counts(_message.Message):
     REGION_BYTES_FIELD_NUMBER: _builtins.int
     TRANSACTIONS_FIELD_NUMBER: _builtins.int
     CPU_S_FIELD_NUMBER: _builtins.int
+    ACU_S_FIELD_NUMBER: _builtins.int
     started_s: _builtins.float
     age_s: _builtins.float
     pages_read: _builtins.int
@@ -1014,6 +1112,7 @@ class Counts(_message.Message):
     region_bytes: _builtins.int
     transactions: _builtins.int
     cpu_s: _builtins.float
+    acu_s: _builtins.float
     def __init__(
         self,
         *,
@@ -1025,10 +1124,11 @@ class Counts(_message.Message):
         region_bytes: _builtins.int = ...,
         transactions: _builtins.int = ...,
         cpu_s: _builtins.float = ...,
+        acu_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "cpu_s", b"cpu_s", "log_bytes", b"log_bytes", "pages_read", b"pages_read", "region_bytes", b"region_bytes", "started_s", b"started_s", "transactions", b"transactions", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acu_s", b"acu_s", "age_s", b"age_s", "cpu_s", b"cpu_s", "log_bytes", b"log_bytes", "pages_read", b"pages_read", "region_bytes", b"region_bytes", "started_s", b"started_s", "transactions", b"transactions", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1162,3 +1262,138 @@ class NodeSeen(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeSeen: _TypeAlias = NodeSeen  # noqa: Y015
+
+@_typing.final
+class InspectSessionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ONLY_TRANSACTION_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    """CONNECTION_ID()"""
+    only_transaction: _builtins.bool
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        only_transaction: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "only_transaction", b"only_transaction"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InspectSessionRequest: _TypeAlias = InspectSessionRequest  # noqa: Y015
+
+@_typing.final
+class SessionFacts(_message.Message):
+    """SessionFacts in db_instance/engines/engine.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OBSTACLE_FIELD_NUMBER: _builtins.int
+    VARIABLES_FIELD_NUMBER: _builtins.int
+    USER_VARIABLE_FIELD_NUMBER: _builtins.int
+    TRANSACTION_FIELD_NUMBER: _builtins.int
+    STATEMENT_FIELD_NUMBER: _builtins.int
+    obstacle: _builtins.str
+    variables: _builtins.str
+    transaction: _builtins.str
+    @_builtins.property
+    def user_variable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def statement(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        obstacle: _builtins.str = ...,
+        variables: _builtins.str = ...,
+        user_variable: _abc.Iterable[_builtins.str] | None = ...,
+        transaction: _builtins.str = ...,
+        statement: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["obstacle", b"obstacle", "statement", b"statement", "transaction", b"transaction", "user_variable", b"user_variable", "variables", b"variables"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SessionFacts: _TypeAlias = SessionFacts  # noqa: Y015
+
+@_typing.final
+class GetTokenVerifierRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetTokenVerifierRequest: _TypeAlias = GetTokenVerifierRequest  # noqa: Y015
+
+@_typing.final
+class GetTokenVerifierReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERIFIER_FIELD_NUMBER: _builtins.int
+    verifier: _builtins.str
+    """marks an account for IAM tokens"""
+    def __init__(
+        self,
+        *,
+        verifier: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["verifier", b"verifier"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetTokenVerifierReply: _TypeAlias = GetTokenVerifierReply  # noqa: Y015
+
+@_typing.final
+class AdmitTokenRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    token: _builtins.str
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+        token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["token", b"token", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AdmitTokenRequest: _TypeAlias = AdmitTokenRequest  # noqa: Y015
+
+@_typing.final
+class AdmitTokenReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PASSWORD_FIELD_NUMBER: _builtins.int
+    password: _builtins.str
+    """of the marked accounts; empty if the token is refused"""
+    def __init__(
+        self,
+        *,
+        password: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["password", b"password"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AdmitTokenReply: _TypeAlias = AdmitTokenReply  # noqa: Y015

@@ -30,6 +30,7 @@ COMMANDS: Final = {
         "instances": ["add-reader", "remove-reader", "failover", "events"],
         "endpoints": ["endpoints"],
     },
+    "Capacity on demand": {"capacity": ["capacity"], "autoscale": ["autoscale"]},
     "Copies and the past": {
         "clusters": ["create", "clone", "backtrack", "snapshot", "delete", "window"],
         "cluster_list": ["clusters"],

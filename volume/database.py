@@ -51,9 +51,35 @@ class Login(NamedTuple):
     database: str = "main"
 
 
+class LoginRules(NamedTuple):
+    """What a gateway must know to log clients in at an engine."""
+
+    is_users_own: bool
+    """The user has chosen the rules for logins or the certificate. Only the engine itself can apply them."""
+    has_tls: bool
+    max_connections: int
+    verifier: str = ""
+    """Of the role that was asked for. It checks a client's proof, and is no key to log in."""
+
+
 class StaleIndex(NamedTuple):
     """An index that another version of the sorting rules has built. No query uses the index until it is rebuilt."""
 
     database: str
     schema: str
     name: str
+
+
+class SessionFacts(NamedTuple):
+    """What only an administrator of MySQL can see of a client's idle session."""
+
+    obstacle: str = ""
+    """What keeps it from moving to another connection. Then the other fields are empty."""
+    variables: str = ""
+    """Its system variables, as a JSON object."""
+    user_variable: tuple[str, ...] = ()
+    """Their names."""
+    statement: tuple[str, ...] = ()
+    """The names of the statements of its PREPAREs."""
+    transaction: str = ""
+    """The open transaction's characteristics, in the words of SET TRANSACTION."""

@@ -101,8 +101,10 @@ _BY_ACTION: Final = {
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
         " DropEndpoint PutRecords",
+        "Capacities": "SetCapacity SetScaling",
         "Regions": "Switchover LimitLag Promote Leave",
     },
+    Act.USE: {"Capacities": "Wake"},
     Act.INSPECT: {"Rights": "ListTokens GetAudit"},
     Act.ADMINISTER: {
         "Control": "AddNode AcceptLoss Shutdown",
@@ -119,6 +121,7 @@ _BY_ACTION: Final = {
         "Rights": "GetKey Note ActFor",
         "Machines": "Report",
         "Council": "TakeSeat",
+        "Capacities": "ReportGateway",
     },
     Act.MEET: {"Regions": "Meet"},
     Act.JOIN: {"Machines": "Join"},

@@ -58,7 +58,9 @@ def set_stopped(state: State, name: str, stopped: bool) -> State:
         raise InvalidRequest(f"stop {name}: it is a region of a global database; `sixfold leave` first")
     if stopped == state.profile(name).stopped:
         return state
-    return change_profile(state, name, stopped=stopped, halting=stopped or state.profile(name).halting)
+    return change_profile(
+        state, name, stopped=stopped, paused=False, halting=stopped or state.profile(name).halting
+    )
 
 
 def check_ttl(ttl_s: int) -> None:
@@ -147,12 +149,17 @@ def restart_instance(state: State, id: str) -> State:
     return change_instance(state, id, restarts=instance.restarts + 1)
 
 
+def restarts_writer(before: State, after: State, name: str) -> bool:
+    writers = [each.writer for each in before.appointments(name)[:1]] if before.has_volume(name) else []
+    was, now = ([it.restarts for it in state.instances if it.id in writers] for state in (before, after))
+    return was != now
+
+
 def as_configured(state: State, configured: Instance) -> Instance:
     """An instance from cluster.json or the command line, with what only the metadata knows about it."""
     known = next((each for each in state.instances if each.id == configured.id), configured)
-    return replace(
-        configured, tier=known.tier, restarts=known.restarts, is_new=known.is_new, leaving=known.leaving
-    )
+    kept = ("tier", "restarts", "is_new", "leaving", "scaled", "dismissed_s")
+    return replace(configured, **{name: getattr(known, name) for name in kept})
 
 
 def setup_of(state: State, name: str) -> Setup:
@@ -171,4 +178,5 @@ def setup_of(state: State, name: str) -> Setup:
         state.profile(name).options,
         tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
         (*endpoints, *(each.sql for each in instances), *named),
+        state.profile(name).capacity,
     )

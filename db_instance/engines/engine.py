@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from clients.rights import People
 from db_instance.engines.identity import Identity
@@ -12,7 +12,8 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
-from volume.database import Login, StaleIndex
+from runtime.memory import usable_bytes
+from volume.database import Login, LoginRules, SessionFacts, StaleIndex
 from volume.limits import GIB, MIB
 from volume.options import NO_OPTIONS, Options, Sibling
 from volume.regions import Progress
@@ -71,6 +72,8 @@ class Activity(NamedTuple):
     """Grows with each transaction, from any starting point."""
     received_bytes: int = 0
     """Of a reader or a follower: grows with the log that it receives, from any starting point."""
+    busy_with: str = ""
+    """What a pause would interrupt, besides `connections`."""
 
 
 class Upstream(NamedTuple):
@@ -143,11 +146,29 @@ class Place:
     """An encrypted folder for all temporary files, instead of one in `local`. The instance must not look into it."""
     keeps_password: bool = False
     """A writer gives `password` to the user at each start. The database may come from loopback, or from a backup."""
+    memory_bytes: int = field(default_factory=usable_bytes)
+    """The engine sizes its buffers by this."""
 
 
 def buffer_mib(memory_bytes: int) -> int:
     """An engine's buffers take an eighth of the memory. Its makers advise more, but a machine may run several instances."""
     return min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB
+
+
+class MysqlGatewayHelp(Protocol):
+    """`mysql.gateways.ForGateways` describes the methods."""
+
+    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionFacts: ...
+
+    async def token_verifier(self) -> str: ...
+
+    async def admit_token(self, user: str, token: str) -> str: ...
+
+
+@runtime_checkable
+class HelpsMysqlGateways(Protocol):
+    @property
+    def for_gateways(self) -> MysqlGatewayHelp: ...
 
 
 class Shipping(Protocol):
@@ -249,6 +270,14 @@ class Engine(Protocol):
 
     def kill(self) -> None:
         """Kill every process of the server. Returns at once; `ended` is done when they have ended."""
+
+
+@runtime_checkable
+class AdmitsGateways(Protocol):
+    """An engine whose gateway checks passwords itself."""
+
+    async def login_rules(self, user: str) -> LoginRules:
+        """Raises EngineError."""
 
 
 class GroupView(NamedTuple):

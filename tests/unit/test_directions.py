@@ -42,7 +42,13 @@ PURE: Final = (
     "storage_node/segment/",
     "control_plane/decisions/",
     "endpoints/choice.py",
+    *(
+        f"endpoints/gateway/postgres/{it}.py"
+        for it in ("clues", "exchange", "failed", "messages", "scram", "state")
+    ),
+    *(f"endpoints/gateway/mysql/{it}.py" for it in ("answers", "handshake", "packets", "prepared", "texts")),
     "launcher/plan.py",
+    "db_instance/capacity/rule.py",
     "db_instance/files/",
     "db_instance/mount/protocol.py",
     "db_instance/mount/read_ahead.py",
@@ -84,6 +90,7 @@ PROTO_EDGES: Final = {
     "control_plane/server.py",
     "control_plane/volume_edge.py",
     "control_plane/endpoint_edge.py",
+    "control_plane/capacity_edge.py",
     "control_plane/cluster_edge.py",
     "control_plane/cluster_report.py",
     "control_plane/agents.py",

@@ -22,12 +22,14 @@ from db_instance.engines.mysql.applying import MysqlOptions
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.gateways import ForGateways
 from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import SqlError, root_session
 from db_instance.engines.mysql.settings import FOLLOWER, OF_COPY, READER, with_defaults
 from db_instance.engines.mysql.shipping import FOLLOWING, BinlogShipping, executed_by
+from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from volume.database import Login
 from volume.limits import MIB, READER_SILENCE_S
@@ -51,6 +53,7 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
 
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
+       (SELECT count(*) FROM performance_schema.threads WHERE name = 'thread/sql/event_worker') AS events,
        (SELECT count_star FROM performance_schema.events_transactions_summary_global_by_event_name) AS transactions,
        (SELECT sum_number_of_bytes_write FROM performance_schema.file_summary_by_event_name
          WHERE event_name = 'wait/io/file/sql/relaylog') AS received,
@@ -77,6 +80,10 @@ class Mysql:
         self.ended = self._server.ended
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
         self._options = MysqlOptions(self._server, self._sandbox.folder, self._chosen)
+        self.for_gateways: Final = ForGateways(
+            root_session(self._sandbox.folder), self._data, TokenCheck(place.key_file, place.people)
+        )
+        self.ended.add_done_callback(lambda _: self.for_gateways.close())
         self._replication: Replication | None = None
         self._is_reader = False
 
@@ -86,9 +93,11 @@ class Mysql:
 
     async def prepare(self, wishes: Wishes) -> None:
         self._options.prepare(wishes)
+        self.for_gateways.take(wishes)
 
     async def apply(self, wishes: Wishes) -> Applied:
-        return await self._options.apply(wishes, with_defaults({**of_machine(), **self._of_copy}))
+        self.for_gateways.take(wishes)
+        return await self._options.apply(wishes, with_defaults({**of_machine(self._place), **self._of_copy}))
 
     async def initialise(self) -> None:
         if not await self._data.replica_password():
@@ -185,6 +194,7 @@ class Mysql:
             login=Login(row["user"] or Login().user, row["db"]),
             transactions=row["transactions"] or 0,
             received_bytes=row["received"] or 0,
+            busy_with="an event" if row["events"] else "",
         )
         if self._replication is None:
             return found

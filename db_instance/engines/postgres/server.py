@@ -35,6 +35,7 @@ from db_instance.engines.postgres.applying import PostgresOptions
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.creating import create_database
 from db_instance.engines.postgres.data import DataDirectory
+from db_instance.engines.postgres.gateway_logins import GatewayLogins
 from db_instance.engines.postgres.monitor import Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import OPEN_A_DOOR, DoorsClosed, Sessions
@@ -52,13 +53,13 @@ from db_instance.engines.postgres.start import (
     sizes_of_writer,
     was_standby,
 )
-from db_instance.engines.postgres.topology import INSTALLED, SEARCH_S, SEARCHERS, install_everywhere
+from db_instance.engines.postgres.topology import EDITION, INSTALLED, SEARCH_S, SEARCHERS, install_everywhere
 from db_instance.engines.postgres.trial import START_FILES
 from db_instance.engines.process import EngineProcess
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.events import get_logger
-from volume.database import StaleIndex
+from volume.database import LoginRules, StaleIndex
 from volume.limits import READER_SILENCE_S
 
 events = get_logger("instance")
@@ -87,11 +88,13 @@ class Postgres:
         self._sandbox = PostgresSandbox(
             binaries, place.volume, place.local, place.owner, place.lease, place.device
         )
+        self._sandbox.folder.memory_bytes = place.memory_bytes
         self._sessions = Sessions(self._sandbox.folder, self._data, place.port, binaries.major)
         self._monitor = Monitor(self._sessions, clock)
         self.shipping: Final = WalShipping(self._data, self._sandbox, Monitor(self._sessions, clock))
         self._options = PostgresOptions(place, self._sandbox, self._sessions, settings, clock)
         self.ended.add_done_callback(lambda _: self._options.close())
+        self._logins = GatewayLogins(Monitor(self._sessions, clock), settings)
         self._is_follower = False
         self._doors_closed = place.local / "doors-closed"
         """This file asks the next start to open a door (sessions.py)."""
@@ -115,6 +118,9 @@ class Postgres:
 
     async def apply(self, wishes: Wishes) -> Applied:
         return await self._options.apply(wishes)
+
+    async def login_rules(self, user: str) -> LoginRules:
+        return await self._logins.rules(user)
 
     async def initialise(self) -> None:
         if await self._data.major() is None:
@@ -350,14 +356,14 @@ class Postgres:
         if new_icu:
             await connection.execute("SELECT pg_reload_conf()")
         self._chores.append(asyncio.create_task(self._watch_indexes()))
-        if not await self._data.read(INSTALLED):
+        if (await self._data.read(INSTALLED)).strip() != EDITION.encode():
             self._chores.append(asyncio.create_task(self._install_functions()))
 
     async def _install_functions(self) -> None:
         while True:
             try:
                 await install_everywhere(self._sessions)
-                return await self._data.write_note(f"data/{INSTALLED}", "1")
+                return await self._data.write_note(f"data/{INSTALLED}", EDITION)
             except (psycopg.Error, EngineError) as error:
                 events.warning("functions.not_installed", reason=str(error))
                 await self._clock.sleep(_REFUSED_S)
@@ -427,6 +433,7 @@ class Postgres:
         for chore in self._chores:
             chore.cancel()
         self._monitor.close()
+        self._logins.close()
         self.shipping.close()
         if not process.cancelled():  # else the whole event loop ends
             self.ended.set_result(self._sandbox.why_ended(process.result()))

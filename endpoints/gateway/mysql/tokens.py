@@ -1,0 +1,35 @@
+"""IAM tokens for MySQL. The writer's instance checks a token, and answers with the password of the accounts that take tokens."""
+
+import re
+
+from clients.mysql_gateway import admit_token, token_verifier
+from endpoints.gateway.mysql import texts
+from endpoints.gateway.mysql.handshake import TLS
+from endpoints.gateway.mysql.login import Credentials, denied
+from runtime.transport import Transport
+from volume.endpoint import Target
+from volume.errors import VolumeError
+
+
+async def redeem(transport: Transport, writer: Target, given: Credentials) -> Credentials:
+    """Raises Refused."""
+    hello = given.hello
+    if not hello.flags & TLS:
+        raise denied(hello, "a token needs TLS")
+    user, token = (each.decode(errors="replace") for each in (hello.user, given.password))
+    try:
+        password = await admit_token(transport, writer.address, user, token)
+    except VolumeError as error:
+        raise ConnectionResetError(f"the writer has not checked the token: {error}") from error
+    if not password:
+        raise denied(hello, "the token is refused, and the writer's log says why")
+    return Credentials(hello, password.encode())
+
+
+async def marking_for_server(transport: Transport, writer: Target, marking: re.Match[bytes]) -> bytes:
+    """The statement that gives an account this password. Raises ConnectionError."""
+    try:
+        verifier = await token_verifier(transport, writer.address)
+    except VolumeError as error:
+        raise ConnectionResetError(f"the writer does not answer: {error}") from error
+    return texts.with_verifier(marking, verifier)
