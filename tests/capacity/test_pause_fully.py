@@ -4,13 +4,17 @@ import json
 import os
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
 import psycopg
 import pytest
 
 from launcher.local_cluster import ClusterFolder
+from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
+from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
+from sixfold.options import control_address
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
@@ -148,3 +152,40 @@ def test_the_cluster_endpoint_changes_hands_in_both_directions(cluster):
     assert "No gateway" in cluster.run("capacity", "--no-gateway")
     assert ask(cluster, "SELECT 1") == [(1,)]
     cluster.run("capacity", *SOON)
+
+
+def test_backup_scrub_and_the_move_of_a_copy_need_no_instance(cluster, tmp_path):
+    until_paused(cluster)
+    before = cluster.status()["capacity"]
+    cluster.run("backup", str(tmp_path / "backup"))
+    wait_until(lambda: cluster.status()["backup"]["restorable"], "the backup")
+    cluster.run("backup", "off")
+    cluster.run("scrub")
+    cluster.run("add-node", "--az", "az1")
+    cluster.run("drain", "s1")
+    wait_until(lambda: all(it["node"] != "s1" for it in cluster.status()["segments"]), "the move")
+    assert cluster.status()["capacity"] == before
+
+
+def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(cluster):
+    cluster.run("capacity", "--min", "0.5", "--gateway")
+    wait_until(lambda: all(it["state"] == "ok" for it in cluster.status()["instances"]), "the reader")
+    writer = cluster.status()["writer"]
+    with cluster.connect() as session, ThreadPoolExecutor() as pool:
+        for n, request in enumerate(
+            (ChangeInstanceRequest(name=writer, restart=True), DropInstanceRequest(name=writer))
+        ):
+            asked, count = pool.submit(change, cluster, request), 0
+            while not asked.done():
+                count += 1
+                session.cursor().execute(f"INSERT INTO t VALUES ({-1_000_000 * n - count})")
+            asked.result()
+            assert rows(session, f"SELECT count(*) FROM t WHERE n < {-1_000_000 * n}") == [(count,)]
+    assert cluster.status()["writer"] != writer
+
+
+def change(cluster, request):
+    with ControlClient(control_address(cluster.folder)) as client:
+        client.change_cluster(request)
+        while not any(it.writes and it.serves and not it.restarting for it in client.describe()[0].instance):
+            client.until_news()
