@@ -30,7 +30,7 @@ def capacity_change(scaling: Fields) -> pb.Capacity:
 
 
 def scaling_of(capacity: pb.Capacity, record: Fields) -> Fields | None:
-    """The time until a pause also shows if it has no effect but was asked for: Terraform compares it."""
+    """The time until a pause also shows if it has no effect but was asked for: tools compare it with what they sent."""
     pauses = capacity.HasField("min_acu") and capacity.min_acu == 0
     if not (pauses or capacity.max_acu):
         return None
