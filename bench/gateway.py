@@ -68,7 +68,7 @@ def cpu(bench: Bench) -> None:
         raise BenchFailed("the process `endpoints` does not run")
     for name, (sql, goal_us) in STATEMENTS.items():
         script.write_text(sql)
-        found, seconds = [], max(1, bench.settings.seconds // 2)
+        found, seconds = [], max(1, bench.settings.seconds - 1)
         for _ in range(bench.settings.rounds):
             before_s = cpu_seconds([process.pid])
             tps = bench.pgbench(bench.side.dsn, CLIENTS, seconds, "-f", str(script))
@@ -166,7 +166,7 @@ def pauses(bench: Bench) -> None:
             found.append(time.monotonic() - began_s)
     bench.add("first answer of a paused cluster", found, 0.5, "s")
     _until_paused(bench)
-    time.sleep(2 * bench.settings.seconds)
+    time.sleep(20 * bench.settings.seconds)  # storage nodes compact, and rest only later
     processes, seconds, found = bench.side.pids(), 5, []  # the meter looks once in five seconds
     for _ in range(bench.settings.rounds):
         before_s = exact_cpu_seconds(processes)
@@ -207,7 +207,7 @@ def main() -> int:
     parser = parser_of("bench.gateway", __doc__)
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
     parser.add_argument(
-        "--seconds", type=int, default=4, help="of each turn of pgbench (default %(default)s)"
+        "--seconds", type=int, default=3, help="of each turn of pgbench (default %(default)s)"
     )
     parser.add_argument("--only", action="append", choices=PARTS)
     settings, table = parser.parse_args(), TextTable(("", "median (range)", "goal"))
