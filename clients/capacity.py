@@ -15,7 +15,9 @@ _WAKE_S: Final = 30.0
 
 
 def capacity_message(capacity: Capacity) -> pb.Capacity:
-    return pb.Capacity(**asdict(capacity) | {"quiet_clients": pb.Capacity.Names(all=capacity.quiet_clients)})
+    fields = asdict(capacity)
+    fields["quiet_clients"] = pb.Capacity.Names(all=capacity.quiet_clients)
+    return pb.Capacity(**fields)
 
 
 def capacity_from(told: pb.Capacity, before: Capacity = NO_CAPACITY) -> Capacity:

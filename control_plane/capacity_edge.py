@@ -95,7 +95,7 @@ class CapacityEdge:
     def collect(self) -> Iterator[Metric]:
         """For Prometheus."""
         by = ["cluster"]
-        families = (
+        families: tuple[GaugeMetricFamily | CounterMetricFamily, ...] = (
             GaugeMetricFamily("sixfold_cluster_paused", "1 while it is paused", labels=by),
             CounterMetricFamily("sixfold_cluster_wakes", "Ends of a pause", labels=by),
             GaugeMetricFamily("sixfold_gateway_sessions", "Sessions at all gateways", labels=by),

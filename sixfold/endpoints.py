@@ -97,7 +97,8 @@ def _free_address(known: Mapping[str, str]) -> str:
 
 
 def _table(cluster: str, client: ControlClient) -> Table:
-    _, endpoints, targets = client.endpoints()
+    routes = client.endpoints()
+    endpoints, targets = routes.endpoints, routes.targets
     table = Table("endpoint", "address", "leads to", box=box.SIMPLE_HEAD)
     here = [each for each in targets if each.cluster == cluster]
     if not here and cluster != MAIN_VOLUME:
