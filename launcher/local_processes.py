@@ -15,7 +15,8 @@ from signal import SIGKILL, Signals
 from typing import Final
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError, ProcessSpec, command_line
+from launcher.command_lines import command_line
+from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError, ProcessSpec
 from launcher.nursery import Nursery
 from launcher.plan import (
     Action,

@@ -13,7 +13,8 @@ from typing import Annotated, Final
 import typer
 
 from launcher import pids
-from launcher.local_cluster import MACHINE, ClusterFolder, ProcessSpec, command_line
+from launcher.command_lines import command_line
+from launcher.local_cluster import MACHINE, ClusterFolder, ProcessSpec
 from launcher.plan import Action, ProcessFacts, Wanted, plan_processes
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed

@@ -38,9 +38,10 @@ from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_addr
 from sixfold.output import console
 from sixfold.ready import look, problem_of
 from sixfold.settings import Settings, check_engines, new_spec
+from sixfold.starting import start_processes
 from sixfold.status import size_text
 from sixfold.stop import stop
-from sixfold.up import BasePort, MySql, Postgres, Set, engine_options, start_processes, what_next
+from sixfold.up import BasePort, MySql, Postgres, Set, engine_options, what_next
 from volume.ids import MAIN_VOLUME
 
 _STUCK_S: Final = 180.0

@@ -3,22 +3,17 @@
 import shlex
 import signal
 import sys
-import time
-from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
 from clients.capacity import capacity_from
-from launcher import pids
-from launcher.local_cluster import ClusterFolder, ClusterSpec, Stage, command_line, machine_command_line
+from launcher.local_cluster import ClusterFolder, ClusterSpec
 from launcher.plan import Wanted
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
-from runtime.aws_signature import KEY_FILE, ensure_key_pair
 from sixfold import machine_up
 from sixfold.api_access import lines_to_paste, parse_api
 from sixfold.capacity import (
@@ -33,7 +28,7 @@ from sixfold.capacity import (
 )
 from sixfold.client_programs import how_to_type
 from sixfold.control_client import ControlClient
-from sixfold.engines import CLIENTS, EngineOption, how_to_connect, how_to_reach, login_of
+from sixfold.engines import EngineOption, how_to_connect, how_to_reach, login_of
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.hosts import own_address, parse_address, parse_zone
@@ -43,31 +38,19 @@ from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_
 from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
 from sixfold.pause_status import pause_lines
-from sixfold.ready import did_not_start, problem_of, status_or_none, until_others_serve
-from sixfold.region_status import follows
 from sixfold.settings import (
     Settings,
-    changes,
-    check_api,
-    check_engines,
-    check_ports,
-    engine_for,
-    is_taken,
-    new_spec,
-    prepare,
 )
+from sixfold.starting import start
 from sixfold.status import status_of, warnings
 from sixfold.staying import stay
-from sixfold.stop import kill_moved, running, stop
-from sixfold.writers import writers_of
+from sixfold.stop import stop
 from volume.database import EngineName, Login
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
 from volume.writer_group import MEMBERS_MAX
 
-READY_S_MAX: Final = 180.0
-SQL_CONNECT_S_MAX: Final = 2
 SEGMENT_BYTES_MIN: Final = 64 * 1024
 
 
@@ -272,149 +255,6 @@ def _give_capacity(folder: ClusterFolder, capacity: Capacity, *, started: bool) 
         if started:
             stop(folder, folder.load())
         raise
-
-
-def start(folder: ClusterFolder, settings: Settings) -> bool:
-    """Start the cluster. False if it ran already."""
-    return _start_alone(folder, settings, _wait_until_ready)
-
-
-def start_processes(folder: ClusterFolder, settings: Settings) -> None:
-    """Return once the control plane answers. A restore needs no more: the first cluster may be missing or lost."""
-    if _already_runs(folder) and not changes(folder.load(), settings):
-        settings = Settings()
-    _start_alone(folder, settings, _wait_for_control)
-
-
-_Wait = Callable[[ClusterFolder, pids.Child | None], None]
-
-
-def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
-    try:
-        with folder.lock("up.lock", wait=False):
-            return _start(folder, settings, wait)
-    except BlockingIOError as error:
-        raise CommandFailed(f"another `sixfold up` is starting the cluster in {folder.path}") from error
-    except OSError as error:
-        raise CommandFailed(f"start a cluster in {folder.path}: {error}") from error
-
-
-def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
-    engine_for(folder, settings)  # `sixfold down` would not help with another engine
-    before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
-    machine_up.check_machine(before, settings)
-    founds = settings.listen is not None and not before.machine
-    if (founds or before.machine) and wait is _wait_until_ready:
-        wait = partial(machine_up.wait_for_machine, readers=settings.readers)
-    if _already_runs(folder) and not founds:
-        writers = settings.writers and writers_of(before)
-        same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
-        if changes(before, replace(settings, readers=0)) if before.machine else settings != same:
-            raise CommandFailed(
-                "the cluster runs already: `sixfold down` first, then `up` with other settings"
-            )
-        wait(folder, None)
-        return False
-    check_engines(folder, settings)
-    check_api(folder, settings)
-    if founds:
-        machine_up.make_way(folder, before, settings)
-    spec = prepare(folder, settings)
-    ensure_key_pair(folder.data_dir("api") / KEY_FILE)
-    ran_before = running(folder, spec)
-    if founds:
-        spec = machine_up.found(folder, settings)
-    elif not (spec.machine and spec.machine.stage is Stage.FOUNDING):
-        check_ports(spec, ran_before)
-    words = machine_command_line(folder) if spec.machine else command_line(folder, spec, spec.control)
-    control = pids.start(folder, spec.ids[0], words)
-    try:
-        wait(folder, control)
-    except CommandFailed:
-        if not ran_before:
-            stop(folder, spec)
-        raise
-    except KeyboardInterrupt:
-        stop(folder, spec)
-        raise CommandFailed("interrupted; the cluster is stopped") from None
-    return True
-
-
-def _already_runs(folder: ClusterFolder) -> bool:
-    if not folder.exists():
-        return False
-    kill_moved(folder, folder.load())
-    alive = pids.search(folder, folder.load().ids[0])
-    if alive is not None and alive.paused and not folder.load().machine:
-        raise CommandFailed("the control plane is paused: go on with `sixfold resume control`")
-    return alive is not None
-
-
-def _wait_for_control(folder: ClusterFolder, control: pids.Child | None) -> None:
-    first, give_up_at = folder.load().ids[0], time.monotonic() + READY_S_MAX
-    with ControlClient(control_address(folder.path)) as client:
-        while status_or_none(client) is None:
-            if (control is not None and control.poll() is not None) or time.monotonic() >= give_up_at:
-                raise did_not_start(folder, first, "it does not answer")
-            client.until_news()
-
-
-def _check_restored(folder: ClusterFolder, found: pb.ClusterStatus) -> None:
-    if not found.HasField("volume") and found.restore.state != "preparing":
-        why = found.restore.problem or "it was interrupted"
-        raise CommandFailed(
-            f"{folder.path} has no cluster, because its restore did not finish: {why}."
-            " Repeat `sixfold restore --from`, or delete the folder"
-        )
-
-
-def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None:
-    """Show each process once it can be used, and return when a statement runs. Raises CommandFailed if a process does
-    not start. `control`: the control plane's process, if it was started just now.
-    """
-    spec, shown = folder.load(), set[str]()
-    give_up_at = time.monotonic() + READY_S_MAX
-    with ControlClient(spec.control.address) as client, console.status("starting") as spinner:
-        while True:
-            if control is not None and control.poll() is not None:
-                raise did_not_start(folder, spec.control.id, f"ended with status {control.returncode}")
-            problems = {spec.control.id: "starting"}
-            if (found := status_or_none(client)) is not None:
-                if spec.awaits_restore:
-                    _check_restored(folder, found)
-                CLIENTS[spec.engine].preload()  # this takes a moment, in which the other processes start
-                # The database works without the api process. `warnings` says if that does not start.
-                started = (each for each in found.processes if each.wanted != Wanted.STOPPED)
-                needed = (each for each in started if each.role != "api" or not each.crashes)
-                problems = {each.id: problem_of(folder, each, found) for each in needed}
-            for process in spec.processes:
-                if problems.get(process.id) == "" and process.id not in shown:
-                    shown.add(process.id)
-                    console.out(f"  {process.id:9} {process.az or '-':4} {process.sql or process.address}")
-            may_be_silent = found and (found.idle or follows(found))  # a follower's primary may be away
-            if not any(problems.values()) and not may_be_silent:
-                spinner.update("waiting for the first statement")
-                problems = {spec.instances[0].id: _sql_problem(spec, found)}
-            waits_for = [f"{id} {problem}" for id, problem in problems.items() if problem]
-            if not waits_for:
-                if control is not None:
-                    spinner.update("waiting for further clusters")
-                    until_others_serve(folder, client)
-                return
-            spinner.update(f"waiting for {', '.join(waits_for)}")
-            if time.monotonic() >= give_up_at:
-                why = f"not ready after {READY_S_MAX:.0f} s ({', '.join(waits_for)})"
-                raise did_not_start(folder, waits_for[0].split()[0], why)
-            client.until_news()
-
-
-def _sql_problem(spec: ClusterSpec, found: pb.ClusterStatus | None) -> str:
-    """Why the writer does not answer yet; empty if it does."""
-    if found and found.capacity.HasField("pause_after_s"):  # a statement would wake it
-        answers = is_taken(spec.endpoint)
-    else:
-        answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)
-    return "" if answers else f"does not answer at {spec.endpoint}"
 
 
 def what_next(

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from launcher import pids
-from launcher.local_cluster import command_line
+from launcher.command_lines import command_line
 from tests.cluster.builder import Builder
 from tests.cluster.dialects import DIALECTS, add_engine_option
 from tests.cluster.ledger import Ledger, Verdict, run_clients

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError, command_line
+from launcher.command_lines import command_line
+from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError
 from launcher.local_instances import next_instance
 from launcher.plan import Wanted
 from sixfold.layout import cluster_spec

@@ -3,7 +3,8 @@
 import json
 from dataclasses import replace
 
-from launcher.local_cluster import ClusterFolder, ClusterSpec, MachineSpec, Stage, command_line
+from launcher.command_lines import command_line
+from launcher.local_cluster import ClusterFolder, ClusterSpec, MachineSpec, Stage
 from launcher.machine_orders import as_ordered, must_end
 from launcher.plan import Wanted
 from proto import machines_pb2 as pb

@@ -13,8 +13,9 @@ from sixfold.errors import CommandFailed
 from sixfold.output import console
 from sixfold.region_urls import parse_region
 from sixfold.settings import Settings, check_engines, prepare
+from sixfold.starting import start
 from sixfold.status import draw
-from sixfold.up import start, what_next
+from sixfold.up import what_next
 from volume.database import EngineName, Login
 
 _MYSQL = Settings(engine=EngineName.MYSQL)

@@ -1,0 +1,74 @@
+"""The command line that starts each process of a cluster's folder."""
+
+import sys
+
+from launcher.local_cluster import CONTROL_PORTS, MACHINE, MODULES, ClusterFolder, ClusterSpec, ProcessSpec
+from runtime.aws_signature import KEY_FILE
+from runtime.installation import module_name
+from volume.database import EngineName
+from volume.endpoint import GATEWAY_METRICS_PORT
+
+
+def machine_command_line(folder: ClusterFolder) -> list[str]:
+    return _first_words(folder, "launcher.machine", MACHINE)
+
+
+def _first_words(folder: ClusterFolder, module: str, id: str) -> list[str]:
+    # -P: do not import from the current folder.
+    return [sys.executable, "-P", "-m", module_name(module), "--id", id, "--dir", str(folder.data_dir(id))]
+
+
+def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
+    """The command line that starts a process. It contains the process's name and folder, by which pids.py recognises it."""
+    words, machine = _first_words(folder, MODULES[process.role], process.id), spec.machine
+    control = ["--control", str(folder.control_planes_file) if machine else spec.control.address]
+    listening = ["--listen", process.address, "--metrics", process.metrics]
+    if folder.is_encrypted and process.role in ("control", "storage", "instance"):
+        words += ["--encryption", str(folder.encryption_file)]
+    match process.role:
+        case "endpoints":
+            words += [*control, *(["--host", machine.host] if machine else [])]
+            words += [
+                "--metrics",
+                f"{process.address.rpartition(':')[0]}:{spec.base_port + GATEWAY_METRICS_PORT}",
+            ]
+        case "api":
+            words += ["--listen", process.address, *control]
+        case "etcd":
+            words += control
+        case "storage":
+            words += [*listening, "--az", process.az]
+        case "instance":
+            words += [*listening, "--az", process.az, *control, *_instance_words(folder, spec, process)]
+        case "control" if machine:
+            address, metrics = (machine.at(spec.base_port + offset) for offset in CONTROL_PORTS)
+            words += ["--listen", address, "--metrics", metrics, "--machine", str(folder.path)]
+            words += ["--first-machine", f"{machine.name},{machine.az}"] if machine.is_first else []
+        case "control":
+            words += [*listening, "--local-cluster", str(folder.path)]
+    return [*words, *(["--tls", str(folder.tls_dir)] if machine else []), *process.options]
+
+
+def _instance_words(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
+    words = ["--key-file", str(folder.data_dir("api") / KEY_FILE), "--sql", process.sql]
+    if spec.machine:
+        words += ["--password-file", str(folder.password_file), "--keep-password"]
+    elif endpoint := spec.endpoint_of(process.cluster):
+        words += ["--endpoint", endpoint]
+    if not spec.machine and folder.password_file.exists():  # it follows a region on other machines
+        words += ["--password-file", str(folder.password_file)]
+    words += ["--volume", process.cluster]
+    if spec.local_cache_mib is not None:
+        words += ["--local-cache-mib", str(spec.local_cache_mib)]
+    return [*words, *_engine_words(spec, process.engine)]
+
+
+def _engine_words(spec: ClusterSpec, engine: EngineName) -> list[str]:
+    if engine is EngineName.MYSQL:
+        words = ["--engine", str(engine), *(["--mysql", spec.mysql] if spec.mysql else [])]
+    else:
+        words = ["--postgres", spec.postgres] if spec.postgres else []
+    if engine is spec.engine:
+        words += ["--locale", spec.locale] if spec.locale else []
+        words += [word for setting in spec.settings for word in ("--set", setting)]
+    return words
