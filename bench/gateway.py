@@ -23,6 +23,7 @@ from bench.side import PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.clusters import CLUSTERS
+from control_plane.decisions.choosing_writer import STEADY_S
 from launcher import pids
 from launcher.plan import Wanted
 from proto import clusters_pb2 as pb
@@ -101,7 +102,9 @@ def gaps(bench: Bench) -> None:
     for name, goal_s in {"planned failover": 1.0, "writer killed": 1.5}.items():
         found: list[float] = []
         errors = 0
-        for _ in range(bench.settings.rounds + 2):
+        for _ in range(bench.settings.rounds):
+            if name == "writer killed":
+                time.sleep(STEADY_S)  # else the control plane waits longer and longer between failed writers
             _until(lambda: all(each.serves for each in bench.described().instance))
             until_idle(bench.side.pids(), longest_s=2, look_s=0.3)
             gap_s, failed = _one_failover(bench, kill=name == "writer killed")
