@@ -251,7 +251,9 @@ class Clusters:
             raise
         landed = landed_at(landing)
         history = await self._metadata.appointments(name)
-        appointment = await keeper.appoint(Appoint(history[0].writer, f"backtrack to {landed}"), history)
+        appointment = await keeper.appoint(
+            Appoint(history[0].writer, f"backtrack to {landed}", planned=True), history
+        )
         keeper.wake()
         events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)
         return landing, appointment, until_s

@@ -173,7 +173,7 @@ class Failover:
         """`history`: the appointments that the decision is based on. Raises StaleEpoch if there is a newer one."""
         term = history[0].term + 1 if history else 1
         lost_at_s = self._clock.now() - decision.lost_s
-        appointment = Appointment(term, decision.writer, decision.reason, lost_at_s)
+        appointment = Appointment(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
         await self._metadata.appoint(self._cluster, appointment)
         events.info("writer.appointed", writer=decision.writer, term=term, reason=decision.reason)
         return appointment
@@ -199,7 +199,7 @@ class Failover:
                 await self._ask(
                     writer, self._agents.step_down(addresses[writer], writer, history[0].term, _STEP_S)
                 )
-            return await self.appoint(Appoint(successor.id, reason), history)
+            return await self.appoint(Appoint(successor.id, reason, planned=True), history)
 
     async def _successor(self, writer: str, to: str) -> Instance:
         """The instance that an operator's failover makes the writer: `to`, or the best one if `to` is empty."""

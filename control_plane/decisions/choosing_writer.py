@@ -61,6 +61,7 @@ class Appoint:
     reason: str
     lost_s: float = 0.0
     """For how long there has been no writer."""
+    planned: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +126,8 @@ def failures_in_a_row(history: Sequence[Appointment], lost_at_s: float) -> int:
         if appointment.served_at_s is not None and lost_at_s - appointment.served_at_s >= STEADY_S:
             break
         count += 1
+        if appointment.planned:
+            break
         lost_at_s = appointment.lost_at_s
     return count
 

@@ -306,6 +306,8 @@ class Appointment:
     """When clients lost the writer before it, in seconds since 1970."""
     served_at_s: float | None = None
     """When it first answered clients."""
+    planned: bool = False
+    """The writer before it was replaced on purpose."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -133,6 +133,12 @@ def test_who_has_served_for_long_was_no_failure() -> None:
     assert failures_in_a_row(history, lost_at_s=500.0) == 0
 
 
+def test_a_writer_that_handed_over_was_no_failure() -> None:
+    history = _wrote(("db1", 0.0, 1.0), ("db2", 2.0, 3.0), ("db1", 4.0, 5.0), ("db2", 6.0, 7.0))
+    assert failures_in_a_row(history, lost_at_s=8.0) == 4
+    assert failures_in_a_row([replace(each, planned=True) for each in history], lost_at_s=8.0) == 1
+
+
 def test_pauses_grow_and_end() -> None:
     pauses = [pause_s(failures) for failures in range(50)]
     assert pauses == sorted(pauses)
