@@ -1,5 +1,7 @@
 """Who takes over, and when nobody should."""
 
+from dataclasses import replace
+
 import pytest
 
 from control_plane.decisions.choosing_writer import (
