@@ -35,7 +35,9 @@ class GatewayListener:
 
     async def _serve(self, client: Wire) -> None:
         try:
-            if connection := client.transport.get_extra_info("socket"):
+            if not client.transport.is_closing() and (
+                connection := client.transport.get_extra_info("socket")
+            ):
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # as the engines do
             await self._front.serve(client)
         except OSError:  # timeouts, too

@@ -7,6 +7,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, cast
 
 from endpoints.relay import keep_probing
@@ -23,6 +24,8 @@ class Wire(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(self, on_open: Callable[["Wire"], None] | None = None) -> None:
+        self.host = ""
+        """The peer's address; empty if the peer had gone before the connection was accepted."""
         self.unread = bytearray()
         self.is_lost = False
         self.has_tls = False
@@ -32,11 +35,6 @@ class Wire(asyncio.Protocol):
         self._source: Wire | None = None
         self.is_slow = False
         self._arrival: asyncio.Future[None] | None = None
-
-    @property
-    def host(self) -> str:
-        """The peer's address; empty if the peer has gone."""
-        return str((self.transport.get_extra_info("peername") or ("",))[0])
 
     async def peek(self, size: int) -> bytes:
         """The next bytes, which stay unread. Raises ConnectionError. The caller limits the size and the time."""
@@ -133,6 +131,8 @@ class Wire(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's are no subclass
+        with suppress(OSError):
+            self.host = str((transport.get_extra_info("peername") or ("",))[0])
         if self._on_open is not None:
             self._on_open(self)
 
@@ -188,6 +188,6 @@ async def wire_to(address: str, client_host: str) -> Wire:
         raise PermissionError("the writer listens on loopback, and serves only clients of its own machine")
     async with asyncio.timeout(_CONNECT_S):
         _, wire = await asyncio.get_running_loop().create_connection(Wire, host, port)
-    if not is_loopback(host):
+    if not is_loopback(host) and not wire.transport.is_closing():
         keep_probing(cast(socket.socket, wire.transport.get_extra_info("socket")))
     return wire
