@@ -41,7 +41,8 @@ def test_the_wrapper_follows_a_failover(own, cluster, how):
     found, old, acknowledged = own.described(), own.writer(), set()
     own.sql("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int PRIMARY KEY)")
     place = {"host": found["Endpoint"], "port": found["Port"], "dbname": "shop", "autocommit": True}
-    place["failover_timeout_sec"] = 45
+    # A wrapper of its own: docs/drivers.md says what happens when one wrapper meets failovers in quick succession.
+    place |= {"failover_timeout_sec": 45, "cluster_id": how}
     with (
         ThreadPoolExecutor(1) as pool,
         AwsWrapperConnection.connect(
@@ -55,6 +56,7 @@ def test_the_wrapper_follows_a_failover(own, cluster, how):
         else:
             cluster.kill(old)
         host = writing.result(timeout=90)
+    release_resources()
     cluster.start(old)
     own.until_available()
     assert own.writer() != old and host == own.hosts()[own.instances.index(own.writer())]

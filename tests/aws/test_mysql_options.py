@@ -71,9 +71,12 @@ def test_awss_wrapper_sees_a_plain_mysql(own):
     with connect(plugins="failover") as reconnecting:
         assert _read_only(reconnecting) == 0
         own.choose()
+        cursor = (
+            reconnecting.cursor()
+        )  # on a dead connection, `cursor` may raise an error that starts no failover
         own.fail_over()
         with pytest.raises(FailoverSuccessError):
-            _read_only(reconnecting)
+            cursor.execute("SELECT 1")
         assert _read_only(reconnecting) == 0
     release_resources()
 
