@@ -126,6 +126,8 @@ def test_a_killed_writer_loses_nothing_and_copies_take_new_gtids(mysql) -> None:
     pid = mysql.pids()[old]
     _ask(mysql.connect, "INSERT INTO t VALUES (2)")
     os.kill(pid, signal.SIGKILL)
+    # The old engine may answer for a moment longer.
+    mysql.until(lambda: _instance(mysql, "writer").get("id", old) != old)
     mysql.until(mysql.answers)
     assert _ask(mysql.connect, "SELECT * FROM t") == [(1,), (2,)]
     assert _ask(mysql.connect, "SELECT @@server_uuid") == uuid
