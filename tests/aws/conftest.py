@@ -4,6 +4,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from aws_advanced_python_wrapper import release_resources
+from aws_advanced_python_wrapper.database_dialect import DatabaseDialectManager
+from aws_advanced_python_wrapper.utils.properties import Properties
 
 from tests.aws.aws_tools import client_of
 from tests.cluster.real_cluster import Cluster
@@ -28,3 +31,11 @@ def aws(cluster: Cluster) -> Callable[..., Any]:
 @pytest.fixture(scope="session")
 def rds(aws: Callable[..., Any]) -> Any:
     return aws("rds")
+
+
+@pytest.fixture
+def fresh_wrapper() -> Iterator[None]:
+    """AWS's wrapper remembers the engine at each address, and a new cluster may get a deleted one's address."""
+    yield
+    DatabaseDialectManager(Properties()).reset_endpoint_cache()
+    release_resources()

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
-from aws_advanced_python_wrapper import AwsWrapperConnection, release_resources
+from aws_advanced_python_wrapper import AwsWrapperConnection
 from aws_advanced_python_wrapper.errors import FailoverSuccessError, TransactionResolutionUnknownError
 
 from db_instance.engines.postgres.binaries import find_binaries
@@ -20,7 +20,6 @@ _SUPERUSER = {"user": "sixfold"}
 def own(cluster, rds):
     with own_cluster(cluster, rds, "drivers", "aurora-postgresql", "aurora-postgresql17") as made:
         yield made
-        release_resources()
 
 
 def _write_until_new_writer(session, numbers, acknowledged):
@@ -36,6 +35,7 @@ def _write_until_new_writer(session, numbers, acknowledged):
             return session.cursor().execute("SELECT aurora_db_instance_identifier()").fetchone()[0]
 
 
+@pytest.mark.usefixtures("fresh_wrapper")
 @pytest.mark.parametrize("how", ["planned", "killed", "planned again"])
 def test_the_wrapper_follows_a_failover(own, cluster, how):
     found, old, acknowledged = own.described(), own.writer(), set()
@@ -56,7 +56,6 @@ def test_the_wrapper_follows_a_failover(own, cluster, how):
         else:
             cluster.kill(old)
         host = writing.result(timeout=90)
-    release_resources()
     cluster.start(old)
     own.until_available()
     assert own.writer() != old and host == own.hosts()[own.instances.index(own.writer())]

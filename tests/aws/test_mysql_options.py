@@ -5,7 +5,7 @@ from functools import partial
 import mysql.connector
 import pymysql
 import pytest
-from aws_advanced_python_wrapper import AwsWrapperConnection, release_resources
+from aws_advanced_python_wrapper import AwsWrapperConnection
 from aws_advanced_python_wrapper.errors import FailoverSuccessError
 
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
@@ -60,6 +60,7 @@ def test_a_setting_that_stops_the_start_is_left_out(own):
     _sql(own, "CREATE TABLE t (a int PRIMARY KEY)")
 
 
+@pytest.mark.usefixtures("fresh_wrapper")
 def test_awss_wrapper_sees_a_plain_mysql(own):
     found = own.described()
     place = {"host": found["Endpoint"], "port": found["Port"], "user": ADMIN, "password": PASSWORD}
@@ -71,14 +72,10 @@ def test_awss_wrapper_sees_a_plain_mysql(own):
     with connect(plugins="failover") as reconnecting:
         assert _read_only(reconnecting) == 0
         own.choose()
-        cursor = (
-            reconnecting.cursor()
-        )  # on a dead connection, `cursor` may raise an error that starts no failover
         own.fail_over()
         with pytest.raises(FailoverSuccessError):
-            cursor.execute("SELECT 1")
+            _read_only(reconnecting)
         assert _read_only(reconnecting) == 0
-    release_resources()
 
 
 def _read_only(session):
