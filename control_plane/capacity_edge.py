@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from clients.capacity import CAPACITIES, capacity_from, scaling_from
+from clients.capacity import capacity_from, scaling_from
 from control_plane.decisions import pausing
 from control_plane.decisions.profiles import check_runs
 from control_plane.decisions.scaling import set_scaling
@@ -16,7 +16,6 @@ from control_plane.upkeep import Upkeep
 from proto import capacity_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from runtime.clock import Clock
-from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.capacity import GatewayCounts
 from volume.ids import MAIN_VOLUME
@@ -31,9 +30,6 @@ class CapacityEdge:
         self._gateways = gateways
         self._clock = clock
         self._upkeep = upkeep
-
-    def beside(self, others: Handlers) -> Handlers:
-        return Handlers({**others.unary, **CAPACITIES.answered_by(self).unary}, others.stream)
 
     async def set_capacity(self, request: pb.SetCapacityRequest) -> None:
         name = request.cluster or MAIN_VOLUME

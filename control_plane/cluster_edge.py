@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from dataclasses import asdict, replace
 
 from clients.capacity import capacity_from
-from clients.clusters import CLUSTERS
 from control_plane.cluster_report import describe_all
 from control_plane.clusters import Clusters
 from control_plane.decisions import pausing, profiles, rules
@@ -20,7 +19,6 @@ from control_plane.volume_edge import bound_of, moment_of
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
-from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.capacity import check_capacity
 from volume.database import EngineName, engine_called
@@ -48,10 +46,6 @@ class ClusterEdge:
         self._upkeep = upkeep
         self._machines = machines
         self._clock = clock
-
-    def beside(self, others: Handlers, *more: object) -> Handlers:
-        """`more`: servers of further methods."""
-        return Handlers({**others.unary, **CLUSTERS.answered_by(self, *more).unary}, others.stream)
 
     async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
         found = describe_all(await self._metadata.state(), self._observer, self._clusters.directory.targets())

@@ -1,6 +1,7 @@
 """Records in the metadata what the control plane finds at its start: on its command line, and in cluster.json."""
 
 from dataclasses import replace
+from typing import NamedTuple
 
 from control_plane.config import Config, instance_of
 from control_plane.decisions.group_rules import put_members
@@ -21,15 +22,20 @@ from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 
-async def record_processes(config: Config, metadata: Metadata) -> tuple[str, int, EngineName]:
-    """Returns the first cluster's name, segment size and engine."""
+class FirstCluster(NamedTuple):
+    name: str
+    segment_size: int
+    engine: EngineName
+
+
+async def record_processes(config: Config, metadata: Metadata) -> FirstCluster:
     if config.machine is None:
         folder = ClusterFolder(config.local_cluster) if config.local_cluster else None
         return await _record_processes(config, folder, metadata)
     if not (await metadata.state()).machines:
         await _record_first_machine(config, ClusterFolder(config.machine), metadata)
     shared = (await metadata.state()).shared
-    return shared.name, shared.segment_size, shared.engine
+    return FirstCluster(shared.name, shared.segment_size, shared.engine)
 
 
 async def _record_first_machine(config: Config, folder: ClusterFolder, metadata: Metadata) -> None:
@@ -46,9 +52,7 @@ async def _record_first_machine(config: Config, folder: ClusterFolder, metadata:
     await metadata.change(lambda state: found(state, machine, shared))
 
 
-async def _record_processes(
-    config: Config, folder: ClusterFolder | None, metadata: Metadata
-) -> tuple[str, int, EngineName]:
+async def _record_processes(config: Config, folder: ClusterFolder | None, metadata: Metadata) -> FirstCluster:
     """Record the nodes and instances that were configured."""
     state = await metadata.state()
     engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
@@ -68,7 +72,7 @@ async def _record_processes(
     if config.reader_endpoint:
         await metadata.put_endpoint(Endpoint(READER_ENDPOINT, config.reader_endpoint))
     await metadata.put_nodes(nodes, [as_configured(state, each) for each in instances])
-    return name, segment_size, engine
+    return FirstCluster(name, segment_size, engine)
 
 
 def _with_endpoints(state: State, spec: ClusterSpec) -> State:
@@ -88,7 +92,6 @@ async def _record_group(folder: ClusterFolder, metadata: Metadata) -> None:
             lambda state: put_members(state, folder.load().group_addresses, RealClock().now())
         )
     except InvalidRequest:
-        folder.change(
-            lambda spec: replace(spec, is_group=False)
-        )  # so the next start succeeds, with one writer
+        # Without the group the next start succeeds, with one writer.
+        folder.change(lambda spec: replace(spec, is_group=False))
         raise

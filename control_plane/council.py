@@ -3,7 +3,6 @@
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
-from clients.council import COUNCIL
 from control_plane.decisions import council as rules
 from control_plane.decisions.council_model import ETCD_PORT
 from control_plane.decisions.state import State
@@ -13,7 +12,6 @@ from proto import council_pb2 as pb
 from runtime.callers import caller
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
-from runtime.transport import Handlers
 from volume.errors import NotAllowed, VolumeBusy, VolumeError
 
 if TYPE_CHECKING:
@@ -45,9 +43,6 @@ class CouncilKeeper:
         self._answering = answering
         self._on_change = on_change
         self._clock = clock
-
-    def beside(self, others: Handlers) -> Handlers:
-        return Handlers({**others.unary, **COUNCIL.answered_by(self).unary}, others.stream)
 
     async def run(self) -> None:
         """Until cancelled."""

@@ -8,7 +8,6 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
-from clients.machines import MACHINES
 from control_plane.decisions import joining
 from control_plane.decisions.machine_model import JoinToken
 from control_plane.decisions.machine_processes import release
@@ -23,7 +22,6 @@ from runtime.callers import caller
 from runtime.clock import Clock, until_tick
 from runtime.master_key import ClusterKey
 from runtime.tls import authority_hash
-from runtime.transport import Handlers
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
 from volume.typed_json import as_json
 
@@ -40,9 +38,6 @@ class MachineEdge:
         self._metadata = metadata
         self._parts = (fleet, folder) if fleet and folder else None
         self._clock = clock
-
-    def beside(self, others: Handlers) -> Handlers:
-        return Handlers({**others.unary, **MACHINES.answered_by(self).unary}, others.stream)
 
     def _fleet_and_folder(self) -> tuple[Fleet, Path]:
         if self._parts is None:

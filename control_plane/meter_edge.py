@@ -4,21 +4,16 @@ from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, Metric
 
-from clients.meter import METER
 from control_plane.decisions.usage import Usage, end_of_month, month_of
 from control_plane.meter import UsageMeter
 from control_plane.meter_history import Figures
 from proto import meter_pb2 as pb
-from runtime.transport import Handlers
 from volume.typed_json import as_object
 
 
 class MeterEdge:
     def __init__(self, meter: UsageMeter) -> None:
         self._meter = meter
-
-    def beside(self, others: Handlers) -> Handlers:
-        return Handlers({**others.unary, **METER.answered_by(self).unary}, others.stream)
 
     async def get_usage(self, request: pb.GetUsageRequest) -> pb.GetUsageReply:
         await self._meter.ready.wait()

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 
-from clients.restores import RESTORES
 from control_plane.decisions.model import NodeReport, Restored, RestoreWish
 from control_plane.decisions.restoring import restore_of
 from control_plane.decisions.rules import check_name
@@ -11,16 +10,12 @@ from control_plane.restores import Restores
 from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import RestoreStatus
 from runtime.object_access import Access
-from runtime.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 
 
 class RestoreEdge:
     def __init__(self, restores: Restores) -> None:
         self._restores = restores
-
-    def beside(self, others: Handlers) -> Handlers:
-        return Handlers({**others.unary, **RESTORES.answered_by(self).unary}, others.stream)
 
     async def restore(self, request: RestoreRequest) -> None:
         check_name(request.name, "restore")

@@ -75,9 +75,9 @@ class ControlServer:
 
     def handlers(self) -> Handlers:
         own = CONTROL.answered_by(self, VolumeEdge(self._metadata, self._observer, self._clusters))
-        more = BACKUP.answered_by(self._backup).unary if self._backup else {}
-        regions = REGIONS.answered_by(self._regions).unary if self._regions else {}
-        return Handlers({**own.unary, **more, **regions}, own.stream)
+        backup = BACKUP.answered_by(self._backup) if self._backup else Handlers()
+        regions = REGIONS.answered_by(self._regions) if self._regions else Handlers()
+        return own | backup | regions
 
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
         volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)

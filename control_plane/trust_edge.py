@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from clients.trust import TRUST, policy_message
+from clients.trust import policy_message
 from control_plane.decisions.state import State
 from control_plane.decisions.trust import RegionToken, Trust
 from control_plane.metadata.metadata import Metadata
@@ -19,7 +19,6 @@ from runtime.clock import Clock
 from runtime.socket_transport import SocketTransport
 from runtime.tls import write_policy
 from runtime.tls_by_token import AUTHORITY_METHOD, check_token
-from runtime.transport import Handlers
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -34,9 +33,6 @@ class TrustEdge:
         self._transport = transport
         self._clock = clock
         self._is_local = is_local
-
-    def beside(self, others: Handlers) -> Handlers:
-        return Handlers({**others.unary, **TRUST.answered_by(self).unary}, others.stream)
 
     async def certify(self, request: pb.CertifyRequest) -> pb.CertifyReply:
         state, name, hosts = await self._metadata.state(), request.name, list(request.hosts)

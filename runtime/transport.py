@@ -45,6 +45,9 @@ class Handlers:
     unary: Mapping[str, Unary] = field(default_factory=dict)
     stream: Mapping[str, StreamHandler] = field(default_factory=dict)
 
+    def __or__(self, other: "Handlers") -> "Handlers":
+        return Handlers({**self.unary, **other.unary}, {**self.stream, **other.stream})
+
 
 class Server(Protocol):
     address: str

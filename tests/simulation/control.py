@@ -70,7 +70,7 @@ class Control:
         await self.process.spawn(self._serve)
 
     async def _serve(self) -> None:
-        """As control_plane/service.py does it."""
+        """As control_plane/parts.py does it."""
         assert self.process is not None
         host = self._network.host("control", self.process)
         clock = SimClock()

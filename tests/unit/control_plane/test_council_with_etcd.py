@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from clients.council import COUNCIL
 from control_plane.council import CouncilKeeper
 from control_plane.decisions.joining import change_machine
 from control_plane.decisions.machine_model import CONTROL_PORT, Machine
@@ -19,7 +20,6 @@ from runtime import certificates
 from runtime.clock import RealClock
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls, write_identity
-from runtime.transport import Handlers
 from tests.harness.etcd import certified
 from tests.harness.ports import free_ports
 from volume.errors import VolumeError
@@ -65,7 +65,7 @@ class Machines:
                 metadata, leadership, lambda: self.all.keys() - self.down, list, RealClock()
             )
             leadership.free_address()
-            server, self.metadata = await transport.serve(address, keeper.beside(Handlers())), metadata
+            server, self.metadata = await transport.serve(address, COUNCIL.answered_by(keeper)), metadata
             await keeper.run()
         finally:
             await leadership.close()

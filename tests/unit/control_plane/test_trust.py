@@ -48,7 +48,7 @@ class Cluster:
         await adopt_authority(self.metadata, tls)
         transport = self.transport(tls)
         edge = TrustEdge(self.metadata, transport, RealClock(), is_local=False)
-        self.control = await self.serve(transport, edge.beside(Handlers()))
+        self.control = await self.serve(transport, TRUST.answered_by(edge))
 
     async def start_node(self, id, tls):
         node = Node(id, "az1", await self.serve(self.transport(tls), Handlers()))

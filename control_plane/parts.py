@@ -1,0 +1,219 @@
+"""The parts of a control plane that leads, and how they are connected. service.py runs them.
+
+A capability has one `_add_` method here, which names its handlers, its loops and its metrics.
+"""
+
+import random
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from prometheus_client import CollectorRegistry
+
+from archive.contents import Facts
+from clients.capacity import CAPACITIES
+from clients.clusters import CLUSTERS
+from clients.council import COUNCIL
+from clients.machines import MACHINES
+from clients.meter import METER
+from clients.restores import RESTORES
+from clients.trust import TRUST
+from control_plane.agents import Agents
+from control_plane.backup.backups import Backups
+from control_plane.backup.edge import BackupEdge
+from control_plane.capacity_edge import CapacityEdge
+from control_plane.cluster_edge import ClusterEdge
+from control_plane.clusters import Clusters
+from control_plane.config import Config
+from control_plane.configured import FirstCluster
+from control_plane.council import CouncilKeeper
+from control_plane.decisions.machine_model import CONTROL_PORT
+from control_plane.decisions.membership import Patience
+from control_plane.decisions.state import State
+from control_plane.endpoint_edge import EndpointEdge
+from control_plane.fleet import Fleet
+from control_plane.forks import Forks
+from control_plane.gauges import Gauges
+from control_plane.leadership import Leadership
+from control_plane.machine_edge import MachineEdge
+from control_plane.machines import Machines
+from control_plane.metadata.metadata import Metadata
+from control_plane.meter import UsageMeter
+from control_plane.meter_edge import MeterEdge
+from control_plane.mover import Mover
+from control_plane.observer import Observer
+from control_plane.pauses import Pauses
+from control_plane.region_edge import RegionEdge
+from control_plane.region_report import RegionMetrics
+from control_plane.regions import Regions
+from control_plane.repairs import Repairs
+from control_plane.restore_edge import RestoreEdge
+from control_plane.restores import Restores
+from control_plane.scaling import Scaler
+from control_plane.server import ControlServer, own_facts
+from control_plane.supervisor import Supervisor
+from control_plane.trust import RegionTransport
+from control_plane.trust_edge import TrustEdge
+from control_plane.upkeep import Upkeep
+from control_plane.volumes import Volumes
+from launcher.local_cluster import ClusterFolder, LocalClusterError
+from runtime.clock import Clock
+from runtime.keyring import Keyring
+from runtime.socket_transport import SocketTransport
+from runtime.transport import Handlers
+from volume.errors import VolumeError
+
+
+class Parts:
+    def __init__(
+        self, config: Config, first: FirstCluster, metadata: Metadata, machines: Machines, clock: Clock
+    ) -> None:
+        """Makes the parts that several capabilities share. `assemble` adds the capabilities."""
+        self.handlers = Handlers()
+        self.loops: Final[list[Callable[[], Awaitable[None]]]] = []
+        """Each one runs until it is cancelled."""
+        self.registry: Final = CollectorRegistry()
+        self.transport: Final = SocketTransport(config.tls)
+        self._config = config
+        self._first = first
+        self._metadata = metadata
+        self._machines = machines
+        self._clock = clock
+        self._dice = random.Random()
+        self._abroad = RegionTransport(metadata)
+        self._agents = agents = Agents(self.transport)
+        self._observer = observer = Observer(agents, metadata, clock, config.replace_after_s)
+        self._volumes = Volumes(metadata, agents, observer, clock, first.engine)
+        forks = Forks(metadata, agents, self._volumes)
+        self._clusters = Clusters(agents, metadata, observer, forks, machines, clock)
+        self._upkeep = Upkeep(metadata, self._clusters, machines, clock)
+        self.regions: Final = Regions(metadata, self._clusters, self.transport, clock, self._abroad)
+
+    async def assemble(self, leadership: Leadership, end: Callable[[], None]) -> None:
+        """`end`: ends the control plane."""
+        state = await self._metadata.state()
+        self._volumes.leases.inherit(state)
+        regions = await self._add_regions()
+        self._add_supervisor()
+        self._add_clusters()
+        capacity = self._add_capacity()
+        self._add_restores()
+        backup = self._add_backups()
+        self._add_meter()
+        self._add_machines(leadership)
+        self._add_trust()
+        self.handlers |= ControlServer(
+            own_facts(_own_name(self._config, state), self._config.listen),
+            self._first.name,
+            self._metadata,
+            self._volumes,
+            self._observer,
+            self._agents,
+            self._clusters,
+            self._machines,
+            end,
+            backup=backup,
+            regions=regions,
+            capacity=capacity,
+        ).handlers()
+
+    async def _add_regions(self) -> RegionEdge:
+        edge = RegionEdge(self.regions, self._metadata, self.transport, self._clock)
+        await edge.start(self._config.dir)
+        self.registry.register(RegionMetrics(self.regions, self._clock))
+        self.loops.append(self.regions.run)
+        return edge
+
+    def _add_supervisor(self) -> None:
+        observer, volumes, clock = self._observer, self._volumes, self._clock
+        patience = Patience(unreachable_s=self._config.replace_after_s)
+        repairs = Repairs(self._metadata, self._agents, observer, clock, patience, volumes.is_asking)
+        gauges = Gauges(self.registry, self._metadata)
+        size = None if self._config.awaits_restore else self._first.segment_size
+        supervisor = Supervisor(observer, volumes, repairs, self._machines, gauges, size, clock, self._dice)
+        self.loops.append(supervisor.run)
+
+    def _add_clusters(self) -> None:
+        clusters, upkeep = self._clusters, self._upkeep
+        edge = ClusterEdge(self._metadata, self._observer, clusters, upkeep, self._machines, self._clock)
+        self.handlers |= CLUSTERS.answered_by(edge, EndpointEdge(upkeep))
+        self.loops.extend((clusters.run, upkeep.run))
+
+    def _add_capacity(self) -> CapacityEdge:
+        metadata, clusters, upkeep, clock = self._metadata, self._clusters, self._upkeep, self._clock
+        scaler = Scaler(metadata, self._observer, clusters, upkeep, self._machines, clock)
+        pauses = Pauses(metadata, self._agents, self._observer, clusters, upkeep, self._machines, clock)
+        clusters.awake = pauses.awake
+        edge = CapacityEdge(metadata, upkeep, pauses, clusters.directory.gateways, clock)
+        self.handlers |= CAPACITIES.answered_by(edge)
+        self.registry.register(edge)
+        self.loops.extend((scaler.run, pauses.run))
+        return edge
+
+    def _add_restores(self) -> None:
+        # Keys that may only read must not replace those of a backup to the same place.
+        keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
+        adopt = self._clusters.adopt_restored
+        restores = Restores(
+            self._metadata, self._agents, self._observer, keys, self._clock, self._dice, adopt
+        )
+        self.handlers |= RESTORES.answered_by(RestoreEdge(restores))
+        self.loops.append(restores.run)
+
+    def _add_backups(self) -> BackupEdge:
+        metadata = self._metadata
+        keys = Keyring(self._config.dir / "backup", key=metadata.key)
+        backups = Backups(
+            metadata, self._agents, self.transport, keys, self._clock, self._dice, configured=self._facts
+        )
+        self._volumes.windows.archived_up_to = backups.floor
+        edge = BackupEdge(backups, self._clusters.absence_of)
+        self.registry.register(edge)
+        self.loops.append(backups.run)
+        return edge
+
+    def _facts(self) -> Facts:
+        """What a backup keeps of `sixfold up`'s options. Instances in containers get theirs on their command lines."""
+        state, folder = self._metadata.known, self._config.local_cluster
+        if state.machines:
+            shared = state.shared
+            return Facts(0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale)
+        try:
+            spec = ClusterFolder(folder).load() if folder else None
+        except (OSError, LocalClusterError) as error:
+            raise VolumeError(str(error)) from error
+        return Facts(0, engine=spec.engine, settings=spec.settings, locale=spec.locale) if spec else Facts(0)
+
+    def _add_meter(self) -> None:
+        meter = UsageMeter(self._metadata, self._observer, self._clock)
+        edge = MeterEdge(meter)
+        self.handlers |= METER.answered_by(edge)
+        self.registry.register(edge)
+        self.loops.append(meter.run)
+
+    def _add_machines(self, leadership: Leadership) -> None:
+        metadata, clock = self._metadata, self._clock
+        fleet = self._machines if isinstance(self._machines, Fleet) else None
+        self.handlers |= MACHINES.answered_by(MachineEdge(metadata, fleet, self._config.machine, clock))
+        if fleet:
+            council = CouncilKeeper(metadata, leadership, fleet.heard, fleet.wake, clock)
+            self.handlers |= COUNCIL.answered_by(council)
+            self.loops.extend((Mover(metadata, fleet, self._clusters, clock).run, council.run))
+
+    def _add_trust(self) -> None:
+        is_local = self._config.local_cluster is not None
+        edge = TrustEdge(self._metadata, self.transport, self._clock, is_local=is_local)
+        self.handlers |= TRUST.answered_by(edge)
+
+    async def stop_asking(self) -> None:
+        """End the requests to storage nodes that are under way. Call this after the loops have ended."""
+        await self._volumes.close()
+        await self._observer.close()
+
+    async def close(self) -> None:
+        await self.transport.close()
+        await self._abroad.close()
+
+
+def _own_name(config: Config, state: State) -> str:
+    own = (each.name for each in state.present_machines() if each.at(CONTROL_PORT) == config.listen)
+    return next((f"{config.id}@{name}" for name in own), config.id)
