@@ -4,7 +4,7 @@ So the master key alone opens the archive, and a new master key replaces one obj
 """
 
 from runtime.master_key import WrappedKey
-from runtime.objects import Objects
+from runtime.object_store import Objects
 from runtime.sealed import Key
 from runtime.sealed_objects import KEY_OBJECT
 from volume.errors import ObjectMissing

@@ -13,7 +13,7 @@ from typing import Final
 from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, Base, BaseEntry, Span, index_name
 from archive.envelope import unwrap, wrap, wrapped_size
 from archive.pieces import Piece, Section, decode_piece
-from runtime.objects import Objects
+from runtime.object_store import Objects
 from volume.errors import (
     ArchiveDamaged,
     InvalidRequest,

@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from runtime.object_access import ARCHIVE_KEY, Access
-from runtime.objects import Objects, open_objects, write_privately
+from runtime.object_store import Objects
+from runtime.objects import open_objects, write_privately
 from runtime.sealed import Key, Sealer
 from volume.errors import InvalidRequest, StoreUnavailable
 

@@ -1,8 +1,4 @@
-"""Access to an object store: a folder, or a bucket (bucket.py). The simulation has a store of its own.
-
-Names are relative to the store's URL, with "/" between their parts. An object appears whole or not at all. Every method
-has a deadline and raises StoreUnavailable. After that error, a write may still have happened.
-"""
+"""Opens an object store (object_store.py): a folder, or a bucket (bucket.py), encrypted if it has a key."""
 
 import asyncio
 import os
@@ -10,10 +6,11 @@ import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 from runtime.bucket import Bucket
 from runtime.object_access import ARCHIVE_KEY, Access
+from runtime.object_store import Objects
 from runtime.sealed import Key
 from runtime.sealed_objects import SealedObjects
 from volume.errors import ObjectExists, ObjectMissing, StoreUnavailable
@@ -23,27 +20,6 @@ T = TypeVar("T")
 _UNFINISHED: Final = ".unfinished-"
 _FOLDER_S: Final = 60.0
 """A folder may be on a file server that does not answer."""
-
-
-class Objects(Protocol):
-    url: str
-    """Without secrets."""
-
-    async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
-        """Store an object durably. Raises ObjectExists if the name is taken, unless `replace` is set."""
-        ...
-
-    async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
-        """The object, or a range that begins within it. Fewer bytes at its end. Raises ObjectMissing."""
-        ...
-
-    async def sizes(self, folder: str = "") -> dict[str, int]:
-        """The full names and the sizes of all objects below the folder."""
-        ...
-
-    async def delete(self, names: Sequence[str]) -> None:
-        """Delete those of the objects that exist."""
-        ...
 
 
 def open_objects(access: Access) -> Objects:

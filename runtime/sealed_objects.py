@@ -4,12 +4,10 @@ A range costs one request, as without encryption. Names and sizes stay readable.
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from runtime.object_store import Objects
 from runtime.sealed import SEAL_BYTES, Key, Sealer
-
-if TYPE_CHECKING:
-    from runtime.objects import Objects
 
 KEY_OBJECT: Final = "key"
 """The only object that is not encrypted this way: the WrappedKey (master_key.py). Listings leave it out."""
@@ -18,7 +16,7 @@ _PIECE_BYTES: Final = 16 * 1024
 
 
 class SealedObjects:
-    def __init__(self, objects: "Objects", key: Key) -> None:
+    def __init__(self, objects: Objects, key: Key) -> None:
         self.url = objects.url
         self._objects = objects
         self._key = key

@@ -25,7 +25,7 @@ from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from runtime.keyring import Keyring
 from runtime.object_access import Access
-from runtime.objects import Objects
+from runtime.object_store import Objects
 from runtime.transport import Transport
 from volume.errors import ArchiveDamaged, InvalidRequest, StoreUnavailable, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId

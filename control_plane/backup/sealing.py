@@ -8,7 +8,7 @@ from archive.store import Archive
 from control_plane.backup.uploader import Uploader
 from runtime.clock import Clock, until_tick
 from runtime.master_key import ClusterKey, WrappedKey
-from runtime.objects import Objects
+from runtime.object_store import Objects
 from runtime.sealed_objects import SealedObjects
 from volume.errors import ArchiveDamaged, InvalidRequest, VolumeError
 
