@@ -23,7 +23,8 @@ from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from proto.archive_pb2 import BackupStatus
 from sixfold.layout import parse_size
-from sixfold.status import size_text, status_of
+from sixfold.output import size_text
+from sixfold.status import status_of
 from volume.limits import MIB
 
 LOOK_S: Final = 0.5

@@ -11,8 +11,7 @@ from archive.snapshots import without_snapshot
 from archive.store import Archive
 from archive.tidying import delete_unused
 from sixfold.clusters import to_millisecond
-from sixfold.output import console
-from sixfold.status import size_text
+from sixfold.output import console, size_text
 
 
 async def list_snapshots(archive: Archive, *, as_json: bool) -> None:

@@ -24,9 +24,8 @@ from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
 from sixfold.master_key import use_master_key
 from sixfold.options import control_address
-from sixfold.output import console, counted
+from sixfold.output import console, counted, size_text
 from sixfold.ready import look
-from sixfold.status import size_text
 from sixfold.testing.temporary import reserved_ports, temporary_folder
 from volume.database import EngineName
 from volume.quorum import COPIES

@@ -10,8 +10,7 @@ from rich.table import Table
 from proto.control_pb2 import ClusterFacts
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
-from sixfold.output import console
-from sixfold.status import size_text
+from sixfold.output import console, size_text
 from sixfold.times import to_second
 from volume.database import engine_called
 

@@ -9,7 +9,7 @@ from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
-from sixfold.status import offer_of_restore, without_read_quorum
+from sixfold.status_warnings import offer_of_restore, without_read_quorum
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES
 

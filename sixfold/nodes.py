@@ -16,7 +16,7 @@ from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_addr
 from sixfold.output import console, counted
 from sixfold.ready import look, wait_until_ready
 from sixfold.settings import is_taken
-from sixfold.status import copied, segment_name
+from sixfold.status_tables import copied, segment_name
 
 LOOK_EVERY_S: Final = 0.25
 STUCK_S: Final = 3.0

@@ -35,11 +35,10 @@ from sixfold.master_key import (
     use_master_key,
 )
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
-from sixfold.output import console
+from sixfold.output import console, size_text
 from sixfold.ready import look, problem_of
 from sixfold.settings import Settings, check_engines, new_spec
 from sixfold.starting import start_processes
-from sixfold.status import size_text
 from sixfold.stop import stop
 from sixfold.up import BasePort, MySql, Postgres, Set, engine_options, what_next
 from volume.ids import MAIN_VOLUME

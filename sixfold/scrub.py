@@ -11,8 +11,7 @@ from proto.control_pb2 import NodeScrub
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
-from sixfold.output import console, counted
-from sixfold.status import size_text
+from sixfold.output import console, counted, size_text
 from volume.errors import VolumeError
 
 LOOK_EVERY_S: Final = 0.25

@@ -12,8 +12,10 @@ from launcher.local_cluster import ClusterFolder
 from proto import status_pb2 as pb
 from sixfold.machine_status import machines_table
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
-from sixfold.output import console
-from sixfold.status import instances_table, processes_table, size_text, status_of, warnings
+from sixfold.output import console, size_text
+from sixfold.status import status_of
+from sixfold.status_tables import instances_table, processes_table
+from sixfold.status_warnings import warnings
 from sixfold.writers import who_writes
 from volume.database import engine_called
 from volume.ids import MAIN_VOLUME

@@ -42,7 +42,8 @@ from sixfold.settings import (
     Settings,
 )
 from sixfold.starting import start
-from sixfold.status import status_of, warnings
+from sixfold.status import status_of
+from sixfold.status_warnings import warnings
 from sixfold.staying import stay
 from sixfold.stop import stop
 from volume.database import EngineName, Login

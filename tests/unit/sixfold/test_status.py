@@ -12,8 +12,9 @@ from runtime.socket_transport import SocketTransport
 from runtime.transport import Handlers
 from sixfold import control_client, status
 from sixfold.errors import OlderCluster
-from sixfold.output import console
-from sixfold.status import draw, size_text, without_read_quorum
+from sixfold.output import console, size_text
+from sixfold.status import draw
+from sixfold.status_warnings import without_read_quorum
 from tests.unit.sixfold.fake_control import FakeControl
 
 

@@ -1,0 +1,118 @@
+"""What `status`, `top` and `up` say about things that are wrong or under way."""
+
+import shlex
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Final
+
+from rich.text import Text
+
+from proto import status_pb2 as pb
+from sixfold.capacity_status import capacity_notes
+from sixfold.machine_status import machine_notes
+from sixfold.output import size_text
+from sixfold.region_status import region_notes
+from volume.quorum import COPIES
+
+INDEXES_SHOWN_MAX: Final = 20
+
+_ACCEPTS_PLAIN: Final = (
+    "Whoever reaches this cluster's ports can read and change all data: give each process a certificate"
+    " (`sixfold certificate`), then run `sixfold secure`."
+)
+
+
+def warnings(found: pb.ClusterStatus) -> list[Text]:
+    return [
+        *(Text(line, style="red") for line in _failures(found)),
+        *(Text(line, style="yellow") for line in _crashes(found.processes)),
+        *([Text(_ACCEPTS_PLAIN, style="yellow")] if found.accepts_plain else []),
+        *capacity_notes(found.instances),
+        *machine_notes(found.machines),
+        *region_notes(found.regions),
+        *_restore_lines(found.restore),
+        *(note for each in found.instances for note in _instance_notes(each)),
+        *_short_history(found.volume),
+    ]
+
+
+def _failures(found: pb.ClusterStatus) -> list[str]:
+    lines = [found.trouble] if found.trouble else []
+    lines += offer_of_restore(found)
+    lines += [without_read_quorum(group) for group in found.without_read_quorum]
+    return lines + [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
+
+
+def _crashes(processes: Sequence[pb.Process]) -> Iterator[str]:
+    for process in processes:
+        if process.role == "etcd" and process.state == "crashed":
+            yield f"etcd does not start on {process.machine}: etcd/log/etcd.stderr in its folder says why."
+        if process.role == "api" and process.state == "crashed":
+            yield (
+                f"The API and the console are off: api/log/api.stderr says why. If another program uses {process.address},"
+                " choose an address with `sixfold down` and `sixfold up --api PORT`."
+            )
+
+
+def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
+    report = instance.report
+    if report.fell_behind:
+        yield Text(f"{instance.id} had to begin again: {report.fell_behind}", style="dim")
+    if waiting := ", ".join(report.needs_restart):
+        yield Text(f"{instance.id} applies {waiting} at its next start.", style="dim")
+    if report.options_problem:
+        yield Text(f"{instance.id}: {report.options_problem}", style="yellow")
+    if stale := report.stale_indexes:
+        names = ", ".join(
+            f"{index.database}.{index.schema}.{index.name}" for index in stale[:INDEXES_SHOWN_MAX]
+        )
+        more = f" and {len(stale) - INDEXES_SHOWN_MAX} more" if len(stale) > INDEXES_SHOWN_MAX else ""
+        line = (
+            f"The rules for sorting text have changed. No query uses {names}{more} until `sixfold reindex`."
+        )
+        yield Text(line, style="yellow")
+
+
+def _short_history(volume: pb.VolumeSize) -> list[Text]:
+    if not volume.short_since_s:
+        return []
+    since = datetime.fromtimestamp(volume.short_since_s)
+    line = (
+        f"history begins at {since:%Y-%m-%d %H:%M:%S}, although {volume.window_s / 3600:g} hours are wanted"
+    )
+    return [Text(line, style="yellow")]
+
+
+def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
+    if restore.state in ("", "complete"):
+        return []
+    how_far = {
+        "preparing": "storage nodes read its log; there is no cluster yet",
+        "failed": "failed; there is no cluster",
+    }.get(
+        restore.state,
+        f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} are here; keep that backup",
+    )
+    problem = [Text(restore.problem, style="red")] if restore.problem else []
+    return [Text(f"restore from {restore.url}: {how_far}", style="yellow"), *problem]
+
+
+def offer_of_restore(found: pb.ClusterStatus) -> list[str]:
+    """A line if copies are lost and there is a backup."""
+    backup = found.backup
+    is_unfinished = backup.HasField("restorable") and not backup.restorable
+    if is_unfinished or not backup.url or all(each.loss_accepted for each in found.without_read_quorum):
+        return []
+    return [
+        "If the lost copies never come back, the backup is the safer way, since it has only whole transactions:"
+        f" `sixfold restore --from {shlex.quote(backup.url)} --dir NEW_FOLDER NEW`"
+    ]
+
+
+def without_read_quorum(group: pb.LostGroup) -> str:
+    name = f"pg{group.group}"
+    copies = f"{group.copies} of its {COPIES} copies {'is' if group.copies == 1 else 'are'} there"
+    line = f"{name} has no read quorum: {copies}, {group.needed} are needed."
+    if group.loss_accepted:
+        return f"{line} Its loss is accepted: it is rebuilt from what is left."
+    return f"{line} If the others never come back: `sixfold accept-loss {name}`"
