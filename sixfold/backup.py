@@ -126,10 +126,14 @@ def backup(
         found = client.status(cluster).backup
     if as_json:
         typer.echo(json.dumps(json_object(found) if found.url else None))
-        return
-    if before.backup.url not in ("", found.url):
-        console.out(f"The backup to {before.backup.url} has ended. What is there stays.")
-    if where not in (None, "off") and not wait:
+    else:
+        _tell(cluster, before.backup.url, found, has_just_begun=where not in (None, "off") and not wait)
+
+
+def _tell(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun: bool) -> None:
+    if old_url not in ("", found.url):
+        console.out(f"The backup to {old_url} has ended. What is there stays.")
+    if has_just_begun:
         console.out(
             f"{cluster} is backed up to {found.url} from now on. `sixfold status` shows how far that is."
         )

@@ -12,7 +12,7 @@ import typer
 from archive.recipes import Recipe, recipe_at
 from archive.store import Archive
 from clients.regions import FIRST_STANDING
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import ClusterFolder, ClusterSpec
 from proto import regions_pb2 as pb
 from runtime.object_access import Access
 from runtime.objects import open_objects, write_privately
@@ -71,9 +71,8 @@ def follow(
         raise CommandFailed(f"{folder.path} has a cluster already: choose an empty --dir for the new region")
     key = key_source(master_key_file, master_key_command)
     access = backup_access(backup, key)
-    with console.status(
-        "waiting for the backup's first copy"
-    ):  # refuse a wrong backup before anything changes
+    # Refuse a wrong backup before anything changes.
+    with console.status("waiting for the backup's first copy"):
         engine = asyncio.run(_until_backed_up(access, 0.0)).facts.engine
     spec = new_spec(engine, settings)
     own = parse_region(name, own_url or spec.endpoint)
@@ -95,6 +94,10 @@ def follow(
         undo = command("leave", standing.own, dir=dir, control=primary.control)
         raise CommandFailed(f"{error}. The primary keeps log for {standing.own} until `{undo}`") from error
     console.out(f"{standing.own} follows {primary.sql}, after {time.monotonic() - began_s:.1f} s.")
+    _say_what_next(spec, standing, dir)
+
+
+def _say_what_next(spec: ClusterSpec, standing: Standing, dir: Path) -> None:
     console.out(f"  {spec.process('endpoints').address} answers reads")
     console.out(f"  {spec.endpoint} leads to the primary")
     console.out(f"  {command('regions', dir=dir)}")

@@ -38,9 +38,7 @@ from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_
 from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.output import console
 from sixfold.pause_status import pause_lines
-from sixfold.settings import (
-    Settings,
-)
+from sixfold.settings import Settings
 from sixfold.starting import start
 from sixfold.status import status_of
 from sixfold.status_warnings import warnings
@@ -195,9 +193,7 @@ def up(
     """
     written = None if listen is None else parse_address(listen)
     if written and written.port:
-        if base_port not in (None, written.port) or not 1024 <= written.port <= BASE_PORT_MAX:
-            raise typer.BadParameter(f"the port of --listen is the base port, from 1024 to {BASE_PORT_MAX}")
-        base_port = written.port
+        base_port = _port_of_listen(written.port, base_port)
     settings = replace(
         engine_options(set, postgres, mysql),
         engine=engine,
@@ -212,12 +208,22 @@ def up(
         az=az,
     )
     wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
-    if not ClusterFolder(dir).exists():
-        check_first_wish(wish)
-    if wish and capacity_from(wish).has_gateway and (writers or 1) > 1:
-        raise CommandFailed("several writers can neither have a gateway nor pause")
+    _check_wish(wish, ClusterFolder(dir), writers or 1)
     use_master_key(ClusterFolder(dir), key_source(master_key_file, master_key_command))
     run(dir, settings, detach=detach, capacity=wish)
+
+
+def _port_of_listen(port: int, base_port: int | None) -> int:
+    if base_port not in (None, port) or not 1024 <= port <= BASE_PORT_MAX:
+        raise typer.BadParameter(f"the port of --listen is the base port, from 1024 to {BASE_PORT_MAX}")
+    return port
+
+
+def _check_wish(wish: Capacity | None, folder: ClusterFolder, writers: int) -> None:
+    if not folder.exists():
+        check_first_wish(wish)
+    if wish and capacity_from(wish).has_gateway and writers > 1:
+        raise CommandFailed("several writers can neither have a gateway nor pause")
 
 
 def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
