@@ -78,7 +78,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
 async def _take_over_machines(
     config: Config, metadata: Metadata, nursery: Nursery | None, clock: Clock
 ) -> Machines:
-    """Choose what starts processes, and let it start the instances that the metadata names."""
+    """Choose what starts processes, and tell it about the instances that the metadata names."""
     state = await metadata.state()
     machines: Machines
     if config.machine:

@@ -1,4 +1,4 @@
-"""A bucket of S3, Google Cloud Storage or Azure as Objects (objects.py). obstore is loaded with the first bucket."""
+"""A bucket of S3, Google Cloud Storage or Azure as Objects (object_store.py). obstore is loaded with the first bucket."""
 
 import os
 import re
