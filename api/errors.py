@@ -6,6 +6,7 @@ from volume.errors import (
     LsnCollected,
     NotAllowed,
     PeerUnavailable,
+    Protected,
     QuorumLost,
     VolumeBusy,
     VolumeError,
@@ -29,6 +30,8 @@ def invalid(message: str) -> ApiError:
 def from_plane(error: VolumeError) -> ApiError:
     """What a client gets for an error of the control plane. AWS's clients try again after a status of 500 or more."""
     match error:
+        case Protected():
+            return ApiError("InvalidParameterCombination", str(error))
         case InvalidRequest():
             return invalid(str(error))
         case NotAllowed():

@@ -14,11 +14,12 @@ from control_plane.address_book import AddressBook
 from control_plane.agents import Agents
 from control_plane.decisions.backups import needed_by_backups
 from control_plane.decisions.choosing_writer import Appoint
+from control_plane.decisions.deleting import begin_deletion
 from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
 from control_plane.decisions.kept_history import is_pending
 from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment
 from control_plane.decisions.restoring import give_name
-from control_plane.decisions.rules import change_profile, check_free, rename
+from control_plane.decisions.rules import check_free, rename
 from control_plane.decisions.state import Rule, State
 from control_plane.failover import Failover
 from control_plane.forks import Forks, landed_at
@@ -204,7 +205,7 @@ class Clusters:
             raise InvalidRequest(f"no cluster or snapshot is called {name!r}; `sixfold clusters` lists them")
         await self._refuse_if_being_copied(name)
         # From here on it gets no Failover, which would replace each instance that is removed.
-        await self._metadata.change(lambda state: change_profile(state, name, deleting=True))
+        await self._metadata.change(lambda state: begin_deletion(state, name))
         await self.end(name)
         await self._delete(name)
 

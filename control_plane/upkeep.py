@@ -8,6 +8,7 @@ from typing import Final
 
 from control_plane.clusters import Clusters
 from control_plane.decisions import profiles
+from control_plane.decisions.deleting import is_due
 from control_plane.decisions.rules import change_profile
 from control_plane.decisions.state import Rule, State
 from control_plane.machines import Machines
@@ -45,14 +46,15 @@ class Upkeep:
 
     def _due(self, state: State) -> list[str]:
         now_s = self._clock.now()
-        over = {each.volume.name for each in state.records.values() if each.profile.is_over(now_s)}
+        ended = (each.volume.name for each in state.records.values() if each.profile.is_over(now_s))
+        over = {name for name in ended if is_due(state, name, now_s)}
         return [name for name in sorted(over | self._unsettled) if not self._clusters.turn(name).locked()]
 
     async def _look_after(self, name: str) -> None:
         if self._machines.ending:
             return
         async with self._clusters.turn(name):
-            if (await self._metadata.state()).profile(name).is_over(self._clock.now()):
+            if is_due(await self._metadata.state(), name, self._clock.now()):
                 await self._clusters.delete_in_turn(name)
             await self.settle(name)
 

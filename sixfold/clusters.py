@@ -158,7 +158,10 @@ def delete(
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Delete a further cluster or a snapshot, and free the space that only it uses. There is no way back."""
+    """Delete a further cluster or a snapshot, and free the space that only it uses. There is no way back.
+
+    A cluster with deletion protection is refused.
+    """
     with ControlClient(control_address(dir, control)) as client:
         client.delete_cluster(name)
     console.out(f"{name} is deleted.")

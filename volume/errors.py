@@ -70,6 +70,10 @@ class InvalidRequest(VolumeError):
     """The message makes no sense: truncated, oversized, or a field out of range."""
 
 
+class Protected(InvalidRequest):
+    """The cluster has deletion protection. Nothing was deleted."""
+
+
 class NotAllowed(VolumeError):
     """The caller is not known, or lacks the right. Nothing was changed."""
 

@@ -20,6 +20,7 @@ from api.rds.tags import with_tags
 from api.records import Fields, Kept
 from proto import clusters_pb2 as pb
 from proto import control_pb2
+from volume.errors import Protected
 
 _TTL_S: Final = 24 * 3600
 _TTL_S_MAX: Final = 90 * 24 * 3600
@@ -84,12 +85,11 @@ async def delete_branch(plane: Plane, given: Fields) -> Fields:
         raise ApiError(
             "InvalidBranchState", f"delete the branches of this branch first: {', '.join(children)}"
         )
-    cluster = estate.cluster(branch["BranchArn"])
-    if cluster_fields(estate, cluster).get("DeletionProtection"):
-        raise ApiError(
-            "InvalidBranchState", f"{cluster.name} is protected: disable deletion protection first"
-        )
-    await plane.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
+    request = control_pb2.DeleteClusterRequest(name=estate.cluster(branch["BranchArn"]).name)
+    try:
+        await plane.ask(request, control_pb2.DeleteClusterReply)
+    except Protected as error:
+        raise ApiError("InvalidBranchState", str(error)) from None
     return {"Branch": branch | {"Status": "deleting"}}
 
 
@@ -119,7 +119,8 @@ def _source_and_ttl(estate: Estate, root: pb.Cluster, given: Fields) -> tuple[pb
             "InvalidParameterCombination", "a branch of a branch ends with it: leave out TtlSeconds"
         )
     source = estate.cluster(_find(estate, root.name, given["SourceBranchName"])["BranchArn"])
-    return source, max(1, int(source.expires_s - time.time())) if source.expires_s else _TTL_S
+    left_s = source.expires_s - time.time()
+    return source, max(1, int(left_s)) if left_s > 0 else _TTL_S
 
 
 def _inherited(estate: Estate, source: pb.Cluster) -> Fields:

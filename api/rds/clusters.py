@@ -20,6 +20,7 @@ from api.rds.tags import with_tags
 from api.records import Fields, Kept, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2
+from volume.protection import check_unprotected
 
 _FILTERS: Final = {
     "clone-group-id": "CloneGroupId",
@@ -168,11 +169,7 @@ async def delete_db_cluster(plane: Plane, given: Fields) -> Fields:
     estate = await look(plane)
     cluster = estate.cluster(given["DBClusterIdentifier"])
     fields = cluster_fields(estate, cluster)
-    if fields["DeletionProtection"]:
-        raise ApiError(
-            "InvalidParameterCombination",
-            "Cannot delete protected Cluster, please disable deletion protection and try again.",
-        )
+    check_unprotected(cluster.name, fields)  # the control plane would refuse only after the final snapshot
     if cluster.instance and not given.get("DeleteDBInstances"):
         names = ", ".join(each.name for each in cluster.instance)
         raise ApiError(

@@ -75,8 +75,9 @@ def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
         return change_profile(state, name, expires_s=0.0)
     if name == MAIN_VOLUME:
         raise InvalidRequest("the first cluster stays, so it has no time to live")
-    source = state.source_of(name)
-    return _end_at(state, name, min(now_s + ttl_s, state.profile(source).expires_s or now_s + ttl_s))
+    end_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
+    # A protected source outlives its end. That end must not delete a new copy at once.
+    return _end_at(state, name, min(end_s, source_s) if source_s > now_s else end_s)
 
 
 def _end_at(state: State, name: str, end_s: float) -> State:

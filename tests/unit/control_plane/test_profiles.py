@@ -6,13 +6,14 @@ import pytest
 
 from control_plane.decisions import profiles, rules
 from control_plane.decisions.choosing_writer import Candidate, Sight, decide
+from control_plane.decisions.deleting import begin_deletion, is_due
 from control_plane.decisions.event_log import EVENTS_KEPT, with_events
 from control_plane.decisions.memos import JSON_LENGTH_MAX, put_memos
 from control_plane.decisions.model import Appointment, Instance, Memo, Origin
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.own_machine import endpoints_at
-from volume.errors import InvalidRequest, RecordChanged
+from volume.errors import InvalidRequest, Protected, RecordChanged
 from volume.options import Admin, Options
 from volume.timeline import EMPTY_TIMELINE
 
@@ -55,6 +56,17 @@ def test_a_copy_with_an_end_ends_no_later_than_its_source():
     assert state.profile("dev").is_over(1010) and not state.profile("dev").is_over(1009)
     with pytest.raises(InvalidRequest, match="first cluster stays"):
         profiles.set_end(state, "main", 10, 1000)
+
+
+def test_a_protected_cluster_outlives_its_end_and_passes_on_neither():
+    record = Memo("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
+    state = backtracked(put_memos(profiles.set_end(DEV, "dev", 10, 1000), [record]), "dev")
+    with pytest.raises(Protected, match="dev --no-deletion-protection"):
+        begin_deletion(state, "dev")
+    state = profiles.set_end(cloned(state, "dev", "copy"), "copy", 10, 2000)
+    assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
+    assert is_due(put_memos(state, [replace(record, json="{}", version=1)]), "dev", 2000)
+    assert is_due(put_memos(begin_deletion(DEV, "dev"), [record]), "dev", 0)
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():

@@ -1,0 +1,31 @@
+"""Whether a cluster or snapshot may be deleted, and when it is due. Every deletion begins here. Pure."""
+
+import json
+from typing import Any
+
+from control_plane.decisions.rules import change_profile
+from control_plane.decisions.state import State
+from volume.protection import check_unprotected, is_protected
+from volume.typed_json import MALFORMED
+
+
+def begin_deletion(state: State, name: str) -> State:
+    """Raises Protected. After this step nothing can change the cluster, so a deletion that has begun also ends."""
+    if not state.profile(name).deleting:
+        check_unprotected(name, _record_of(state, name))
+    return change_profile(state, name, deleting=True)
+
+
+def is_due(state: State, name: str, now_s: float) -> bool:
+    """Has its deletion begun, or is its time to live over? A protected cluster outlives that time."""
+    profile = state.profile(name)
+    return profile.is_over(now_s) and (profile.deleting or not is_protected(_record_of(state, name)))
+
+
+def _record_of(state: State, name: str) -> dict[str, Any]:
+    """The fields that the API keeps under the cluster's ARN."""
+    memos = (it for it in state.memos.values() if it.cluster == name and it.key.endswith(f":cluster:{name}"))
+    try:
+        return next((dict(json.loads(each.json)) for each in memos), {})
+    except MALFORMED:
+        return {}

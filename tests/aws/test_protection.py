@@ -1,0 +1,39 @@
+"""Deletion protection holds against every way of deleting a cluster."""
+
+import time
+
+from proto import clusters_pb2 as pb
+from tests.aws.aws_tools import refused
+from tests.aws.test_console import link_of, send, sign_in
+from tests.aws.test_control_plane import Plane
+
+NAME = "main.guarded"
+HOW = f"--db-cluster-identifier {NAME} --no-deletion-protection"
+
+
+def test_nothing_deletes_a_protected_cluster(cluster, rds):
+    plane = Plane(cluster)
+    rds.create_branch(SourceDBClusterIdentifier="main", BranchName="guarded")
+    rds.modify_db_cluster(DBClusterIdentifier=NAME, DeletionProtection=True)
+
+    by_command = cluster.run("delete", NAME)
+    assert by_command.returncode == 1 and HOW in " ".join(by_command.stderr.split())
+    session = sign_in(cluster, link_of(cluster))
+    assert HOW in send(cluster, "/console/do/delete", {"cluster": NAME}, session)[1]["error"]
+    with refused("InvalidBranchState", HOW):
+        rds.delete_branch(DBClusterIdentifier="main", BranchName="guarded")
+    with refused("InvalidParameterCombination", HOW):
+        rds.delete_db_cluster(
+            DBClusterIdentifier=NAME, DeleteDBInstances=True, FinalDBSnapshotIdentifier="guarded-final"
+        )
+    assert not plane.find("guarded-final")
+
+    plane.ask(pb.ChangeClusterRequest(name=NAME, ttl_s=1))
+    cluster.until(lambda: time.time() > plane.find(NAME).expires_s)
+    # When a later end has deleted this one, the control plane has also looked at the protected cluster.
+    plane.ask(pb.MakeClusterRequest(name="unguarded", ttl_s=1))
+    cluster.until(lambda: not plane.find("unguarded"))
+    assert not plane.serving(NAME, 1).deleting
+
+    rds.modify_db_cluster(DBClusterIdentifier=NAME, DeletionProtection=False)
+    cluster.until(lambda: not plane.find(NAME))
