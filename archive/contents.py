@@ -16,6 +16,7 @@ from typing import Final
 from volume.database import EngineName
 from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.limits import MIB
+from volume.options import NO_OPTIONS, Options
 from volume.timeline import Timeline
 
 PART_BYTES: Final = 16 * MIB
@@ -52,6 +53,8 @@ class Facts:
     """As in Database. A restored cluster needs another number."""
     history: int = 0
     """The highest history number that the cluster's engine has used."""
+    options: Options = NO_OPTIONS
+    """The database's accounts are safe only with these: they say who needs a password, a token or TLS."""
 
 
 @dataclass(frozen=True, slots=True)

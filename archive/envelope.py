@@ -14,13 +14,16 @@ from volume.typed_json import MALFORMED, as_json, typed
 T = TypeVar("T")
 
 ARCHIVE_FORMAT: Final = 1
+INDEX_FORMAT: Final = 2
+"""An index of format 1 has no options."""
+
 _MAGIC: Final = b"SXARCHIV"
 _HEADER: Final = struct.Struct("<8sHHII")
 
 
-def wrap(value: object) -> bytes:
+def wrap(value: object, format: int = ARCHIVE_FORMAT) -> bytes:
     body = as_json(value)
-    return _HEADER.pack(_MAGIC, ARCHIVE_FORMAT, 0, len(body), checksum(body)) + body
+    return _HEADER.pack(_MAGIC, format, 0, len(body), checksum(body)) + body
 
 
 def wrapped_size(data: bytes, name: str) -> int:
@@ -28,7 +31,7 @@ def wrapped_size(data: bytes, name: str) -> int:
     if len(data) < _HEADER.size or not data.startswith(_MAGIC):
         raise ArchiveDamaged(f"read {name}: it is damaged, or no part of a backup of Sixfold")
     _, format, cipher, size, _ = _HEADER.unpack_from(data)
-    if format != ARCHIVE_FORMAT or cipher:
+    if format not in (ARCHIVE_FORMAT, INDEX_FORMAT) or cipher:
         raise UnknownFormat(f"read {name}: format {format} with cipher {cipher} needs a later release")
     return _HEADER.size + int(size)
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, Base, BaseEntry, Span, index_name
-from archive.envelope import unwrap, wrap, wrapped_size
+from archive.envelope import INDEX_FORMAT, unwrap, wrap, wrapped_size
 from archive.pieces import Piece, Section, decode_piece
 from runtime.object_store import Objects
 from volume.errors import (
@@ -80,7 +80,7 @@ class Archive:
             raise InvalidRequest(f"{self.url} is not empty, and is no whole backup; choose an empty place")
         try:
             for _ in range(2):  # the store must refuse the second write
-                await self.objects.put(index_name(1), wrap(ArchiveIndex(identity, cluster)))
+                await self.objects.put(index_name(1), wrap(ArchiveIndex(identity, cluster), INDEX_FORMAT))
         except ObjectExists:
             return await self.own_index(identity)
         await self.objects.delete([index_name(1)])
@@ -104,7 +104,7 @@ class Archive:
             new = replace(new, number=old.number + 1)
             await self._drop_index(new.number - _INDEXES_KEPT)
             with suppress(ObjectExists):
-                await self.objects.put(index_name(new.number), wrap(new))
+                await self.objects.put(index_name(new.number), wrap(new, INDEX_FORMAT))
                 if await self._has_index(old.number):
                     return new
                 await self._drop_index(new.number)

@@ -18,6 +18,7 @@ from control_plane.decisions.deleting import begin_deletion
 from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
 from control_plane.decisions.kept_history import is_pending
 from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment
+from control_plane.decisions.pausing import why_no_gateway, with_gateway_for_tokens
 from control_plane.decisions.restoring import give_name
 from control_plane.decisions.rules import check_free, rename
 from control_plane.decisions.state import Rule, State
@@ -183,10 +184,18 @@ class Clusters:
 
     async def adopt_restored(self, name: str) -> None:
         """Make a cluster of the volume that a restore has prepared. The first cluster has its instances already."""
+
+        def finish(state: State) -> State:
+            if why_no_gateway(state, name):
+                return state  # MySQL's accounts that take tokens then admit nobody
+            return with_gateway_for_tokens(state, name, self._clock.now())
+
         if name == MAIN_VOLUME:
-            await self._metadata.change(lambda state: give_name(state, name))
+            await self._metadata.change(lambda state: finish(give_name(state, name)))
         else:
-            await start_cluster(self._metadata, self._machines, name, name + RESTORING)
+            await start_cluster(
+                self._metadata, self._machines, name, name + RESTORING, Beginning(finish=finish)
+            )
         self.wake()
 
     async def delete(self, name: str) -> None:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from archive.contents import ArchiveIndex, Facts
 from control_plane.decisions.kept_history import is_unmade_fork
 from control_plane.decisions.model import UNFINISHED, Backup, PlacedVolume
+from control_plane.decisions.rules import cluster_of
 from control_plane.decisions.state import State
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
@@ -106,4 +107,5 @@ def facts_of(state: State, volume: VolumeId, configured: Facts) -> Facts:
         window_s=record.volume.window_s,
         owner=record.owner,
         history=max(record.history, record.histories_used),
+        options=state.profile(cluster_of(record)).options,
     )

@@ -17,6 +17,7 @@ from control_plane.decisions.model import (
     NodeId,
     NodeReport,
     PlacedVolume,
+    Profile,
     Restored,
     RestoreWish,
     segments_by_node,
@@ -25,7 +26,7 @@ from control_plane.decisions.placement import place
 from control_plane.decisions.rules import HISTORIES_UNHEARD, delete_volume
 from control_plane.decisions.state import State, VolumeRecord
 from volume.errors import InvalidRequest
-from volume.ids import Epoch, GroupId, VolumeId
+from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 
 
 def begin_restore(
@@ -59,8 +60,13 @@ def begin_restore(
         restored=restored,
         engine=facts.engine,
     )
+    # A region hears of no later password. With the admin of the backup, its promotion would set the old one again.
+    is_region = wish.name == MAIN_VOLUME and state.standing.follows
+    profile = Profile() if is_region else Profile(options=facts.options)
     # The volume's number will not do as its owner: the source may have had the same one.
-    record = VolumeRecord(volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD)
+    record = VolumeRecord(
+        volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD, profile=profile
+    )
     return replace(state, records={**state.records, id: record})
 
 

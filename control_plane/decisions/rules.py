@@ -144,11 +144,11 @@ def create_fork(
         source.window_s,
         engine=source.engine,
     )
-    inherited = state.profile(_cluster_of(state.records[source.id])).options
+    inherited = state.profile(cluster_of(state.records[source.id])).options
     return _with(state, VolumeRecord(fork, owner=id, profile=Profile(moment_s=moment_s, options=inherited)))
 
 
-def _cluster_of(record: VolumeRecord) -> str:
+def cluster_of(record: VolumeRecord) -> str:
     """A volume that a cluster has left, and that of a writer group's member, have no options of their own."""
     return (record.left[0] if record.left else record.volume.name).partition("@")[0]
 

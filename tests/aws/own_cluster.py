@@ -14,9 +14,8 @@ PASSWORD: Final = "it's a $ecret \\ %s"
 
 
 class OwnCluster:
-    def __init__(self, cluster: Cluster, rds: Any, name: str) -> None:
-        self.cluster, self.rds, self.name = cluster, rds, name
-        self.instances = [f"{name}-1", f"{name}-2"]
+    def __init__(self, cluster: Cluster, rds: Any, name: str, instances: list[str]) -> None:
+        self.cluster, self.rds, self.name, self.instances = cluster, rds, name, instances
 
     def described(self) -> dict[str, Any]:
         return self.rds.describe_db_clusters(DBClusterIdentifier=self.name)["DBClusters"][0]
@@ -78,8 +77,10 @@ class OwnCluster:
 
 
 @contextmanager
-def own_cluster(cluster: Cluster, rds: Any, name: str, engine: str, family: str) -> Iterator[OwnCluster]:
-    own = OwnCluster(cluster, rds, name)
+def own_cluster(
+    cluster: Cluster, rds: Any, name: str, engine: str, family: str, instances: int = 2
+) -> Iterator[OwnCluster]:
+    own = OwnCluster(cluster, rds, name, [f"{name}-{number + 1}" for number in range(instances)])
     group = {"DBClusterParameterGroupName": name}
     rds.create_db_cluster_parameter_group(**group, DBParameterGroupFamily=family, Description="tests")
     account = {"MasterUsername": ADMIN, "MasterUserPassword": PASSWORD, "DatabaseName": "shop"}

@@ -1,11 +1,13 @@
 """Retention, snapshots and the index, at their edges. tests/simulation/archives.py runs them amid faults."""
 
+import json
 import random
 from dataclasses import replace
 
 import pytest
 
 from archive.contents import ArchiveIndex, BaseEntry, Facts, KeptSnapshot, Mark, Span, index_name
+from archive.envelope import unwrap, wrap
 from archive.joining import runs_to_join, with_joined
 from archive.retention import trimmed, unused
 from archive.snapshots import with_snapshot, without_snapshot
@@ -14,6 +16,7 @@ from tests.simulation.sim_objects import SimObjects
 from volume.errors import StoreUnavailable
 from volume.limits import MIB
 from volume.timeline import EMPTY_TIMELINE
+from volume.typed_json import as_json
 
 
 def _base(second: int) -> BaseEntry:
@@ -84,3 +87,9 @@ async def test_an_empty_listing_does_not_make_a_backup_look_free() -> None:
     store.faults.empty_page = 1.0
     with pytest.raises(StoreUnavailable):
         await archive.claim("another", "main")
+
+
+def test_an_index_of_format_1_opens_without_options() -> None:
+    old = json.loads(as_json(index := _index(_span(1, 0, 10))))
+    del old["spans"][0]["facts"]["options"]
+    assert unwrap(ArchiveIndex, wrap(old, 1), "index") == index

@@ -4,17 +4,22 @@ from dataclasses import replace
 
 import pytest
 
+from archive.contents import Base, Facts, Mark
+from archive.recipes import Recipe
 from control_plane.decisions import profiles, rules
+from control_plane.decisions.backups import facts_of
 from control_plane.decisions.choosing_writer import Candidate, Sight, decide
 from control_plane.decisions.deleting import begin_deletion, is_due
 from control_plane.decisions.event_log import EVENTS_KEPT, with_events
 from control_plane.decisions.memos import JSON_LENGTH_MAX, put_memos
-from control_plane.decisions.model import Appointment, Instance, Memo, Origin
+from control_plane.decisions.model import Appointment, Instance, Memo, Origin, RestoreWish
+from control_plane.decisions.restoring import begin_restore, give_name
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.own_machine import endpoints_at
 from volume.errors import InvalidRequest, Protected, RecordChanged
 from volume.options import Admin, Options
+from volume.regions import Charter, Reign, Standing
 from volume.timeline import EMPTY_TIMELINE
 
 MAIN = rules.create_volume(State(), "main", 1)
@@ -67,6 +72,16 @@ def test_a_protected_cluster_outlives_its_end_and_passes_on_neither():
     assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
     assert is_due(put_memos(state, [replace(record, json="{}", version=1)]), "dev", 2000)
     assert is_due(put_memos(begin_deletion(DEV, "dev"), [record]), "dev", 0)
+
+
+def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
+    state = backtracked(rules.change_profile(DEV, "dev", options=OPTIONS), "dev")
+    mark = Mark(1, 1, EMPTY_TIMELINE, ())
+    recipe = Recipe(mark, facts_of(state, state.volume("dev~1").id, Facts(0)), Base(mark, ()))
+    following = Standing("west", Charter("id", (), (Reign(1, "id", "east", 0),), "sixfold"))
+    for standing, options in ((Standing(), OPTIONS), (following, Options())):
+        state = begin_restore(State(standing=standing), RestoreWish("main", "/b"), "", recipe, (), 1)
+        assert give_name(state, "main").profile("main").options == options
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():
