@@ -1,7 +1,6 @@
 """Listens at an endpoint, and passes bytes on between each client and an instance."""
 
 import asyncio
-import socket
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine
@@ -9,6 +8,7 @@ from contextlib import closing, suppress
 from typing import Any, Final, cast
 
 from endpoints.cancelling import Opening, Session, awaited_first
+from endpoints.sockets import host_of, keep_probing
 from runtime.addresses import host_and_port, is_loopback
 from runtime.events import get_logger
 from volume.endpoint import Target
@@ -22,8 +22,6 @@ _PATIENCE_S: Final = 10.0
 
 _AGAIN_S: Final = 0.2
 _LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
-_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 5}
-"""A client's own probes end at the relay, so the relay must notice when an instance's machine is gone."""
 
 
 class _Half(asyncio.Protocol):
@@ -112,8 +110,7 @@ class _Client(_Half):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if peer := transport.get_extra_info("peername"):
-            self.host = peer[0]
+        self.host = host_of(transport, "peername")
         self._relay.on_client(self)
 
     def data_received(self, data: bytes) -> None:
@@ -141,13 +138,6 @@ async def _send_cancel_request(address: str, request: bytes) -> None:
             with closing(writer):
                 writer.write(request)
                 await reader.read(1)
-
-
-def keep_probing(connection: socket.socket) -> None:
-    with suppress(OSError):  # it has ended already
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in _KEEPALIVE.items():
-            connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 class Relay:
@@ -262,6 +252,8 @@ class Relay:
         try:
             async with asyncio.timeout(_CONNECT_S):
                 _, server = await asyncio.get_running_loop().create_connection(_Half, host, port)
+            if server.transport.is_closing():
+                raise ConnectionResetError("the instance has ended the connection at once")
         except (OSError, TimeoutError):
             self._assign(client, None)
             return False
@@ -269,7 +261,7 @@ class Relay:
             server.transport.close()
         else:
             if not is_loopback(host):
-                keep_probing(server.transport.get_extra_info("socket"))
+                keep_probing(server.transport)
             client.join(server)
         return True
 
@@ -284,7 +276,7 @@ class RegionRelay(Relay):
         await super().close()
 
     async def _connect(self, client: _Client) -> None:
-        if client.host in (*_LOCAL_HOSTS, client.transport.get_extra_info("sockname")[0]):
+        if client.host and client.host in (*_LOCAL_HOSTS, host_of(client.transport, "sockname")):
             await super()._connect(client)
         else:
             events.warning(

@@ -1,11 +1,11 @@
 """Listens at an endpoint of a gateway, and hands each client to the engine's protocol."""
 
 import asyncio
-import socket
 from typing import Final
 
 from endpoints.gateway.gate import Front, Gate
 from endpoints.gateway.wire import Wire
+from endpoints.sockets import keep_alive
 from runtime.addresses import host_and_port
 
 _BACKLOG: Final = 4096
@@ -35,10 +35,7 @@ class GatewayListener:
 
     async def _serve(self, client: Wire) -> None:
         try:
-            if not client.transport.is_closing() and (
-                connection := client.transport.get_extra_info("socket")
-            ):
-                connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # as the engines do
+            keep_alive(client.transport)  # as the engines do
             await self._front.serve(client)
         except OSError:  # timeouts, too
             client.close()

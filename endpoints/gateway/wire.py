@@ -4,13 +4,11 @@ A login reads it with `await`. Later a callback gets the data, because a task fo
 """
 
 import asyncio
-import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final, cast
 
-from endpoints.relay import keep_probing
+from endpoints.sockets import host_of, keep_probing
 from runtime.addresses import host_and_port, is_loopback
 from runtime.tls_layer import TlsLayer
 
@@ -131,8 +129,7 @@ class Wire(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's are no subclass
-        with suppress(OSError):
-            self.host = str((transport.get_extra_info("peername") or ("",))[0])
+        self.host = host_of(transport, "peername")
         if self._on_open is not None:
             self._on_open(self)
 
@@ -188,6 +185,6 @@ async def wire_to(address: str, client_host: str) -> Wire:
         raise PermissionError("the writer listens on loopback, and serves only clients of its own machine")
     async with asyncio.timeout(_CONNECT_S):
         _, wire = await asyncio.get_running_loop().create_connection(Wire, host, port)
-    if not is_loopback(host) and not wire.transport.is_closing():
-        keep_probing(cast(socket.socket, wire.transport.get_extra_info("socket")))
+    if not is_loopback(host):
+        keep_probing(wire.transport)
     return wire

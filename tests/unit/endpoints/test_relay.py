@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 import uvloop
 
 from endpoints.relay import RegionRelay, Relay, _Client
+from endpoints.sockets import host_of, keep_probing
 from volume.endpoint import Target
 
 _RELAY = "127.0.0.1:23456"
@@ -175,6 +176,48 @@ def test_sessions_end_when_their_instance_is_no_longer_wanted() -> None:
         assert await asyncio.wait_for(reader.read(), 10) == b""
         await relay.close()
         for each in (writer, server):
+            each.close()
+
+    _run(scene)
+
+
+def test_a_connection_that_has_ended_takes_questions_and_options() -> None:
+    async def scene() -> None:
+        server, ended = await _server(b""), asyncio.Event()
+
+        class Ending(asyncio.Protocol):
+            def connection_lost(self, error: Exception | None) -> None:
+                ended.set()
+
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.create_connection(Ending, *server.sockets[0].getsockname())
+        transport.abort()
+        await ended.wait()
+        keep_probing(transport)
+        assert host_of(asyncio.BaseTransport({"peername": None}), "peername") == ""
+        server.close()
+
+    _run(scene)
+
+
+def test_the_next_one_is_tried_when_one_ends_the_connection_at_once(monkeypatch) -> None:
+    async def scene() -> None:
+        rude, server = await _server(b""), await _server(b"db3")
+        order, connect = [_target("db2", rude), _target("db3", server)], uvloop.Loop.create_connection
+
+        async def with_reset(loop, protocol, host, port, **more):
+            """A real reset arrives that early only now and then."""
+            transport, made = await connect(loop, protocol, host, port, **more)
+            if order[0].sql == f"{host}:{port}":
+                transport.abort()
+            return transport, made
+
+        monkeypatch.setattr(uvloop.Loop, "create_connection", with_reset)
+        relay = Relay(_RELAY, lambda _: order)
+        await relay.start()
+        assert await asyncio.wait_for(_talk(b""), 10) == b"db3"
+        await relay.close()
+        for each in (rude, server):
             each.close()
 
     _run(scene)
