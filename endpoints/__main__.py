@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import math
 import random
 import sys
 from collections import Counter
@@ -30,7 +31,7 @@ from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls, add_tls_option
 from runtime.transport import Transport
 from volume.database import EngineName
-from volume.endpoint import PRIMARY_REGION, Endpoint, Spread, Target
+from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, Endpoint, Spread, Target
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -45,6 +46,8 @@ _MACHINES_WAIT_S: Final = 1.0
 _TRIES: Final = 5
 _REOPEN_S: Final = 0.1
 _REOPEN_S_MAX: Final = 5.0
+_HANDOVER_S: Final = 10.0
+"""How long a writer may need to leave the cluster endpoint to the gateway. Until then, a taken address is no error."""
 
 
 class Endpoints:
@@ -59,7 +62,8 @@ class Endpoints:
         self._turn = asyncio.Lock()
         self._gateway_waits = asyncio.Event()
         self._targets: list[Target] = []
-        self._not_open: set[Endpoint] = set()
+        self._not_open: dict[Endpoint, float] = {}
+        """From when on a failure to listen is logged; infinity once it was."""
 
     def named(self) -> list[Target]:
         """Instances that have DNS names. Those of clones have none."""
@@ -125,7 +129,7 @@ class Endpoints:
     async def _listen(self) -> None:
         """Listen at the wanted endpoints, and no longer at others. Existing connections stay."""
         async with self._turn:
-            self._not_open &= set(self._wanted)
+            self._not_open = {each: it for each, it in self._not_open.items() if each in self._wanted}
             for gone in self._relays.keys() - set(self._wanted):
                 await self._relays.pop(gone).close()
             for endpoint in self._wanted:
@@ -142,15 +146,19 @@ class Endpoints:
         try:
             await (_start_when_free(relay) if isinstance(relay, RegionRelay) else relay.start())
         except OSError as error:
-            if endpoint not in self._not_open:
-                log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
-            self._not_open.add(endpoint)
-            if endpoint.gateway:
-                self._gateway_waits.set()
-            return
-        self._not_open.discard(endpoint)
+            return self._note_not_open(endpoint, error)
+        self._not_open.pop(endpoint, None)
         self._relays[endpoint] = relay
         log.info("endpoint.open", endpoint=endpoint.name, address=endpoint.address)
+
+    def _note_not_open(self, endpoint: Endpoint, error: OSError) -> None:
+        now_s = asyncio.get_running_loop().time()
+        takes_over = endpoint.gateway and endpoint.name == WRITER_ENDPOINT
+        if now_s >= self._not_open.setdefault(endpoint, now_s + _HANDOVER_S if takes_over else now_s):
+            log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
+            self._not_open[endpoint] = math.inf
+        if endpoint.gateway:
+            self._gateway_waits.set()
 
     async def _awake(self, endpoint: Endpoint, host: str, spoken: Callable[[], Awaitable[object]]) -> None:
         """A relay reads no startup message, so a client's first bytes wake the cluster. With MySQL the server speaks first."""
