@@ -49,6 +49,7 @@ _MOVES = {
     "SET ROLE clerk": ("SELECT current_user || ' ' || session_user", "clerk sixfold"),
     "SET SESSION AUTHORIZATION clerk": ("SELECT current_user || ' ' || session_user", "clerk clerk"),
     "PREPARE p AS SELECT 5": ("EXECUTE p", 5),
+    "PREPARE typed AS SELECT NULL::numbered": ("SHOW search_path", '"$user", public'),
     "SET default_transaction_isolation = serializable": ("SHOW transaction_isolation", "serializable"),
     "SELECT nextval('other'); INSERT INTO numbered DEFAULT VALUES": (
         "SELECT lastval() || ' ' || currval('other')",

@@ -65,6 +65,8 @@ from volume.limits import READER_SILENCE_S
 events = get_logger("instance")
 
 _POLL_S: Final = 0.02
+_STATUS_S: Final = 0.005
+"""How often the status of a starting server is read. Clients wait meanwhile, and the file is in memory."""
 _REFUSED_S: Final = 10.0
 """How long PostgreSQL may refuse its instance's first connection."""
 _ASK_AGAIN_S: Final = 0.5
@@ -302,7 +304,7 @@ class Postgres:
     async def _until(self, status: str) -> None:
         """Wait until the server reports this status, or has ended."""
         while not self.ended.done() and await self._data.status() != status:
-            await self._clock.sleep(_POLL_S)
+            await self._clock.sleep(_STATUS_S)
 
     async def ready(self) -> None:
         await self._until("ready")

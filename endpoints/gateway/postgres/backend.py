@@ -21,9 +21,11 @@ from endpoints.gateway.postgres.state import (
     Question,
     SessionState,
     asking,
+    asking_for_statements,
     giving_sequences,
     restoring,
     state_of,
+    statements_of,
 )
 from endpoints.gateway.wire import Wire, wire_to
 from volume.endpoint import Target
@@ -127,15 +129,21 @@ class Backend:
         state = self.known
         assert state is not None
         problem = (await self._ask(question)).error if (question := restoring(state)) else b""
-        detail = field(problem, b"M")
-        if state.statements and not problem and (await self._state()).statements != state.statements:
-            detail = b"A prepared statement has other parameters or results now."
-        if detail:
+        if detail := field(problem, b"M") or await self._how_statements_differ(state):
             raise SessionRefused(fatal("08006", "the writer cannot take over this session's state", detail))
         if self.exchange.unnamed:  # if this fails, its next use fails, too
             await self._ask(Question(self.exchange.unnamed + SYNC, 1))
         self._client.write(b"".join(self._parameters.values()))
         self.owes_sequences = self.exchange.lacks_sequences = bool(state.sequences)
+
+    async def _how_statements_differ(self, state: SessionState) -> bytes:
+        """Empty if the server has prepared them as the last one had."""
+        if not state.statements:
+            return b""
+        answer = await self._ask(asking_for_statements())
+        if answer.error or statements_of(answer.value) != state.statements:
+            return field(answer.error, b"M") or b"A prepared statement has other parameters or results now."
+        return b""
 
     async def learn_state(self) -> str:
         """Ask the idle session. Returns why it cannot move; empty if it can, and `known` is set. Raises OSError."""

@@ -18,6 +18,14 @@ _TEXT: Final = b"pg_catalog.convert_from(pg_catalog.decode($%d, 'hex'), 'UTF8')"
 _ASK: Final = b"SELECT pg_catalog.sixfold_session_state($1, pg_catalog.current_setting('search_path'))"
 _SET: Final = b"SELECT pg_catalog.set_config(%s, %s, false) IS NULL" % (_TEXT % 1, _TEXT % 2)
 _GIVE: Final = b"SELECT pg_catalog.sixfold_take_sequences($1, $2)"
+_OWN_PATH: Final = b"SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true) IS NULL"
+_STATEMENTS: Final = (
+    b"SELECT encode(convert_to(coalesce(jsonb_agg(jsonb_build_array("
+    b"name, statement, from_sql, parameter_types::oid[]::bigint[], to_jsonb(it) -> 'result_types'"
+    b") ORDER BY name), '[]')::text, 'UTF8'), 'hex') FROM pg_prepared_statement() AS it WHERE name <> '%s'"
+    % _OWN
+)
+"""The same list as in the answer to _ASK, which costs a new server process several times as much."""
 _CLEAN_UP: Final = SYNC + close(_OWN) + SYNC
 """After an error, the server skips everything up to the Sync."""
 
@@ -76,7 +84,7 @@ def state_of(answer: bytes, user: str) -> SessionState:
     told: dict[str, Any] = json.loads(bytes.fromhex(answer.decode()))
     if told.get("pin"):
         return SessionState(told["pin"])
-    statements = tuple(sorted(map(_prepared, told["statements"]), key=lambda each: not each.is_sql))
+    statements = _all_prepared(told["statements"])
     if any(each.is_sql and ";" in each.text.rstrip("; \t\r\n") for each in statements):
         return SessionState("a PREPARE that was sent together with other statements")
     identity = [("session_authorization", told["user"])] if told["user"] != user else []
@@ -91,6 +99,18 @@ def state_of(answer: bytes, user: str) -> SessionState:
         told["last_sequence"],
         reads or told["reads_sequences"],
     )
+
+
+def asking_for_statements() -> Question:
+    return Question(run(_OWN, _OWN_PATH) + run(_OWN, _STATEMENTS) + _CLEAN_UP, 2)
+
+
+def statements_of(answer: bytes) -> tuple[Prepared, ...]:
+    return _all_prepared(json.loads(bytes.fromhex(answer.decode())))
+
+
+def _all_prepared(rows: list[list[Any]]) -> tuple[Prepared, ...]:
+    return tuple(sorted(map(_prepared, rows), key=lambda each: not each.is_sql))
 
 
 def _prepared(row: list[Any]) -> Prepared:
