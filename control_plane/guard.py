@@ -5,6 +5,7 @@ from typing import Final
 
 from clients.rights import RIGHTS
 from control_plane.audit import Attempt, Audit
+from control_plane.decisions.joining import token_of
 from control_plane.decisions.tokens import holder_of_key
 from control_plane.guard_callers import who_is
 from control_plane.guard_requests import action_of, in_words, short_name
@@ -13,6 +14,7 @@ from control_plane.rights_edge import RightsEdge
 from proto import rights_pb2 as pb
 from runtime.callers import Caller, caller
 from runtime.clock import Clock
+from runtime.door import Doorkeeper
 from runtime.transport import Handlers, Unary
 from volume.errors import InvalidRequest, MachineRemoved, NotAllowed, NotTrusted
 from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Who, may, why_not
@@ -20,7 +22,9 @@ from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Who, may, why_not
 _REFUSALS: Final = (NotAllowed, NotTrusted)
 
 
-class Guard:
+class Guard(Doorkeeper):
+    admits_strangers = True
+
     def __init__(self, metadata: Metadata, audit: Audit, owners: frozenset[int] | None, clock: Clock) -> None:
         """`owners`: from `local_owners`."""
         self._metadata = metadata
@@ -36,8 +40,15 @@ class Guard:
         self._handlers = {**handlers.unary, **own.unary}
         return Handlers({method: partial(self._answer, method) for method in self._handlers})
 
+    def knows(self, who: Caller) -> bool:
+        state, now_s = self._metadata.known, self._clock.now()
+        is_invited = token_of(state, who.token.partition(".")[0], now_s) is not None
+        return is_invited or who_is(who, state, self._owners, now_s).right is not None
+
+    def may_vouch(self, relay: Caller) -> bool:
+        return any(each.name == relay.name and each.runs_control for each in self._metadata.known.machines)
+
     def turn_away(self, who: Caller, reason: str) -> None:
-        """The transport has refused a connection."""
         name = f"machine {who.name}" if who.name else ""
         self._audit.refuse(Attempt(Who(name), who.host, "", "connect"), reason)
 

@@ -19,6 +19,7 @@ from control_plane.standby import Standby
 from launcher.etcd_folder import EtcdFolder, OwnSeat
 from runtime.clock import Clock
 from runtime.events import get_logger
+from runtime.tls import Tls
 from volume.errors import VolumeBusy
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ class Leadership:
         address: str,
         clock: Clock,
         on_deposed: Callable[[], None] = _end_process,
+        tls: Tls | None = None,
     ) -> None:
         """`folder`: the control plane's own. `machine`: the machine's, in a cluster of several."""
         self.address: Final = address
@@ -53,7 +55,7 @@ class Leadership:
         self._etcd_folder = EtcdFolder(machine) if machine else None
         self._clock = clock
         self._on_deposed = on_deposed
-        self._standby = Standby(address, lambda: self.etcd.leader if self.etcd else "")
+        self._standby = Standby(address, lambda: self.etcd.leader if self.etcd else "", tls)
 
     async def open(self, stop: asyncio.Event) -> Store | None:
         """Stand by until this control plane leads. None if it must stop before that."""

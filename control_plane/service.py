@@ -37,7 +37,7 @@ log = events.get_logger("control")
 async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) -> int:
     clock = RealClock()
     key = cluster_key(config.encryption)  # now, so that taking over does not wait for a key service
-    leadership = Leadership(config.dir, config.machine, config.listen, clock)
+    leadership = Leadership(config.dir, config.machine, config.listen, clock, tls=config.tls)
     if (store := await leadership.open(stop)) is None:
         return 0
     metadata = Metadata(
@@ -53,9 +53,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
     guard = Guard(metadata, audit, owners, clock)
     leadership.free_address()
-    server = await parts.transport.serve(
-        config.listen, guard.before(parts.handlers), admits_strangers=True, on_refusal=guard.turn_away
-    )
+    server = await parts.transport.serve(config.listen, guard.before(parts.handlers), guard)
     metrics = await serve_metrics(*host_and_port(config.metrics), parts.registry)
     log.info("control.started", address=server.address)
     await parts.regions.meet_all()

@@ -1,6 +1,7 @@
 """A control plane that does not lead passes its connections on to the leader. So any one address reaches the cluster.
 
-It passes bytes: TLS goes from the caller to the leader, which checks the caller as ever.
+It passes bytes: TLS goes from the caller to the leader, which checks the caller as ever, and ends the connections of
+strangers. Around those bytes lies this machine's own TLS, in which it tells the leader the caller's address.
 """
 
 import asyncio
@@ -9,54 +10,81 @@ from contextlib import suppress
 from typing import Final
 
 from runtime.addresses import host_and_port
+from runtime.door import caller_at
+from runtime.lobby import Lobby
 from runtime.pipe import PipeEnd
+from runtime.stream_client import open_relay
+from runtime.tls import Tls
+from volume.errors import VolumeError
 
 _WAIT_S: Final = 5.0
 """How long a connection waits for a leader."""
 
-_CONNECT_S: Final = 0.5
 _AGAIN_S: Final = 0.05
-_CONNECTIONS_MAX: Final = 200
 
 
 class Standby:
-    def __init__(self, own: str, leader: Callable[[], str]) -> None:
-        """`leader`: its address; empty while there is none."""
+    def __init__(self, own: str, leader: Callable[[], str], tls: Tls | None = None) -> None:
+        """`leader`: its address; empty while there is none. Without `tls`, the leader sees only our address."""
         self._own = own
         self._leader = leader
+        self._tls = tls
         self._server: asyncio.Server | None = None
+        self._lobby = Lobby()
+        """The connections that wait for the leader. The leader's own limits bound those that it has taken."""
         self._passing: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
         """Raises OSError if the address is in use."""
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: _Relayed(self._take), *host_and_port(self._own))
+        loop, (host, port) = asyncio.get_running_loop(), host_and_port(self._own)
+        self._server = await loop.create_server(lambda: _Relayed(self._take), host, port, backlog=512)
 
-    def _take(self, caller: PipeEnd) -> None:
-        if len(self._passing) >= _CONNECTIONS_MAX:
-            caller.transport.abort()
-            return
+    def _take(self, caller: "_Relayed") -> None:
         self._passing.add(task := asyncio.create_task(self._pass_on(caller)))
         task.add_done_callback(self._passing.discard)
-        task.add_done_callback(lambda _: caller.transport.close())
+        task.add_done_callback(lambda _: caller.end())
+        self._lobby.enter(caller.end, caller.who)
 
-    async def _pass_on(self, caller: PipeEnd) -> None:
-        with suppress(TimeoutError):
+    async def _pass_on(self, caller: "_Relayed") -> None:
+        try:
             async with asyncio.timeout(_WAIT_S):
-                address, leader = await self._connect()
-            caller.join(leader)
-            while not caller.closed.is_set() and self._leader() in (address, ""):
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(caller.closed.wait(), 1.0)
+                address = await self._join_to_leader(caller)
+        except TimeoutError:
+            return
+        finally:
+            self._lobby.leave(caller.end)
+        while not caller.is_over and self._leader() in (address, ""):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(caller.closed.wait(), 1.0)
 
-    async def _connect(self) -> tuple[str, PipeEnd]:
-        loop = asyncio.get_running_loop()
-        while True:
+    async def _join_to_leader(self, caller: "_Relayed") -> str:
+        """Returns the leader's address; empty if the caller has gone."""
+        while not caller.is_over:
             if (address := self._leader()) and (address != self._own or self._server is None):
-                with suppress(OSError):
-                    async with asyncio.timeout(_CONNECT_S):
-                        return address, (await loop.create_connection(PipeEnd, *host_and_port(address)))[1]
+                with suppress(OSError, VolumeError):
+                    if await self._join_while_it_leads(caller, address):
+                        return address
             await asyncio.sleep(_AGAIN_S)
+        return ""
+
+    async def _join_while_it_leads(self, caller: "_Relayed", address: str) -> bool:
+        """A leader that is cut off or paused never answers."""
+        joining = asyncio.create_task(self._join(caller, address))
+        try:
+            while not joining.done() and self._leader() == address and not caller.is_over:
+                await asyncio.wait([joining], timeout=_AGAIN_S)
+            return joining.done() and joining.result()
+        finally:
+            joining.cancel()
+
+    async def _join(self, caller: "_Relayed", address: str) -> bool:
+        leader = PipeEnd()
+        if self._tls is None:
+            await asyncio.get_running_loop().create_connection(lambda: leader, *host_and_port(address))
+        else:
+            await open_relay(address, caller.who.address, self._tls, leader)
+        caller.join(leader)
+        return True
 
     def stop_listening(self) -> None:
         """This control plane leads now. The connections that have waited go to its own server."""
@@ -72,10 +100,19 @@ class Standby:
 
 
 class _Relayed(PipeEnd):
-    def __init__(self, on_connected: Callable[[PipeEnd], None]) -> None:
+    def __init__(self, on_connected: Callable[["_Relayed"], None]) -> None:
         super().__init__()
         self._on_connected = on_connected
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self.who = caller_at(self.transport)
         self._on_connected(self)
+
+    @property
+    def is_over(self) -> bool:
+        return self.transport.is_closing()
+
+    def end(self) -> None:
+        """It drops what is unsent: a caller that does not read must not keep its connection."""
+        self.transport.abort()

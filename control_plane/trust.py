@@ -34,8 +34,15 @@ async def adopt_authority(metadata: Metadata, tls: Tls | None) -> None:
     path.unlink(missing_ok=True)
     write_policy(tls.folder, policy_of(state))
     own = tls.folder / CERTIFICATE_FILE
-    if certificate := renewed(state, own.read_text(), tls.own_name(), time.time()):
+    if certificate := renewed(state, own.read_text(), name_of(tls), time.time()):
         write_whole(own, certificate)
+
+
+def name_of(tls: Tls) -> str:
+    """The name in this folder's certificate."""
+    from runtime.certificates import name_in
+
+    return name_in((tls.folder / CERTIFICATE_FILE).read_text())
 
 
 def trust_of(state: State) -> Trust:

@@ -11,7 +11,7 @@ from clients.trust import policy_message
 from control_plane.decisions.state import State
 from control_plane.decisions.trust import RegionToken, Trust
 from control_plane.metadata.metadata import Metadata
-from control_plane.trust import certify, policy_of, renewed, trust_of
+from control_plane.trust import certify, name_of, policy_of, renewed, trust_of
 from proto import trust_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.callers import caller
@@ -76,7 +76,7 @@ class TrustEdge:
         if name not in trust_of(state).names:
             known = ", ".join(trust_of(state).names) or "none; `sixfold leave NAME` removes a machine"
             raise InvalidRequest(f"no certificate is called {name!r}. There are: {known}")
-        if name == caller().name or (tls is not None and name == tls.own_name()):
+        if name == caller().name or (tls is not None and name == name_of(tls)):
             raise InvalidRequest(
                 f"the control plane or this command uses {name}: give it another certificate first"
             )

@@ -1,30 +1,44 @@
 """Which connections a port lets in. What a caller may do then is for the handlers to decide."""
 
 import asyncio
-from collections.abc import Callable
-from dataclasses import dataclass
+from typing import Final
 
 from runtime.callers import Caller
+from runtime.lobby import Lobby
 from runtime.tls import Tls
 from runtime.tls_layer import TlsLayer
 from volume.errors import MachineRemoved, NotTrusted
 
-OnRefusal = Callable[[Caller, str], None]
-"""Is told who was refused, and why."""
 
+class Doorkeeper:
+    """What a door asks of the port's owner. These are the answers for a port that demands certificates."""
 
-@dataclass(frozen=True, slots=True)
-class Door:
-    tls: Tls | None = None
-    """Without it, everybody gets in."""
-    admits_strangers: bool = False
+    admits_strangers = False
     """May a client speak TLS without a certificate? Then the handlers must ask for its token."""
-    on_refusal: OnRefusal | None = None
+
+    def knows(self, who: Caller) -> bool:
+        """Has this caller, whom the door has admitted, proved who it is? If not, it stays in the lobby."""
+        return True
+
+    def may_vouch(self, relay: Caller) -> bool:
+        """Do we believe this machine when it names the address of a caller that it passes on?"""
+        return False
+
+    def turn_away(self, who: Caller, reason: str) -> None:
+        """The door has refused a connection."""
+
+
+class Door:
+    def __init__(self, tls: Tls | None = None, keeper: Doorkeeper | None = None) -> None:
+        """Without `tls`, everybody is admitted."""
+        self.tls: Final = tls
+        self.keeper: Final = keeper or Doorkeeper()
+        self.lobby: Final = Lobby(self.keeper.turn_away)
 
     def begin_tls(self, connection: asyncio.Transport, above: asyncio.BaseProtocol) -> TlsLayer:
         assert self.tls is not None
         self.tls.refresh()
-        layer = TlsLayer(self.tls.server_context(self.admits_strangers), above, lambda _: None)
+        layer = TlsLayer(self.tls.server_context(self.keeper.admits_strangers), above, lambda _: None)
         connection.set_protocol(layer)
         layer.connection_made(connection)
         return layer
@@ -36,13 +50,9 @@ class Door:
         self.tls.refresh()
         name = who.name if who.is_encrypted else None
         if reason := self.tls.policy.refusal(name):
-            self.refused(who, reason)
+            self.keeper.turn_away(who, reason)
             raise MachineRemoved(reason) if name else NotTrusted(reason)
         self.tls.watch(connection, name)
-
-    def refused(self, who: Caller, reason: str) -> None:
-        if self.on_refusal is not None:
-            self.on_refusal(who, reason)
 
 
 def caller_at(connection: asyncio.Transport, token: str = "") -> Caller:

@@ -31,7 +31,7 @@ events = get_logger("runtime.grpc")
 _GRACE_S: Final = 1.0
 """When a server stops, calls that are under way may go on for this long."""
 
-_CLIENTS_MAX: Final = 1000
+_MEMBERS_MAX: Final = 1000
 _PROTOCOL_KEY: Final = "sixfold-protocol"
 _SERVER_OPTIONS: Final = (
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -72,7 +72,9 @@ class GrpcBridge:
         self._socket_path = ""
         self._open_files = ExitStack()
         self._clients: dict[PipeEnd, asyncio.Task[None]] = {}
-        self._callers: dict[str, Caller | NotTrusted] = {}
+        self._members: set[PipeEnd] = set()
+        """The clients that have left the door's lobby."""
+        self._callers: dict[str, tuple[PipeEnd, Caller | NotTrusted]] = {}
         """By the name of our end of the client's UNIX connection, which gRPC tells the handler."""
 
     def take(self, connection: asyncio.Transport, received: bytes) -> None:
@@ -83,7 +85,7 @@ class GrpcBridge:
             self._door.admit(connection, who)
         except NotTrusted as error:
             admitted = error  # a removed machine is told so; a plain client does not get as far as gRPC
-        if len(self._clients) >= _CLIENTS_MAX or (admitted is not who and not who.is_encrypted):
+        if admitted is not who and not who.is_encrypted:
             connection.abort()
             return
         client = PipeEnd(received)
@@ -91,10 +93,20 @@ class GrpcBridge:
         connection.set_protocol(client)
         client.connection_made(connection)
         self._clients[client] = asyncio.create_task(self._serve(client, admitted))
+        self._door.lobby.enter(connection.abort, who)
+        if admitted is who:
+            self._recognise(client, who)
+
+    def _recognise(self, client: PipeEnd, who: Caller) -> None:
+        """Take a client out of the lobby if it has proved who it is. A token comes only with a call."""
+        lobby, end = self._door.lobby, client.transport.abort
+        if end in lobby and len(self._members) < _MEMBERS_MAX and self._door.keeper.knows(who):
+            lobby.leave(end)
+            self._members.add(client)
 
     async def _serve(self, client: PipeEnd, who: Caller | NotTrusted) -> None:
         name = f"sixfold-{uuid.uuid4().hex}"
-        self._callers[name] = who
+        self._callers[name] = client, who
         try:
             async with self._starting:
                 self._server = self._server or await self._start()
@@ -104,6 +116,8 @@ class GrpcBridge:
             events.warning("grpc.not_served", reason=str(error))
         finally:
             client.transport.abort()
+            self._door.lobby.leave(client.transport.abort)
+            self._members.discard(client)
             del self._clients[client], self._callers[name]
 
     async def _connect_as(self, name: str) -> PipeEnd:
@@ -118,11 +132,15 @@ class GrpcBridge:
         return (await loop.create_unix_connection(PipeEnd, sock=end))[1]
 
     def _caller_of(self, peer: str, authorization: str) -> Caller:
-        who = self._callers.get(peer.rpartition(":")[2], NotTrusted("the connection has ended"))
+        if (name := peer.rpartition(":")[2]) not in self._callers:
+            raise NotTrusted("the connection has ended")
+        client, who = self._callers[name]
         if isinstance(who, NotTrusted):
             raise type(who)(str(who))
         scheme, _, token = authorization.partition(" ")
-        return replace(who, token=token.strip()) if scheme.lower() == "bearer" else who
+        if scheme.lower() == "bearer":
+            self._recognise(client, who := replace(who, token=token.strip()))
+        return who
 
     async def _start(self) -> Any:
         grpc = await _library()

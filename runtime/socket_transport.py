@@ -13,9 +13,10 @@ from proto import runtime_pb2
 from runtime.addresses import host_and_port
 from runtime.calls import Calls, answering
 from runtime.control_planes import WHO_ANSWERS, ControlPlanes, names_several
-from runtime.door import Door, OnRefusal
+from runtime.door import Door, Doorkeeper
 from runtime.grpc_bridge import GrpcBridge, call_once
-from runtime.socket_stream import StreamServer, connect
+from runtime.stream_client import connect
+from runtime.stream_server import StreamServer
 from runtime.tls import ClientTls, Tls
 from runtime.tls_by_token import AUTHORITY_METHOD, TlsByToken, check_token
 from runtime.transport import Handlers, Stream
@@ -94,16 +95,9 @@ class SocketTransport:
     def open_stream(self, address: str, method: str) -> Stream:
         return connect(address, method, partial(_locate, address), self._client_tls, self._token)
 
-    async def serve(
-        self,
-        address: str,
-        handlers: Handlers,
-        *,
-        admits_strangers: bool = False,
-        on_refusal: OnRefusal | None = None,
-    ) -> GrpcServer:
-        """Raises OSError if the address is in use. Door explains the options."""
-        server = GrpcServer(handlers, Door(self.tls, admits_strangers, on_refusal))
+    async def serve(self, address: str, handlers: Handlers, keeper: Doorkeeper | None = None) -> GrpcServer:
+        """Raises OSError if the address is in use."""
+        server = GrpcServer(handlers, Door(self.tls, keeper))
         await server.start(address)
         return server
 

@@ -99,11 +99,6 @@ class Tls:
         self.refresh()
         return self._context(True, ssl.CERT_NONE)
 
-    def own_name(self) -> str:
-        from runtime.certificates import name_in  # large
-
-        return name_in((self.folder / CERTIFICATE_FILE).read_text())
-
     def refresh(self) -> None:
         """Read the files again if they have changed. While they are damaged, what was read before stays in use."""
         try:
@@ -139,7 +134,7 @@ class Tls:
     def plain_callers(self, port: int) -> list[str]:
         """The hosts that have a connection without TLS to this port of ours."""
         plain = [each for each, name in self._watched.items() if name is None and not each.is_closing()]
-        plain = [each for each in plain if each.get_extra_info("sockname")[1] == port]
+        plain = [each for each in plain if (own := each.get_extra_info("sockname")) and own[1] == port]
         return sorted({peer[0] for each in plain if (peer := each.get_extra_info("peername"))})
 
     def _look_later(self) -> None:

@@ -8,7 +8,7 @@ import re
 import ssl
 from typing import Final
 
-from runtime.socket_stream import connect
+from runtime.stream_client import connect
 from runtime.tls import Policy, authority_hash, new_context
 from volume.errors import InvalidRequest, NotTrusted
 

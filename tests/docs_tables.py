@@ -17,7 +17,7 @@ from db_instance import reader
 from db_instance.files import superblock
 from launcher import etcd_folder, local_cluster
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
-from runtime import keyring, master_key, sealed_disk, socket_stream, socket_transport, tls
+from runtime import keyring, master_key, sealed_disk, socket_transport, stream_format, tls
 from sixfold import layout
 from sixfold.endpoints import ADDED_PORTS
 from storage_node import compactor, hot_log, manifest, scrub
@@ -111,7 +111,7 @@ def format_rows() -> Rows:
         ("who is refused", "`tls/policy.json`", tls, "POLICY_FORMAT"),
         ("encrypted file", "each file of an encrypted `s1/`", sealed_disk, "SEALED_FORMAT"),
         ("wrapped key", "`encryption.json`; `key` in a backup", master_key, "KEY_FORMAT"),
-        ("stream", "network", socket_stream, "STREAM_FORMAT"),
+        ("stream", "network", stream_format, "STREAM_FORMAT"),
         ("messages of `proto/`", "network", socket_transport, "PROTOCOL"),
     ):
         yield what, where, getattr(module, constant), f"`{module.__name__.replace('.', '/')}.py`"

@@ -22,6 +22,7 @@ from proto import trust_pb2 as pb
 from runtime.callers import caller
 from runtime.certificates import LIFE_S, found_cluster, make_key, make_request
 from runtime.clock import RealClock
+from runtime.door import Doorkeeper
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy, write_whole
 from runtime.transport import Handlers
@@ -201,7 +202,9 @@ async def test_another_region_is_called_with_its_token(cluster):
 
     found_cluster(cluster.folder / "west", "m1", [])
     west, handlers = Tls.load(cluster.folder / "west"), Handlers({"who": token_of_caller})
-    with_tls = await cluster.serve(cluster.transport(west), handlers, admits_strangers=True)
+    keeper = Doorkeeper()
+    keeper.admits_strangers = True
+    with_tls = await cluster.serve(cluster.transport(west), handlers, keeper=keeper)
     abroad, token = RegionTransport(cluster.metadata), f"secret.{authority_hash(west.authority)}"
     cluster.stack.push_async_callback(abroad.close)
     with pytest.raises(NotTrusted, match="accepts only TLS"):

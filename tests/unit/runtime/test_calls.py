@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from runtime.calls import Calls, answering
-from runtime.socket_stream import StreamServer, connect
+from runtime.stream_client import connect
+from runtime.stream_server import StreamServer
 from volume.errors import DeadlineExceeded, Internal, InvalidRequest, PeerUnavailable, StaleEpoch
 
 _LIMIT_S = 5.0

@@ -12,17 +12,18 @@ import grpc
 import pytest
 
 from proto.runtime_pb2 import LocateReply
-from runtime import socket_stream
+from runtime import stream_client, stream_server
 from runtime.calls import answering
-from runtime.socket_stream import StreamServer
 from runtime.socket_transport import SocketTransport
+from runtime.stream_server import StreamServer
 from runtime.transport import Handlers
 from volume.errors import StaleEpoch
 
 
 @pytest.fixture(autouse=True)
 def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(socket_stream, "CONNECT_TIMEOUT_S", 60)
+    for end in (stream_client, stream_server):
+        monkeypatch.setattr(end, "CONNECT_TIMEOUT_S", 60)
 
 
 async def _echo(request: bytes) -> bytes:

@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 
 from proto import runtime_pb2
-from runtime import socket_stream
-from runtime.socket_stream import SocketStream, StreamServer, connect
+from runtime import socket_stream, stream_client, stream_server
+from runtime.socket_stream import SocketStream
+from runtime.stream_client import connect
+from runtime.stream_server import StreamServer
 from runtime.transport import Stream
 from volume.errors import InvalidRequest, PeerUnavailable, StaleEpoch
 from volume.limits import MESSAGE_BYTES_MAX
@@ -199,7 +201,7 @@ _HELLO = struct.pack("<8sHH", b"SXSTREAM", 1, 4) + b"echo"
 async def test_hostile_bytes_end_their_own_connection_and_no_other(
     why: str, data: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(socket_stream, "CONNECT_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(stream_server, "CONNECT_TIMEOUT_S", 0.1)
     monkeypatch.setattr(socket_stream, "PING_S", 0.05)
     monkeypatch.setattr(socket_stream, "SILENCE_S", 0.15)
     loop = asyncio.get_running_loop()
@@ -313,7 +315,7 @@ async def test_an_end_that_only_receives_tells_that_it_is_there(monkeypatch: pyt
     "kind", ["refused", "unknown", "never", "no port", "no host", "garbage", "cancelled"]
 )
 async def test_a_peer_that_cannot_be_reached(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(socket_stream, "CONNECT_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(stream_client, "CONNECT_TIMEOUT_S", 1.0)
 
     async def locate() -> tuple[int, str]:
         if kind == "unknown":
@@ -383,7 +385,7 @@ async def test_cancelling_a_stream_wakes_both_ends() -> None:
 
 
 async def test_too_many_connections_are_turned_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(socket_stream, "_CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 1)
     async with _served() as server:
         first = _open(server)
         await first.send(b"x")

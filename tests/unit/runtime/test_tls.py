@@ -11,6 +11,7 @@ import pytest
 from runtime import tls as tls_module
 from runtime.callers import caller
 from runtime.certificates import LIFE_S, make_authority, make_key, make_request, sign
+from runtime.door import Doorkeeper
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy
 from runtime.transport import Handlers
@@ -47,12 +48,12 @@ class World:
         self.stack.push_async_callback(transport.close)
         return transport
 
-    async def serve(self, tls, **options):
+    async def serve(self, tls, admits_strangers=False):
+        keeper = Doorkeeper()
+        keeper.admits_strangers = admits_strangers
+        keeper.turn_away = lambda who, reason: self.refusals.append((who.host, reason))
         server = await SocketTransport(tls).serve(
-            "127.0.0.1:0",
-            Handlers({WHO: _who}, {"echo": _echo}),
-            on_refusal=lambda who, reason: self.refusals.append((who.host, reason)),
-            **options,
+            "127.0.0.1:0", Handlers({WHO: _who}, {"echo": _echo}), keeper
         )
         self.stack.push_async_callback(server.stop)
         return server.address

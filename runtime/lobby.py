@@ -1,0 +1,55 @@
+"""Room for the connections of a port whose callers have not proved who they are. They take none from those that have.
+
+A new connection always gets in. If the lobby is full, the host with the most connections loses its oldest one. So a flood
+pushes out only itself, and a caller from another host has the time for its handshake.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from runtime.callers import Caller
+
+GUESTS_MAX: Final = 500
+STAY_S_MAX: Final = 10.0
+"""Enough for a stranger to ask for the authority's certificate, or to be told why its token is refused."""
+
+End = Callable[[], None]
+"""Ends a connection. It also stands for that connection."""
+
+OnRefusal = Callable[[Caller, str], None]
+"""Is told who was refused, and why."""
+
+
+class Lobby:
+    def __init__(self, on_refusal: OnRefusal = lambda who, reason: None) -> None:
+        self._on_refusal = on_refusal
+        self._guests: dict[End, tuple[Caller, asyncio.TimerHandle]] = {}
+        self._by_host: dict[str, list[End]] = {}
+        """The oldest first."""
+
+    def enter(self, end: End, who: Caller) -> None:
+        late = "it has shown no certificate or valid token in time"
+        self._guests[end] = who, asyncio.get_running_loop().call_later(STAY_S_MAX, self._turn_out, end, late)
+        self._by_host.setdefault(who.host, []).append(end)
+        if len(self._guests) > GUESTS_MAX:
+            oldest = max(self._by_host.values(), key=len)[0]
+            self._turn_out(oldest, "too many connections without a certificate or valid token")
+
+    def __contains__(self, end: End) -> bool:
+        return end in self._guests
+
+    def leave(self, end: End) -> None:
+        """The connection has ended, or its caller is known now. Safe to repeat."""
+        if end not in self._guests:
+            return
+        who, timer = self._guests.pop(end)
+        timer.cancel()
+        self._by_host[who.host].remove(end)
+        if not self._by_host[who.host]:
+            del self._by_host[who.host]
+
+    def _turn_out(self, end: End, reason: str) -> None:
+        self._on_refusal(self._guests[end][0], reason)
+        self.leave(end)
+        end()
