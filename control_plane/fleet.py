@@ -74,6 +74,13 @@ class Fleet:
         names = (each.name for each in self._metadata.known.machines)
         return {name for name in names if self._reports.get(name, never).at_s < since_s}
 
+    async def proves_gone(self, name: str) -> bool:
+        """Wait until the machine reports again, or has been silent for _GONE_S while this control plane listened."""
+        last = self._reports.get(name)
+        while name not in self.gone() and self._reports.get(name) is last:
+            await self._clock.sleep(_LOOK_S)
+        return name in self.gone()
+
     def is_gone(self, id: str) -> bool:
         return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
 

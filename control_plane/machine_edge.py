@@ -104,11 +104,11 @@ class MachineEdge:
         (fleet, _), name = self._fleet_and_folder(), request.machine
         machine = (await self._metadata.state()).machine(name)
         lost = request.lost and machine.arrived and not machine.removed
-        if lost and name not in fleet.gone():
+        if lost and not await fleet.proves_gone(name):
             raise InvalidRequest(
-                f"{name} has answered in the last seconds, so it is not lost. Without --lost it is drained first"
+                f"{name} still answers, so it is not lost. Without --lost it is drained first"
             )
-        if machine.stays and not lost and name in fleet.gone():
+        if machine.stays and not lost and name not in fleet.heard() and await fleet.proves_gone(name):
             raise InvalidRequest(
                 f"{name} does not answer. Start it first; if it is lost for good, add --lost"
             )

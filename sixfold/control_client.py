@@ -59,7 +59,7 @@ SCRUB_S_MAX: Final = 8.0
 """The control plane waits up to 5 s for a storage node."""
 
 SLOW_S_MAX: Final = 40.0
-"""The longest calls end processes, search for a moment, or wait for a writer's last checkpoint."""
+"""The longest calls end processes, search for a moment, or wait for a writer's last checkpoint or a silent machine."""
 
 NEWS_S_MAX: Final = 0.5
 AWAY_S: Final = 0.1
@@ -137,7 +137,7 @@ class ControlClient:
 
     def leave(self, request: machines_pb2.LeaveRequest) -> machines_pb2.LeaveReply:
         reply = machines_pb2.LeaveReply
-        return self._run(lambda it: MACHINES.ask(it, self._address, request, reply, CHANGE_S_MAX))
+        return self._run(lambda it: MACHINES.ask(it, self._address, request, reply, SLOW_S_MAX))
 
     def add_instance(self, instance: Instance) -> None:
         request = pb.AddInstanceRequest(

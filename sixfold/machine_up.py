@@ -110,11 +110,11 @@ def _first_password(folder: ClusterFolder) -> str:
     return password
 
 
-def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers: int = 0) -> None:
+def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers: int = 0) -> str:
     """Show each process of this machine once it can be used, and return when a statement runs.
 
-    A machine that others may need is never given up: this says what is missing, and returns. Only the first start of the
-    first machine raises CommandFailed. `process`: the machine's own, if it was started just now.
+    A machine that others may need is never given up: this returns what is missing, in words for the user. Only the first
+    start of the first machine raises CommandFailed. `process`: the machine's own, if it was started just now.
     """
     machine, began_s, shown = folder.load().machine, time.monotonic(), set[str]()
     assert machine is not None
@@ -130,16 +130,20 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
                 if not problems and _add_readers(client, status, readers):
                     continue
             if not problems:
-                return until_others_serve(folder, client)
+                until_others_serve(folder, client)
+                return ""
             if status is not None and (broken := _broken(status, machine.name)):
-                return console.out(f"{did_not_start(folder, broken.id, broken.last_exit)}. All others go on.")
+                return f"{did_not_start(folder, broken.id, broken.last_exit)}. All others go on."
             spinner.update(f"waiting for {', '.join(problems)}")
             is_alone = status is None or any(each.state == "silent" for each in status.machines)
             if time.monotonic() - began_s > (ALONE_S_MAX if is_alone and not is_founding else READY_S_MAX):
                 if is_founding:
                     raise did_not_start(folder, "control", f"still waiting for {', '.join(problems)}")
                 watch = command("status", dir=folder.path)
-                return console.out(f"{machine.name} still waits for {', '.join(problems)}: see `{watch}`")
+                return (
+                    f"{machine.name} is not ready: it still waits for {', '.join(problems)}."
+                    f" It goes on by itself, and `{watch}` shows how far it is."
+                )
             client.until_news()
 
 

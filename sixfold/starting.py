@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from launcher import pids
 from launcher.command_lines import command_line, machine_command_line
@@ -38,8 +38,14 @@ READY_S_MAX: Final = 180.0
 SQL_CONNECT_S_MAX: Final = 2
 
 
-def start(folder: ClusterFolder, settings: Settings) -> bool:
-    """Start the cluster. False if it ran already."""
+class StartResult(NamedTuple):
+    is_new: bool
+    """False if the cluster ran already."""
+    missing: str = ""
+    """Why one of several machines is not ready, in words for the user. Its processes go on."""
+
+
+def start(folder: ClusterFolder, settings: Settings) -> StartResult:
     return _start_alone(folder, settings, _wait_until_ready)
 
 
@@ -50,10 +56,11 @@ def start_processes(folder: ClusterFolder, settings: Settings) -> None:
     _start_alone(folder, settings, _wait_for_control)
 
 
-_Wait = Callable[[ClusterFolder, pids.Child | None], None]
+_Wait = Callable[[ClusterFolder, pids.Child | None], str | None]
+"""It may return what is still missing."""
 
 
-def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
+def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResult:
     try:
         with folder.lock("up.lock", wait=False):
             return _start(folder, settings, wait)
@@ -63,7 +70,7 @@ def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool
         raise CommandFailed(f"start a cluster in {folder.path}: {error}") from error
 
 
-def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
+def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResult:
     engine_for(folder, settings)  # `sixfold down` would not help with another engine
     before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
     machine_up.check_machine(before, settings)
@@ -77,8 +84,7 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
             raise CommandFailed(
                 "the cluster runs already: `sixfold down` first, then `up` with other settings"
             )
-        wait(folder, None)
-        return False
+        return StartResult(False, wait(folder, None) or "")
     check_engines(folder, settings)
     check_api(folder, settings)
     if founds:
@@ -93,7 +99,7 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
     words = machine_command_line(folder) if spec.machine else command_line(folder, spec, spec.control)
     control = pids.start(folder, spec.ids[0], words)
     try:
-        wait(folder, control)
+        return StartResult(True, wait(folder, control) or "")
     except CommandFailed:
         if not ran_before:
             stop(folder, spec)
@@ -101,7 +107,6 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> bool:
     except KeyboardInterrupt:
         stop(folder, spec)
         raise CommandFailed("interrupted; the cluster is stopped") from None
-    return True
 
 
 def _already_runs(folder: ClusterFolder) -> bool:

@@ -230,11 +230,11 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     """Start the folder's processes, say what to type next, and stay unless `detach`."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
     folder = ClusterFolder(dir)
-    started = start(folder, settings)
+    started, missing = start(folder, settings)
     if capacity is not None:
         _give_capacity(folder, capacity, started=started)
     spec = folder.load()
-    console.out("Sixfold runs." if started else f"Sixfold runs already, in {folder.path}.")
+    console.out(missing or ("Sixfold runs." if started else f"Sixfold runs already, in {folder.path}."))
     for process in spec.processes:
         if process.wanted in (Wanted.KILLED, Wanted.PAUSED):
             console.out(f"{process.id} is {process.wanted}: `{command('start', process.id, dir=dir)}`")

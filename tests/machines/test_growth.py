@@ -129,7 +129,7 @@ def test_mysql_goes_on_when_a_machine_is_lost_for_good(tmp_path):
         a.must("sql", "INSERT INTO t VALUES (2)")
         assert "is not lost" in a.run("leave", "m2", "--lost", "--stand-ins").stderr
         b.kill()
-        until(lambda: a.run("leave", "m2", "--lost", "--stand-ins").returncode == 0, "the removal", again_s=3)
+        a.must("leave", "m2", "--lost", "--stand-ins")
         until(lambda: is_settled(a, 1), "new copies", again_s=1.0)
         for cluster, total in (("main", "3"), ("copy", "1")):
             words = "sql", "--cluster", cluster, "SELECT concat('sum=', sum(n)) FROM t"

@@ -2,6 +2,7 @@
 
 import ast
 from collections.abc import Iterator
+from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Final
 
@@ -303,3 +304,15 @@ def test_no_two_classes_have_the_same_name() -> None:
     tops = (node for file in _FILES for node in ast.parse((_ROOT / file).read_text()).body)
     names = [node.name for node in tops if isinstance(node, ast.ClassDef)]
     assert not {name for name in names if names.count(name) > 1}
+
+
+def test_no_files_of_the_runtime_import_each_other() -> None:
+    """Imports inside functions count, too."""
+    modules = {
+        file.removesuffix(".py").replace("/", "."): file for file in _FILES if file.startswith("runtime/")
+    }
+    needs = {
+        module: {".".join(name.split(".")[:2]) for _, name in _imports(file)}
+        for module, file in modules.items()
+    }
+    TopologicalSorter(needs).prepare()  # raises CycleError

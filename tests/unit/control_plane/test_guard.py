@@ -166,7 +166,7 @@ async def test_a_flood_of_refusals_takes_few_lines(tmp_path):
         for number in range(2000):
             port.audit.refuse(Attempt(Who(""), f"10.0.0.{number % 200}", "", "connect"), "no certificate")
         while not (stored := (await port.metadata.state()).audit):
-            await asyncio.sleep(0)
+            await asyncio.sleep(0.005)
         storing.cancel()
         assert len(stored) == 101 and sum(each.count for each in stored.values()) == 2000
 

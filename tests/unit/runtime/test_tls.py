@@ -101,7 +101,7 @@ async def test_a_refused_client_is_told_why(world, options, told, noted, admits_
     with pytest.raises(NotTrusted, match=told):
         await world.ask(address, options and world.machine(**{"name": "m2", **options}))
     while not world.refusals:
-        await asyncio.sleep(0)
+        await asyncio.sleep(0.005)
     ((host, reason),) = world.refusals
     assert host == "127.0.0.1" and noted in reason
 

@@ -1,5 +1,6 @@
 """The decisions of `sixfold up` that need no process."""
 
+import signal
 import subprocess
 import sys
 from dataclasses import replace
@@ -9,14 +10,17 @@ from typing import Any
 import pytest
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder
+from launcher.command_lines import machine_command_line
+from launcher.local_cluster import MACHINE, ClusterFolder, Stage
 from launcher.plan import Wanted
 from proto.status_pb2 import ClusterStatus, Process
+from sixfold import machine_up
 from sixfold.errors import CommandFailed
 from sixfold.layout import cluster_spec, next_storage
 from sixfold.ready import last_lines, readiness_problem
 from sixfold.settings import Settings, check_engines, prepare
-from sixfold.up import what_next
+from sixfold.up import run, what_next
+from tests.harness.ports import free_ports
 from volume.database import EngineName, Login
 
 
@@ -123,3 +127,20 @@ def test_what_to_type_next_names_the_folder_unless_it_is_the_usual_one(tmp_path:
     elsewhere = what_next(spec, ClusterFolder(tmp_path / "a b"), Login())
     assert elsewhere[0].endswith("psql -h 127.0.0.1 -p 7000 -U sixfold main")
     assert elsewhere[-1].endswith(f" down --dir '{tmp_path}/a b'")
+
+
+def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, monkeypatch, capsys) -> None:
+    """The machine's process runs, and no control plane answers."""
+    folder, base_port = ClusterFolder(tmp_path), free_ports(20)
+    prepare(folder, Settings(base_port=base_port))
+    machine_up.found(folder, Settings(listen="127.0.0.1"))
+    folder.change(lambda spec: spec.with_machine(stage=Stage.MEMBER))
+    monkeypatch.setattr(machine_up, "ALONE_S_MAX", 0)
+    monkeypatch.setattr(machine_up, "own_address", str)  # it refuses loopback
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    waiting = [sys.executable, "-S", "-E", "-c", "input()", *machine_command_line(folder)[-4:]]
+    with subprocess.Popen(waiting, stdin=subprocess.PIPE) as process:
+        pids.write_pid(folder, MACHINE, process.pid)
+        run(tmp_path, Settings(), detach=True)
+    printed = capsys.readouterr().out
+    assert "m1 is not ready: it still waits for a control plane" in printed and "Sixfold runs" not in printed

@@ -1,0 +1,54 @@
+"""`sixfold leave` waits until it is certain whether a machine answers, also right after the control plane's start."""
+
+import asyncio
+
+import pytest
+
+from control_plane.fleet import Fleet
+from control_plane.machine_edge import MachineEdge
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from proto import machines_pb2 as pb
+from tests.harness.small_storage import PassingClock
+from tests.unit.control_plane.test_machines import first, joined
+from volume.errors import InvalidRequest
+
+
+class HurriedClock(PassingClock):
+    async def sleep(self, seconds):
+        self.let_pass(seconds)
+        await asyncio.sleep(0)
+
+
+@pytest.fixture
+async def control(tmp_path):
+    metadata, clock = Metadata(SqliteStore(tmp_path / "metadata.db")), HurriedClock()
+    await metadata.change(lambda _: joined(first(), "az2", "az2"))
+    fleet = Fleet(metadata, clock, "10.0.0.1:5450")
+    yield MachineEdge(metadata, fleet, tmp_path, clock), fleet, clock
+    await metadata.close()
+
+
+@pytest.mark.parametrize("has_just_died", [False, True])
+async def test_a_lost_machine_is_removed_once_it_has_been_silent_long_enough(control, has_just_died):
+    edge, fleet, _ = control
+    if has_just_died:
+        fleet.note(pb.ReportRequest(machine="m2"))
+    assert (await edge.leave(pb.LeaveRequest(machine="m2", lost=True))).removed
+    assert "m2" in fleet.gone()
+
+
+async def test_a_machine_that_reports_meanwhile_is_not_lost(control):
+    edge, fleet, clock = control
+    report_s = clock.monotonic() + 5
+    leaving = asyncio.create_task(edge.leave(pb.LeaveRequest(machine="m2", lost=True)))
+    while clock.monotonic() < report_s:
+        await asyncio.sleep(0)
+    fleet.note(pb.ReportRequest(machine="m2"))
+    with pytest.raises(InvalidRequest, match="is not lost"):
+        await leaving
+
+
+async def test_a_silent_machine_is_not_drained(control):
+    with pytest.raises(InvalidRequest, match="add --lost"):
+        await control[0].leave(pb.LeaveRequest(machine="m2"))
