@@ -21,6 +21,15 @@ LOOK_EVERY_S: Final = 0.5
 SILENCE_S_MAX: Final = 20.0
 """The machine that leaves may have the leading control plane."""
 
+_NEW_SECRETS: Final = """\
+It still knows the SQL password and the API's key pair. If you do not trust it, change both; clients must wait meanwhile.
+On a machine that stays, beside its folder:
+  sixfold down --all
+  openssl rand -hex 16 > .sixfold/password
+  rm .sixfold/api/credentials
+  sixfold up --detach
+Then copy both files to each other machine, and run `sixfold up --detach` there. docs/security.md has more."""
+
 
 def leave(
     name: Annotated[
@@ -30,7 +39,7 @@ def leave(
         ),
     ] = None,
     lost: Annotated[
-        bool, typer.Option("--lost", help="The machine will never answer again: remove it at once.")
+        bool, typer.Option("--lost", help="The machine will never answer again: remove it undrained.")
     ] = False,
     stand_ins: Annotated[
         bool, typer.Option("--stand-ins", help="Even the last machine of a zone; others then run that zone.")
@@ -55,11 +64,12 @@ def leave(
         try:
             _drain(client, pb.LeaveRequest(machine=machine, stand_ins=stand_ins, lost=lost), is_own=is_own)
         except KeyboardInterrupt:
-            console.out(f"{machine} goes on leaving; `sixfold status` shows how far it is.")
+            console.out(f"If {machine} has begun to leave, it goes on; `sixfold status` shows how far it is.")
             raise typer.Exit(INTERRUPTED) from None
     if is_own:
         stop(folder, folder.change(lambda spec: spec.with_machine(stage=Stage.LEFT)))
     console.out(f"{machine} has left the cluster. {folder.path if is_own else 'Its folder'} can be deleted.")
+    console.out(_NEW_SECRETS)
 
 
 def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str | None:
@@ -82,7 +92,8 @@ def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStat
 
 def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
     """Return when the machine is removed. Each change of what is left gets a line."""
-    reply, shown, heard_s = client.leave(request), "", time.monotonic()
+    with console.status(f"checking whether {request.machine} answers"):
+        reply, shown, heard_s = client.leave(request), "", time.monotonic()
     with console.status(f"{request.machine} leaves"):
         while not reply.removed:
             left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"

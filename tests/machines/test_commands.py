@@ -1,5 +1,9 @@
 """Commands on a machine that has joined, also while the first one is gone."""
 
+import json
+import shutil
+
+import psycopg
 import pytest
 
 from tests.machines.growing import grow
@@ -15,10 +19,22 @@ def test_commands_work_without_the_first_machine() -> None:
         c.must("sql", "CREATE TABLE t AS SELECT 'kept' AS word")
         a.kill()
         until(lambda: c.status().get("writer") in ("db2", "db3"), "another writer")
+        until(lambda: c.run("sql", "SELECT 1").returncode == 0, "the end of its recovery")
 
         assert "kept" in c.must("sql", "SELECT word FROM t")
         until(lambda: "m1 does not answer" in b.must("status"), "the warning")
         c.must("snapshot", "monday")
+        token = c.must("token", "make", "jane", "--json")
+        for each in (b, c):  # one of them stands by
+            a.run(
+                "snapshot",
+                "no",
+                "--control",
+                f"{each.address}:5450",
+                env={"SIXFOLD_TOKEN": json.loads(token)["token"]},
+            )
+        lines = json.loads(c.must("audit", "--json"))
+        assert {line["address"] for line in lines if line["who"] == "jane"} == {a.address}
         assert c.must("kill", "api@m2") == "api@m2 killed\n"
         c.must("start", "m2")
         assert "/#code=" in c.must("console", "--print")
@@ -27,12 +43,22 @@ def test_commands_work_without_the_first_machine() -> None:
         a.must("up", "--detach")
         b.must("down", "--all")
         until(lambda: not any(each.pids() for each in (a, b, c)), "all machines to stop")
-        assert "still waits for" in c.must("join", a.address, "--az", "az3", "--detach")
-        b.must("up", "--detach")
-        a.must("up", "--detach")
+        keys = (c.folder / "api/credentials").read_text()
+        (c.folder / "password").write_text("new\n")
+        (c.folder / "api/credentials").unlink()
+        alone = c.must("join", a.address, "--az", "az3", "--detach")
+        assert "still waits for" in alone and "Sixfold runs" not in alone
+        assert (c.folder / "api/credentials").read_text() != keys
+        for other in (b, a):
+            for file in ("password", "api/credentials"):
+                shutil.copy(c.folder / file, other.folder / file)
+            other.must("up", "--detach")
+        with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+            connect([a, b, c], password)
 
         assert "last machine of az3" in c.run("leave").stderr
-        assert "m3 has left" in c.must("leave", "--stand-ins")
+        left = c.must("leave", "--stand-ins")
+        assert "m3 has left" in left and "rm .sixfold/api/credentials" in left
         assert not c.pids() and "has left" in c.run("up").stderr
-        with connect([c, b], password) as session:
+        with connect([c, b], "new") as session:
             assert session.execute("SELECT word FROM t").fetchall() == [("kept",)]
