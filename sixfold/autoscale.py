@@ -68,7 +68,7 @@ def autoscale(
     """Let the number of readers follow their load, or show how it does.
 
     Only readers that scaling has added go again, after their sessions have
-    left. What you do not name stays as it is.
+    left, or after 5 minutes. What you do not name stays as it is.
     """
     given: dict[str, Any] = {"min_readers": min_readers, "max_readers": max_readers}
     given |= zip(("load", "target"), parse_target(target), strict=True) if target is not None else {}

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from rich.text import Text
 
 from proto import status_pb2 as pb
+from volume.capacity import LEAVE_S_MAX
 
 
 def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
@@ -22,9 +23,8 @@ def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
     if added := [each.id for each in instances if each.scaled]:
         notes.append(Text(f"added by scaling: {', '.join(added)}", style="dim"))
     leaving = (each.id for each in instances if each.leaving)
-    return notes + [
-        Text(f"{id} is leaving: it ends when its sessions have left.", style="dim") for id in leaving
-    ]
+    when = f"when its sessions have left, after {LEAVE_S_MAX // 60} minutes at the latest"
+    return notes + [Text(f"{id} is leaving: it ends {when}.", style="dim") for id in leaving]
 
 
 def _how(limited: str, why_not: str) -> str:

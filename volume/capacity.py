@@ -16,6 +16,9 @@ PAUSE_AFTER_S_MAX: Final = 24 * 3600
 QUIET_CLIENTS_MAX: Final = 32
 NAME_BYTES_MAX: Final = 63
 
+LEAVE_S_MAX: Final = 300
+"""Then a reader that scaling lets leave ends with the sessions that it still has. Aurora waits for 3 minutes."""
+
 
 @dataclass(frozen=True, slots=True)
 class Capacity:

@@ -14,13 +14,11 @@ from typing import Final, NamedTuple
 from control_plane.decisions.profiles import change_instance
 from control_plane.decisions.rules import change_profile
 from control_plane.decisions.state import State
-from volume.capacity import Load, Scaling
+from volume.capacity import LEAVE_S_MAX, Load, Scaling
 from volume.errors import InvalidRequest
 
 READERS_MAX: Final = 15
 COOLDOWN_S_MAX: Final = 24 * 3600
-LEAVE_S_MAX: Final = 300
-"""Then a leaving reader ends with the sessions that it still has."""
 
 _LEAVE_S_MIN: Final = 5
 """By then all endpoints know that the reader leaves, and the reader has counted its last new session."""

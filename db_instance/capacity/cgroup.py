@@ -1,4 +1,4 @@
-"""A cgroup for one instance's engine, below the cgroup that the instance is in. No other cgroup is changed.
+"""A cgroup for one instance's engine, below the cgroup that Sixfold was started in (home.py).
 
 All methods may wait for the kernel, and the kernel may wait for the instance's mount. So call them in a thread.
 """
@@ -8,9 +8,9 @@ import os
 import subprocess
 from collections.abc import Iterable
 from contextlib import suppress
-from pathlib import Path
 from typing import Final, NamedTuple
 
+from db_instance.capacity.home import Home
 from volume.capacity import BYTES_PER_ACU, CORES_PER_ACU
 
 PERIOD_US: Final = 100_000
@@ -23,46 +23,12 @@ tries=0; until rmdir "$group" || [ ! -d "$group" ] || [ $((tries += 1)) -gt 600 
 removes the cgroup."""
 
 
-class NoCgroup(Exception):
-    """The message says why the engine cannot be limited."""
-
-
-class Home(NamedTuple):
-    """The cgroup that this process is in."""
-
-    folder: Path
-    version: int
-    has_memory: bool = False
-
-
 class Pressure(NamedTuple):
     throttled_periods: int = 0
     refaults: int = 0
     """Pages that were dropped and read again. Both counts only grow."""
     fixed_bytes: int = 0
     is_full: bool = False
-
-
-def find_home(proc: Path = Path("/proc/self")) -> Home:
-    """Raises NoCgroup, OSError."""
-    lines = (line.split(":", 2) for line in (proc / "cgroup").read_text().splitlines())
-    paths = {controller: path for _, controllers, path in lines for controller in controllers.split(",")}
-    version, path = (1, paths["cpu"]) if "cpu" in paths else (2, paths.get("", ""))
-    for line in (proc / "mountinfo").read_text().splitlines():
-        root, point = line.split()[3:5]
-        kind, *_, options = line.partition(" - ")[2].split()
-        fits = kind == "cgroup2" if version == 2 else kind == "cgroup" and "cpu" in options.split(",")
-        if fits and Path(path).is_relative_to(root) and ".." not in Path(path).parts:
-            folder = Path(point) / Path(path).relative_to(root)
-            return Home(folder, 1) if version == 1 else _home_in_v2(folder)
-    raise NoCgroup("no cgroup with the controller `cpu` is mounted")
-
-
-def _home_in_v2(folder: Path) -> Home:
-    handed_down = (folder / "cgroup.subtree_control").read_text().split()
-    if "cpu" not in handed_down:
-        raise NoCgroup(f"{folder}/cgroup.subtree_control lacks `cpu`")
-    return Home(folder, 2, "memory" in handed_down)
 
 
 class Cgroup:

@@ -8,10 +8,11 @@ import asyncio
 import hashlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final
 
-from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Home, NoCgroup, Pressure, find_home
+from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Pressure
+from db_instance.capacity.home import Home, NoCgroup, prepare_home
 from db_instance.capacity.rule import Demand, Rule
 from runtime.clock import Clock
 from runtime.events import get_logger
@@ -22,10 +23,12 @@ from volume.capacity import ACU_STEP, BYTES_PER_ACU, Capacity
 events = get_logger("instance")
 
 _LOOK_S: Final = 1.0
+_AGAIN_S: Final = 10.0
+"""How often an engine that is not limited is tried again. Another program may have left the cgroup."""
 
 
 class Governor:
-    def __init__(self, instance: str = "", find: Callable[[], Home] = find_home) -> None:
+    def __init__(self, instance: str = "", find: Callable[[], Home] = prepare_home) -> None:
         """`instance`: a text that no other instance of this machine has."""
         self.limited = ""
         """ "cpu and memory", "cpu", or empty."""
@@ -85,7 +88,12 @@ class Governor:
         in_thread, rule = asyncio.get_running_loop().run_in_executor, self._rule
         await in_thread(self._thread, self._enclose)
         then_s, (used_s, before) = clock.monotonic(), await in_thread(self._thread, self._measure)
+        tried_s = then_s
         while self._capacity.max_acu:
+            if not self.limited and then_s - tried_s >= _AGAIN_S:
+                tried_s = then_s
+                await in_thread(self._thread, self._enclose)
+                _, before = await in_thread(self._thread, self._measure)
             await clock.sleep(_LOOK_S)
             now_s, (cpu_s, now) = clock.monotonic(), await in_thread(self._thread, self._measure)
             if is_due := serves() and not self._exemptions and bool(self._capacity.max_acu):
@@ -105,7 +113,8 @@ class Governor:
 
     def _enclose(self) -> None:
         try:
-            self._cgroup = self._cgroup or Cgroup(self._find(), self._name)
+            home = self._find()
+            self._cgroup = self._cgroup or Cgroup(home, self._name)
             if not any(engine_processes()):
                 raise NoCgroup("/proc does not list the engine's processes")
             self._cgroup.admit(engine_processes())
@@ -117,8 +126,10 @@ class Governor:
 
     def _measure(self) -> tuple[float, Pressure]:
         if self._cgroup is not None and self.limited:
-            with suppress(OSError):
+            try:
                 return engine_cpu_s(), self._cgroup.pressure(self._rule.acus)
+            except OSError as error:  # somebody has taken the controllers away
+                self._give_up(error)
         return engine_cpu_s(), Pressure()
 
     def _limit(self, acus: float | None) -> None:
@@ -131,11 +142,12 @@ class Governor:
                 self._give_up(error)
 
     def _give_up(self, error: Exception) -> None:
-        """The engine's next run tries again."""
-        self.limited, self.why_not = "", str(error)
+        reason = str(error)
         if isinstance(error, OSError):
-            self.why_not = f"{error.filename or 'its cgroup'}: {error.strerror}"
-        events.warning("capacity.not_limited", reason=self.why_not)
+            reason = f"{error.filename or 'its cgroup'}: {error.strerror}"
+        if reason != self.why_not:
+            events.warning("capacity.not_limited", reason=reason)
+        self.limited, self.why_not = "", reason
 
 
 def _load(seconds: float, cpu_s: float, before: Pressure, now: Pressure) -> Demand:

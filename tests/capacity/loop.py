@@ -2,7 +2,8 @@
 
 No acknowledged row may be lost, no statement done twice, and no session may go on without its state. A planned event may cost
 no error to a session that can move. A cluster pauses only while it is idle, so for a pause the clients rest with their sessions
-open. In another event they come back just when the pause is due.
+open. In another event they come back just when the pause is due. A reader that scaling adds stays through the following
+events, until its next turn.
 """
 
 import argparse
@@ -18,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Final
 
-from clients.capacity import CAPACITIES
+from clients.capacity import CAPACITIES, scaling_message
 from clients.clusters import CLUSTERS
 from launcher.plan import Wanted
 from proto import capacity_pb2, clusters_pb2
@@ -30,12 +31,16 @@ from tests.capacity.loop_drivers import DRIVERS
 from tests.capacity.loop_states import SCHEMA, STATES
 from tests.cluster.dialects import DIALECTS
 from tests.cluster.real_cluster import Cluster
+from volume.capacity import Load, Scaling
 from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 
 _WAIT_S_MAX: Final = 90.0
 _PAUSE_AFTER_S: Final = 1
 _ACUS: Final = 4
+_LINGER_S: Final = 8.0
+"""Longer than a leaving reader without sessions stays."""
+_PORT: Final = {EngineName.POSTGRES: "SELECT inet_server_port()", EngineName.MYSQL: "SELECT @@port"}
 
 
 class Stage:
@@ -62,7 +67,7 @@ class Stage:
         self._until_all_work()
 
     def play(self, event: str) -> None:
-        self._until(lambda: all(each.serves for each in self._described().instance), "all instances serve")
+        self._until_all_serve()
         self.ledger.event = event
         EVENTS[event](self)
         self._until_all_work()
@@ -105,6 +110,43 @@ class Stage:
 
         self._until(have_it, f"the instances have {acus} ACUs")
 
+    def scale_readers(self) -> None:
+        if added := self._added():
+            self._let_leave(added)
+        else:
+            self._want_readers(2)
+            self._until(lambda: bool((new := self._added()) and new.serves), "an added reader serves")
+
+    def _let_leave(self, reader: clusters_pb2.Instance) -> None:
+        """Its session must go on, and new sessions must go elsewhere."""
+        if reader.writes:
+            self.fail_over()
+            self._until_all_serve()
+
+        def leaves() -> bool:
+            return any(each.leaving for each in self._control.status(self._name).instances)
+
+        with self._connect(reader.sql) as staying:
+            self._want_readers(1)
+            self._until(leaves, f"{reader.name} leaves")
+            end_s = time.monotonic() + _LINGER_S
+            while time.monotonic() < end_s:
+                own_port = staying.execute(_PORT[self.engine]).fetchall()
+                time.sleep(0.5)
+            endpoint = self._described().reader_endpoint
+            with self._connect(endpoint) as first, self._connect(endpoint) as second:
+                ports = [each.execute(_PORT[self.engine]).fetchall() for each in (first, second)]
+            assert own_port not in ports, f"a new session went to {reader.name}, which leaves"
+        self._until(lambda: not self._added(), f"{reader.name} is gone")
+
+    def _want_readers(self, count: int) -> None:
+        scaling = scaling_message(Scaling(count, count, Load.CONNECTIONS, 1000))
+        request = capacity_pb2.SetScalingRequest(cluster=self._name, scaling=scaling)
+        self._control.ask(CAPACITIES, request, capacity_pb2.CapacityReply)
+
+    def _added(self) -> clusters_pb2.Instance | None:
+        return next((each for each in self._described().instance if each.scaled), None)
+
     def _rest(self) -> None:
         self._set_capacity(min_acu=0, pause_after_s=_PAUSE_AFTER_S)
         self.ledger.resting = True
@@ -114,8 +156,8 @@ class Stage:
         request = capacity_pb2.SetCapacityRequest(cluster=self._name, capacity=changes)
         self._control.ask(CAPACITIES, request, capacity_pb2.CapacityReply)
 
-    def _connect(self):
-        return DIALECTS[self.engine].connect(*host_and_port(self._address), round(_WAIT_S_MAX))
+    def _connect(self, address: str = ""):
+        return DIALECTS[self.engine].connect(*host_and_port(address or self._address), round(_WAIT_S_MAX))
 
     def _described(self) -> clusters_pb2.Cluster:
         found = self._control.ask(CLUSTERS, clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)
@@ -123,6 +165,9 @@ class Stage:
 
     def _writer(self) -> str:
         return next((each.name for each in self._described().instance if each.writes and each.serves), "")
+
+    def _until_all_serve(self) -> None:
+        self._until(lambda: all(each.serves for each in self._described().instance), "all instances serve")
 
     def _until_all_work(self) -> None:
         since_s = time.monotonic()
@@ -148,7 +193,8 @@ EVENTS: Final = {
     KILL: Stage.kill_writer,
     "pause": Stage.pause,
     "clients return as a pause is due": Stage.nearly_pause,
-    "scaling": Stage.scale,
+    "scaling of ACUs": Stage.scale,
+    "a reader comes or goes": Stage.scale_readers,
 }
 
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.capacity.cgroup import find_home
+from db_instance.capacity.home import find_home
+from db_instance.capacity.own_processes import is_ours
 from launcher.local_cluster import ClusterFolder
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import rows
@@ -62,10 +63,12 @@ def quota_us(group):
 def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind(engine):
     with temporary_cluster("--engine", engine, "--readers", "0", "--max-acu", "1") as cluster:
         wait_until(lambda: any(map(capacity_of(cluster).get, ("limited", "why_not"))), "a verdict")
+        assert all(is_ours(str(each["pid"])) for each in cluster.status()["processes"])
         if not capacity_of(cluster)["limited"]:
             assert "not limited: " in cluster.run("status")
             pytest.skip(capacity_of(cluster)["why_not"])
         group = cgroup_of(cluster, home := find_home().folder)
+        assert is_ours((group / "cgroup.procs").read_text().split()[0])
         with cluster.connect() as session:
             assert rows(session, BUFFERS[engine])[0][0] == 128 << 20
             with load_on(cluster):

@@ -58,6 +58,13 @@ def test_a_dip_begins_the_three_minutes_anew():
     assert not any(tracker.decide(WRITER, [Measured("a", loads[s])], 0, START_S + s) for s in loads)
 
 
+def test_a_peak_begins_the_fifteen_minutes_anew():
+    tracker = Tracker(SCALING)
+    loads = {0: 0, 800: 59, 805: 0, 1700: 0}
+    assert not any(tracker.decide(WRITER, [own("a", loads[s])], 0, START_S + s) for s in loads)
+    assert isinstance(tracker.decide(WRITER, [own("a", 0)], 0, START_S + 1705), Dismiss)
+
+
 def test_cool_downs_and_a_starting_reader_hold_steps_back_but_the_bounds_do_not_wait():
     assert first_step(Measured("a", 70), scaled_s=START_S) == (300, Add, 1)
     assert first_step(own("a", 0), scaled_s=START_S, in_cooldown_s=1000) == (1000, Dismiss, "a")
@@ -72,6 +79,8 @@ def test_only_an_added_reader_goes_and_only_if_the_others_can_take_over():
     assert first_step(own("a", 0), min_readers=1) is None
     assert first_step(own("a", 40), own("b", 40)) is None
     assert first_step(own("a", 20), writer=Measured("w", 50)) is None
+    assert first_step(own("a", 53), writer=Measured("w", 0)) == (900, Dismiss, "a")
+    assert first_step(own("a", 55), writer=Measured("w", 0)) is None  # above 90% of the target
 
 
 def test_a_leaving_reader_ends_after_its_sessions_or_five_minutes_unless_it_is_needed():

@@ -2,7 +2,8 @@
 
 import pytest
 
-from db_instance.capacity.cgroup import Cgroup, Home, NoCgroup, Pressure, find_home
+from db_instance.capacity.cgroup import Cgroup, Pressure
+from db_instance.capacity.home import Home
 from db_instance.capacity.rule import Demand, Rule
 from volume.limits import GIB
 
@@ -49,36 +50,6 @@ def test_a_new_range_counts_at_once_and_a_cluster_that_pauses_has_half_an_acu():
     for least, most, acus in ((4, 8, 4), (0, 2, 2), (0, 0.5, 0.5)):
         rule.set_range(least, most)
         assert rule.acus == acus
-
-
-def proc_with(folder, cgroups, *mounts):
-    (folder / "cgroup").write_text(cgroups)
-    (folder / "mountinfo").write_text("".join(f"1 2 0:3 {each}\n" for each in mounts))
-    return folder
-
-
-def test_version_1_is_found_beside_an_empty_version_2_and_in_a_container(tmp_path):
-    proc = proc_with(
-        tmp_path,
-        "3:cpuset:/\n2:cpu,cpuacct:/docker/7/inner\n0::/\n",
-        "/ /c/unified rw - cgroup2 cgroup2 rw",
-        "/ /c/cpuset rw - cgroup cgroup rw,cpuset",
-        "/docker/7 /c/cpu ro shared:1 - cgroup cgroup rw,cpu,cpuacct",
-    )
-    assert (str(find_home(proc).folder), find_home(proc).version) == ("/c/cpu/inner", 1)
-    with pytest.raises(NoCgroup, match="mounted"):
-        find_home(proc_with(tmp_path, "0::/../outside\n", "/ /c rw - cgroup2 cgroup2 rw"))
-
-
-def test_version_2_needs_controllers_that_are_handed_down(tmp_path):
-    proc = proc_with(tmp_path, "0::/own\n", f"/ {tmp_path} rw - cgroup2 cgroup2 rw")
-    (own := tmp_path / "own").mkdir()
-    for controllers, has_memory in (("cpu io memory\n", True), ("cpu\n", False)):
-        (own / "cgroup.subtree_control").write_text(controllers)
-        assert find_home(proc) == Home(own, 2, has_memory)
-    (own / "cgroup.subtree_control").write_text("cpuset memory\n")
-    with pytest.raises(NoCgroup, match="lacks `cpu`"):
-        find_home(proc)
 
 
 def test_the_files_of_version_2(tmp_path):

@@ -1,0 +1,108 @@
+"""Finds the cgroup that Sixfold was started in, and lets it hand `cpu` and `memory` down to the engines' cgroups.
+
+In version 2, only the root may hand `memory` down while it has processes itself. So Sixfold's processes move into a leaf:
+
+    home                     delegated to Sixfold; no processes
+      ├─ sixfold-services    all of Sixfold but the engines that serve; no limits
+      └─ sixfold-…           one for each engine (cgroup.py)
+
+A process of another program is never moved. While home has one, nothing is changed.
+"""
+
+import fcntl
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from db_instance.capacity.own_processes import is_ours, name_of
+
+SERVICES: Final = "sixfold-services"
+
+_SERVICES_WEIGHT: Final = 1000
+"""Ten times an engine's. Busy engines must not keep storage nodes and leases from the processor."""
+_ROUNDS: Final = 5
+"""A process may fork just before it is moved. The next round moves its child."""
+_DELEGATION_MARKS: Final = {"trusted.delegate", "user.delegate"}
+_ADVICE: Final = "start Sixfold in a systemd unit of its own with Delegate=yes"
+
+
+class NoCgroup(Exception):
+    """The message says why the engine cannot be limited."""
+
+
+class Home(NamedTuple):
+    folder: Path
+    version: int
+    has_memory: bool = False
+
+
+def find_home(proc: Path = Path("/proc/self")) -> Home:
+    """Changes nothing. Raises NoCgroup, OSError."""
+    lines = (line.split(":", 2) for line in (proc / "cgroup").read_text().splitlines())
+    paths = {controller: path for _, controllers, path in lines for controller in controllers.split(",")}
+    version, path = (1, paths["cpu"]) if "cpu" in paths else (2, paths.get("", ""))
+    for line in (proc / "mountinfo").read_text().splitlines():
+        root, point = line.split()[3:5]
+        kind, *_, options = line.partition(" - ")[2].split()
+        fits = kind == "cgroup2" if version == 2 else kind == "cgroup" and "cpu" in options.split(",")
+        if fits and Path(path).is_relative_to(root) and ".." not in Path(path).parts:
+            folder = Path(point) / Path(path).relative_to(root)
+            return Home(folder.parent if folder.name == SERVICES else folder, version)
+    raise NoCgroup("no cgroup with the controller `cpu` is mounted")
+
+
+def prepare_home(proc: Path = Path("/proc/self")) -> Home:
+    """Safe to repeat, and to call from several instances at once. Raises NoCgroup, OSError."""
+    folder, version, _ = find_home(proc)
+    if os.statvfs(folder).f_flag & os.ST_RDONLY:
+        raise NoCgroup(f"{folder} is read-only; give the container writable cgroups")
+    if not os.access(folder, os.W_OK):
+        raise NoCgroup(f"this user may not change {folder}{f'; {_ADVICE}' if version == 2 else ''}")
+    if version == 1:
+        return Home(folder, 1)
+    # Without the lock, a slow instance could move another instance's engine out of its cgroup again.
+    lock = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if "cpu" not in _words(folder / "cgroup.subtree_control"):
+            _hand_down(folder)
+    finally:
+        os.close(lock)
+    return Home(folder, 2, "memory" in _words(folder / "cgroup.subtree_control"))
+
+
+def _hand_down(folder: Path) -> None:
+    if not (folder / "cgroup.type").exists():  # the machine's root is not ours to change
+        raise NoCgroup(f"{folder}/cgroup.subtree_control lacks `cpu`")
+    if not _is_delegated(folder):
+        raise NoCgroup(f"systemd has not delegated {folder.name}; {_ADVICE}")
+    if "cpu" not in (available := _words(folder / "cgroup.controllers")):
+        raise NoCgroup(f"the controller `cpu` is not delegated to {folder}")
+    _move_into_leaf(folder)
+    wanted = " ".join(f"+{each}" for each in ("cpu", "memory") if each in available)
+    (folder / "cgroup.subtree_control").write_text(wanted)
+    (folder / SERVICES / "cpu.weight").write_text(str(_SERVICES_WEIGHT))
+
+
+def _is_delegated(folder: Path) -> bool:
+    """Root could write to any unit's cgroup. But systemd would undo that, and could start no more commands in the unit."""
+    units = [each for each in (folder, *folder.parents) if each.suffix in (".service", ".scope")]
+    return not units or any(it.stat().st_uid or _DELEGATION_MARKS & set(os.listxattr(it)) for it in units)
+
+
+def _move_into_leaf(folder: Path) -> None:
+    for _ in range(_ROUNDS):
+        processes = _words(folder / "cgroup.procs")
+        if stranger := next((each for each in processes if not is_ours(each)), None):
+            raise NoCgroup(f"{name_of(stranger)} shares {folder}; Sixfold needs a cgroup of its own")
+        (folder / SERVICES).mkdir(exist_ok=True)
+        if not processes:
+            return
+        for each in processes:
+            with suppress(ProcessLookupError):
+                (folder / SERVICES / "cgroup.procs").write_text(each)
+
+
+def _words(file: Path) -> list[str]:
+    return file.read_text().split()
