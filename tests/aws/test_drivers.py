@@ -2,6 +2,7 @@
 
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import psycopg
 import pytest
@@ -28,40 +29,68 @@ def _write_until_new_writer(session, numbers, acknowledged):
     for number in numbers:
         try:
             session.cursor().execute("INSERT INTO ledger VALUES (%s)", [number])
+            session.commit()
             acknowledged.add(number)
         except (FailoverSuccessError, TransactionResolutionUnknownError):
             moved_at = number
         if moved_at and number > moved_at + 20:
-            return session.cursor().execute("SELECT aurora_db_instance_identifier()").fetchone()[0]
+            (host,) = session.cursor().execute("SELECT aurora_db_instance_identifier()").fetchone()
+            session.commit()
+            return host
 
 
-@pytest.mark.usefixtures("fresh_wrapper")
-@pytest.mark.parametrize("how", ["planned", "killed", "planned again"])
-def test_the_wrapper_follows_a_failover(own, cluster, how):
-    found, old, acknowledged = own.described(), own.writer(), set()
-    own.sql("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int PRIMARY KEY)")
-    place = {"host": found["Endpoint"], "port": found["Port"], "dbname": "shop", "autocommit": True}
-    # A wrapper of its own: docs/drivers.md says what happens when one wrapper meets failovers in quick succession.
-    place |= {"failover_timeout_sec": 45, "cluster_id": how}
-    with (
-        ThreadPoolExecutor(1) as pool,
-        AwsWrapperConnection.connect(
-            psycopg.Connection.connect, user=ADMIN, password=PASSWORD, **place
-        ) as session,
-    ):
-        writing = pool.submit(_write_until_new_writer, session, range(1, 100_000), acknowledged)
-        cluster.until(lambda: len(acknowledged) > 50 or writing.done())
-        if how != "killed":
-            own.rds.failover_db_cluster(DBClusterIdentifier=own.name)
+def _follow(own, session, how, numbers, acknowledged):
+    old, before = own.writer(), len(acknowledged)
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(_write_until_new_writer, session, numbers, acknowledged)
+        own.cluster.until(lambda: len(acknowledged) > before + 20 or writing.done())
+        if how == "killed":
+            own.cluster.kill(old)
         else:
-            cluster.kill(old)
-        host = writing.result(timeout=90)
-    cluster.start(old)
+            own.rds.failover_db_cluster(DBClusterIdentifier=own.name)
+        try:
+            host = writing.result()
+        finally:
+            own.cluster.start(old)
     own.until_available()
     assert own.writer() != old and host == own.hosts()[own.instances.index(own.writer())]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.usefixtures("fresh_wrapper")
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_one_wrapper_follows_three_failovers(own, autocommit):
+    found, numbers, acknowledged = own.described(), iter(range(1, 100_000)), set()
+    own.sql("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (number int PRIMARY KEY)")
+    place = {"host": found["Endpoint"], "port": found["Port"], "dbname": "shop", "autocommit": autocommit}
+    # docs/drivers.md recommends the first setting. Without it the wrapper tries a lost writer for 30 s.
+    place |= {"open_connection_retry_timeout_ms": 1000, "failover_timeout_sec": 28}
+    with AwsWrapperConnection.connect(
+        psycopg.Connection.connect, user=ADMIN, password=PASSWORD, **place
+    ) as session:
+        for how in ("planned", "killed", "planned"):
+            _follow(own, session, how, numbers, acknowledged)
     stored = set(own.sql("SELECT array_agg(number) FROM ledger"))
-    print(f"{how}: {len(acknowledged)} rows acknowledged, {len(stored)} stored")
-    assert acknowledged <= stored and len(stored - acknowledged) <= 1
+    print(f"{len(acknowledged)} rows acknowledged, {len(stored)} stored")
+    assert acknowledged <= stored and len(stored - acknowledged) <= 3
+
+
+def test_a_reader_names_itself_to_a_searcher_without_autocommit(own):
+    """Whether the wrapper's search reaches the reader before its restart is a race. This searcher is there for sure."""
+    (reader,) = (host for name, host in zip(own.instances, own.hosts(), strict=True) if name != own.writer())
+    place = {"host": reader, "port": own.described()["Port"], "dbname": "shop"}
+    asked = "SELECT server_id FROM aurora_replica_status() WHERE session_id = 'MASTER_SESSION_ID'"
+    with closing(psycopg.connect(user=ADMIN, password=PASSWORD, **place)) as session:
+
+        def is_told():
+            (writer,) = session.execute(asked).fetchone()
+            session.commit()
+            return writer == reader
+
+        with ThreadPoolExecutor(1) as pool:
+            failing_over = pool.submit(own.fail_over)
+            own.cluster.until(is_told)
+            failing_over.result()
 
 
 def test_every_instance_tells_the_same_topology(own):

@@ -38,6 +38,7 @@ from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.gateway_logins import GatewayLogins
 from db_instance.engines.postgres.monitor import Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
+from db_instance.engines.postgres.searchers import SEARCH_S_MAX, has_searchers, until_all_have_asked
 from db_instance.engines.postgres.sessions import OPEN_A_DOOR, DoorsClosed, Sessions
 from db_instance.engines.postgres.settings import FOLLOWER, READER, WRITER, alters_ssl, implied
 from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS, WalShipping, slot_of
@@ -53,7 +54,7 @@ from db_instance.engines.postgres.start import (
     sizes_of_writer,
     was_standby,
 )
-from db_instance.engines.postgres.topology import EDITION, INSTALLED, SEARCH_S, SEARCHERS, install_everywhere
+from db_instance.engines.postgres.topology import EDITION, INSTALLED, install_everywhere
 from db_instance.engines.postgres.trial import START_FILES
 from db_instance.engines.process import EngineProcess
 from runtime.addresses import host_and_port
@@ -229,13 +230,12 @@ class Postgres:
     async def announce(self) -> None:
         assert self._process is not None
         with suppress(psycopg.Error, TimeoutError):
-            async with asyncio.timeout(SEARCH_S):
-                searchers = await self._monitor.ask(SEARCHERS)
-            if searchers.found:
-                self._options.name_as_writer()
-                self._process.signal(signal.SIGHUP)
-                self._process.signal(signal.SIGTERM)  # sessions go on, and new ones are refused
-                await asyncio.wait([self.ended], timeout=SEARCH_S)
+            async with asyncio.timeout(SEARCH_S_MAX):
+                if await has_searchers(self._monitor):
+                    self._options.name_as_writer()
+                    self._process.signal(signal.SIGHUP)
+                    self._process.signal(signal.SIGTERM)  # sessions go on, and new ones are refused
+                    await until_all_have_asked(self._monitor, self._clock)
 
     async def _has_new_icu(self) -> bool:
         return await self._data.note(_ICU) not in ("", self._binaries.icu)

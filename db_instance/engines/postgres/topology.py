@@ -12,9 +12,8 @@ from typing import Final
 from psycopg.sql import SQL, Identifier
 
 from db_instance.engines.engine import Wishes
-from db_instance.engines.postgres.monitor import MUST_LEAVE
 from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
-from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, Sessions
+from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
 from volume.options import Sibling
 
 INSTALLED: Final = "aurora-functions"
@@ -55,18 +54,6 @@ _FOR_DRIVERS: Final = " ".join(_OBJECTS.split())
 INSTALL: Final = f"{_FOR_DRIVERS}; {SESSION_FUNCTIONS}"
 """One line, for single-user mode."""
 
-SEARCHERS: Final = f"""
-SELECT EXISTS (SELECT FROM pg_stat_activity
-                WHERE backend_type = 'client backend' AND application_name <> '{APPLICATION}'
-                  AND coalesce(state_change, backend_start) > now() - interval '1 s'
-                  AND query ~ '^$|aurora_replica_status|inet_server_addr') AS found, {MUST_LEAVE}
-"""
-"""Is a driver looking for the new writer here? AWS's Python wrapper asks each instance ten times a second. If such a
-session ends, the wrapper never opens another one to the same host."""
-
-SEARCH_S: Final = 0.5
-"""In this time each of them asks again."""
-
 _UNDISTURBING: Final = "SET lock_timeout = '200ms'; SET session_replication_role = replica"
 """Clients do not queue behind this session, and users' event triggers do not fire."""
 
@@ -82,7 +69,7 @@ def topology_settings(wishes: Wishes) -> dict[str, str]:
 
 
 def as_next_writer(wishes: Wishes) -> Wishes:
-    """What a reader tells SEARCHERS before it restarts as the writer.
+    """What a reader tells searching drivers (searchers.py) before it restarts as the writer.
 
     It also lists its address as one number. The wrapper takes that for a new host, and so opens a new session.
     """
