@@ -20,6 +20,8 @@ from volume.errors import InvalidRequest, MachineRemoved, NotAllowed, NotTrusted
 from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Who, may, why_not
 
 _REFUSALS: Final = (NotAllowed, NotTrusted)
+_SHUTDOWN: Final = "Control/Shutdown"
+"""Its answer must leave before the port closes. Its result is stored afterwards, if etcd still runs."""
 
 
 class Guard(Doorkeeper):
@@ -95,7 +97,10 @@ class Guard(Doorkeeper):
         handler = self._handlers[method]
         if action in CHANGES:
             change = self._repeated_change if name in REPEATED else self._change
-            return await change(attempt._replace(what=in_words(method, request)), handler, request)
+            reply = await change(attempt._replace(what=in_words(method, request)), handler, request)
+            if name not in (*REPEATED, _SHUTDOWN):
+                await self._audit.store()
+            return reply
         try:
             return await handler(request)
         except _REFUSALS as error:
@@ -114,7 +119,6 @@ class Guard(Doorkeeper):
             )
             raise
         self._audit.end(*begun, "done")
-        await self._audit.store()
         return reply
 
     async def _repeated_change(self, attempt: Attempt, handler: Unary, request: bytes) -> bytes:

@@ -95,6 +95,7 @@ class Port:
 async def serving(folder, owners=_OWN):
     port = Port(folder, owners)
     methods = [CONTROL.method(type(each)) for each in (_STATUS, _FAILOVER, control_pb2.GetVolumeRequest())]
+    methods.append(CONTROL.method(control_pb2.ShutdownRequest))
     methods += map(CLUSTERS.method, (clusters_pb2.GetRecordsRequest, clusters_pb2.ChangeClusterRequest))
     handlers = port.guard.before(Handlers(dict.fromkeys(methods, port.handle)))
     server = await SocketTransport().serve("127.0.0.1:0", handlers)
@@ -130,6 +131,14 @@ async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
         assert port.reached == []
         assert port.registry.get_sample_value("sixfold_refusals_total", {"of": "stranger"}) == 4
         await port.ask(clusters_pb2.GetRecordsRequest(prefix="arn:aws:rds:"), looker)
+
+
+async def test_the_answer_to_a_shutdown_does_not_wait_for_the_metadata(tmp_path):
+    """By then the port is about to close, and so is etcd on the other machines."""
+    async with serving(tmp_path) as port:
+        await port.ask(control_pb2.ShutdownRequest())
+        assert [each.result for each in (await port.metadata.state()).audit.values()] == ["begun"]
+        assert await port.lines() == [(ANY, "Control/Shutdown", "done")]
 
 
 async def test_the_next_control_plane_has_the_changes_but_no_secret(tmp_path):
