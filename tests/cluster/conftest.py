@@ -1,33 +1,51 @@
-"""A real cluster for each test, on ports of its own."""
+"""Real clusters on ports of their own, and folders for an engine without a cluster."""
 
+import asyncio
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.real_cluster import Cluster
+from tests.cluster.engine_host import EngineHost
+from tests.cluster.real_cluster import Cluster, running
 
 
 @pytest.fixture
-def instance_options() -> tuple[str, ...]:
-    """Override it in a module: more words for the command line of the db instance."""
-    return ()
-
-
-@pytest.fixture
-def control_options() -> tuple[str, ...]:
-    """The same of the control plane."""
-    return ()
-
-
-@pytest.fixture
-def cluster(
-    tmp_path: Path, instance_options: tuple[str, ...], control_options: tuple[str, ...]
-) -> Iterator[Cluster]:
-    made = Cluster(tmp_path)
-    made.configure(*instance_options, control=control_options)
-    try:
-        made.up()
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with running(tmp_path) as made:
         yield made
-    finally:
-        made.down()
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with running(tmp_path_factory.mktemp("shared")) as made:
+        yield made
+
+
+@pytest.fixture
+def reused(shared_cluster: Cluster) -> Cluster:
+    """The cluster of the file's earlier tests, without their table `t`. A test must leave its processes running."""
+    shared_cluster.until(shared_cluster.answers)
+    with shared_cluster.connect() as connection:
+        connection.execute("DROP TABLE IF EXISTS t")
+    return shared_cluster
+
+
+@pytest.fixture(scope="session")
+def empty_volume(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A volume with an empty database. Tests copy it, because `initdb` is slow."""
+
+    async def initialise() -> Path:
+        async with EngineHost(tmp_path_factory.mktemp("made")) as host:
+            await host.engine.initialise()
+            return host.volume
+
+    return asyncio.run(initialise())
+
+
+@pytest.fixture
+def host_folder(tmp_path: Path, empty_volume: Path) -> Path:
+    """For an EngineHost, with an empty database."""
+    subprocess.run(["cp", "-a", empty_volume, tmp_path / "volume"], check=True)
+    return tmp_path

@@ -5,7 +5,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -163,3 +164,15 @@ class Cluster:
         while not condition():
             assert time.monotonic() < deadline, f"the condition did not come true in time: {self.status()}"
             time.sleep(0.2)
+
+
+@contextmanager
+def running(folder: Path, control: tuple[str, ...] = ()) -> Iterator[Cluster]:
+    """`control`: more words for the command line of the control plane."""
+    cluster = Cluster(folder)
+    cluster.configure(control=control)
+    try:
+        cluster.up()
+        yield cluster
+    finally:
+        cluster.down()

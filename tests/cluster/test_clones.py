@@ -14,6 +14,11 @@ from tests.cluster.real_cluster import Cluster
 from volume.errors import InvalidRequest
 
 
+@pytest.fixture
+def cluster(reused: Cluster) -> Cluster:
+    return reused
+
+
 def _ids(dsn: str) -> list[int]:
     with psycopg.connect(dsn, autocommit=True) as connection:
         return [int(id) for (id,) in connection.execute("SELECT id FROM t ORDER BY id")]
@@ -85,23 +90,7 @@ def test_backtrack_leads_there_and_back_again(cluster: Cluster) -> None:
     cluster.must("backtrack", empty)
     assert _ids(cluster.dsn) == []
     cluster.until(lambda: _reads(reader, []))
-
-
-def test_a_backtrack_ends_the_old_writer_even_if_the_control_plane_cannot_reach_it(cluster: Cluster) -> None:
-    _change(cluster.dsn, "CREATE TABLE t AS SELECT generate_series(1, 3) AS id")
-    full = _now()
-    _change(cluster.dsn, "DELETE FROM t")
-    old_writer = instance_of(cluster.spec().process("db1"))
-    with ControlClient(cluster.spec().control.address) as control, cluster.connect() as left_behind:
-        control.add_instance(replace(old_writer, address="127.0.0.11:1"))
-        control.backtrack("main", moment_us(full))
-        cluster.must("add-reader")
-        assert _ids(cluster.dsn) == [1, 2, 3]
-        with pytest.raises(psycopg.OperationalError):
-            left_behind.execute("SELECT count(*) FROM t")
-        control.add_instance(old_writer)
-    _change(cluster.dsn, "INSERT INTO t VALUES (4)")
-    cluster.until(lambda: _reads(cluster.dsn.replace("127.0.0.1 ", "127.0.0.11 "), [1, 2, 3, 4]))
+    cluster.must("remove-reader", "db2")
 
 
 def _reads(dsn: str, expected: list[int]) -> bool:
@@ -137,3 +126,21 @@ def test_a_time_that_cannot_be_had_is_refused_in_one_line(cluster: Cluster) -> N
         pytest.raises(InvalidRequest, match="not come yet"),
     ):
         control.backtrack("main", int(1e6 * time.time()) + 60_000_000)
+
+
+def test_a_backtrack_ends_the_old_writer_even_if_the_control_plane_cannot_reach_it(cluster: Cluster) -> None:
+    """The last test: it leaves another writer."""
+    _change(cluster.dsn, "CREATE TABLE t AS SELECT generate_series(1, 3) AS id")
+    full = _now()
+    _change(cluster.dsn, "DELETE FROM t")
+    old_writer = instance_of(cluster.spec().process("db1"))
+    with ControlClient(cluster.spec().control.address) as control, cluster.connect() as left_behind:
+        control.add_instance(replace(old_writer, address="127.0.0.11:1"))
+        control.backtrack("main", moment_us(full))
+        cluster.must("add-reader")
+        assert _ids(cluster.dsn) == [1, 2, 3]
+        with pytest.raises(psycopg.OperationalError):
+            left_behind.execute("SELECT count(*) FROM t")
+        control.add_instance(old_writer)
+    _change(cluster.dsn, "INSERT INTO t VALUES (4)")
+    cluster.until(lambda: _reads(cluster.dsn.replace("127.0.0.1 ", "127.0.0.11 "), [1, 2, 3, 4]))

@@ -46,11 +46,11 @@ async def _has_no_empty_history(host: EngineHost) -> None:
 
 
 def test_it_has_no_slots_no_subscriptions_and_a_new_timeline_however_often_it_is_interrupted(
-    tmp_path: Path,
+    host_folder: Path,
 ) -> None:
     async def run() -> None:
         called = asyncio.Event()
-        async with EngineHost(tmp_path) as host:
+        async with EngineHost(host_folder) as host:
             await host.start()
             await host.sql("CREATE TABLE t AS SELECT generate_series(1, 1000) AS id")
             await host.sql("SELECT pg_create_physical_replication_slot('of_the_source')")
@@ -80,9 +80,9 @@ def test_it_has_no_slots_no_subscriptions_and_a_new_timeline_however_often_it_is
     asyncio.run(run())
 
 
-def test_after_a_backtrack_it_has_a_new_timeline_and_no_slots(tmp_path: Path) -> None:
+def test_after_a_backtrack_it_has_a_new_timeline_and_no_slots(host_folder: Path) -> None:
     async def run() -> None:
-        async with EngineHost(tmp_path) as host:
+        async with EngineHost(host_folder) as host:
             await host.start(wal_level="logical")
             await host.sql("SELECT pg_create_logical_replication_slot('ahead', 'pgoutput')")
             await host.kill()
@@ -101,9 +101,9 @@ def test_after_a_backtrack_it_has_a_new_timeline_and_no_slots(tmp_path: Path) ->
     asyncio.run(run())
 
 
-def test_a_second_start_changes_nothing(tmp_path: Path) -> None:
+def test_a_second_start_changes_nothing(host_folder: Path) -> None:
     async def run() -> None:
-        async with EngineHost(tmp_path) as host:
+        async with EngineHost(host_folder) as host:
             await host.start()
             await host.kill()
             host.new_engine()

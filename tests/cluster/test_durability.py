@@ -2,9 +2,16 @@
 
 import random
 
+import pytest
+
 from tests.cluster.kill_loop import play_round
 from tests.cluster.ledger import Ledger
 from tests.cluster.real_cluster import Cluster
+
+
+@pytest.fixture
+def cluster(reused: Cluster) -> Cluster:
+    return reused
 
 
 def test_a_row_survives_the_death_of_every_process(cluster: Cluster) -> None:

@@ -4,11 +4,17 @@ import threading
 import time
 
 import psycopg
+import pytest
 
 from tests.cluster.real_cluster import Cluster
 
 _DOWN_S_MAX = 10.0
 _A_WHILE_S = 3.0
+
+
+@pytest.fixture
+def cluster(reused: Cluster) -> Cluster:
+    return reused
 
 
 def test_writes_outlive_two_nodes_wait_for_a_third_and_go_on_by_themselves(cluster: Cluster) -> None:
@@ -27,6 +33,8 @@ def test_writes_outlive_two_nodes_wait_for_a_third_and_go_on_by_themselves(clust
         cluster.start("s3")
         insert.must_end()
         assert reading.execute("SELECT id FROM t ORDER BY id").fetchall() == [(1,), (2,)]
+    cluster.start("az1")
+    cluster.until(cluster.all_copies_are_alike)
 
 
 def test_a_cluster_without_a_quorum_can_be_stopped_and_loses_nothing(cluster: Cluster) -> None:
@@ -45,6 +53,7 @@ def test_a_cluster_without_a_quorum_can_be_stopped_and_loses_nothing(cluster: Cl
 
 
 def test_a_zone_dies_and_comes_back(cluster: Cluster) -> None:
+    """The last test: it leaves no writer."""
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY)")
         cluster.kill("az3")

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.cluster.ledger import Ledger, run_clients
-from tests.cluster.real_cluster import Cluster
+from tests.cluster.real_cluster import Cluster, running
 
 _CLIENTS = 3
 _REST_S = 0.03
@@ -19,13 +19,27 @@ _ROW_BYTES = 1_000
 """Enough for a layer, which is written at 16 MiB."""
 
 
-@pytest.fixture
-def control_options() -> tuple[str, ...]:
-    return ("--replace-after", "4")
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Its volume is large enough to have layers."""
+    dice = random.Random(1)
+    with running(tmp_path_factory.mktemp("nodes"), control=("--replace-after", "4")) as made:
+        with made.connect() as connection:
+            connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
+            with connection.cursor().copy("COPY t FROM STDIN") as copy:
+                for number in range(_ROWS):
+                    copy.write(f"{number}\t{dice.randbytes(_ROW_BYTES // 2).hex()}\n")
+        yield made
 
 
-def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Cluster) -> None:
-    ledger = Ledger(cluster.connect)
+@pytest.fixture(scope="module")
+def ledger(cluster: Cluster) -> Ledger:
+    made = Ledger(cluster.connect)
+    made.set_up()
+    return made
+
+
+def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         joined = cluster.run("add-node", "--az", "az1")
         assert (joined.returncode, "s7 runs in az1" in joined.stdout) == (0, True), joined.stderr
@@ -48,16 +62,17 @@ def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Clus
     cluster.until(lambda: not list(cluster.folder.data_dir("s1").glob("segments/*/manifest")))
 
 
-def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster) -> None:
-    ledger = Ledger(cluster.connect)
+def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         stuck = cluster.run("drain", "s4")
         assert (stuck.returncode, "nothing can move" in stuck.stderr) == (1, True), stuck.stdout
-        assert cluster.run("add-node", "--az", "az2").returncode == 0
+        holders, nodes = _holders(cluster), set(_health(cluster))
+        cluster.must("add-node", "--az", "az2")
+        (spare,) = set(_health(cluster)) - nodes
         drained = cluster.run("drain", "s4")
         assert drained.returncode == 0, drained.stdout + drained.stderr
         assert "s4 holds no segment" in drained.stdout
-        assert _holders(cluster) == {"s1", "s2", "s3", "s5", "s6", "s7"}
+        assert _holders(cluster) == holders - {"s4"} | {spare}
         refused = cluster.run("remove-node", "s5")
         assert (refused.returncode, "drain it first" in refused.stderr) == (1, True), refused.stdout
         removed = cluster.run("remove-node", "s4")
@@ -69,7 +84,7 @@ def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster) -> 
         cluster.until(lambda: 'node="s4"' not in _metrics(cluster))
         assert 'sixfold_node_answering{node="s5"} 1.0' in _metrics(cluster)
 
-        (manifest, *_) = sorted(cluster.folder.data_dir("s7").glob("segments/*/manifest"))
+        (manifest, *_) = sorted(cluster.folder.data_dir(spare).glob("segments/*/manifest"))
         finished = manifest.read_bytes()  # a layer that is still being written is not scrubbed
         layer = min(each for each in manifest.parent.glob("*.layer") if each.name.encode() in finished)
         with layer.open("r+b") as file:
@@ -77,7 +92,7 @@ def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster) -> 
             (byte,) = file.read(1)
             file.seek(5_000)
             file.write(bytes([byte ^ 4]))
-        scrubbed = cluster.run("scrub", "--node", "s7")
+        scrubbed = cluster.run("scrub", "--node", spare)
         assert scrubbed.returncode == 0, scrubbed.stdout + scrubbed.stderr
         assert f"layer {layer.name}: checksum differs" in scrubbed.stdout
         assert "on 1 node: 1 damaged, 1 mended" in scrubbed.stdout
@@ -88,16 +103,10 @@ def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster) -> 
 
 @contextmanager
 def _under_load(cluster: Cluster, ledger: Ledger) -> Iterator[None]:
-    """Clients transfer money the whole time, on a volume that is large enough to have layers."""
-    dice = random.Random(1)
-    with cluster.connect() as connection:
-        connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
-        with connection.cursor().copy("COPY t FROM STDIN") as copy:
-            for number in range(_ROWS):
-                copy.write(f"{number}\t{dice.randbytes(_ROW_BYTES // 2).hex()}\n")
-    ledger.set_up()
-    clients = run_clients(ledger, dice, _CLIENTS, _REST_S)
-    cluster.until(lambda: len(ledger.acknowledged) > 0)
+    """Clients transfer money the whole time."""
+    before = len(ledger.acknowledged)
+    clients = run_clients(ledger, random.Random(1), _CLIENTS, _REST_S)
+    cluster.until(lambda: len(ledger.acknowledged) > before)
     yield
     for client in clients:
         assert client.is_alive(), "its connection was to last"

@@ -31,23 +31,11 @@ from tests.harness.ports import free_ports
 _ROOT = Path(__file__).parents[2]
 
 
-@pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A volume with an empty database, made once and copied for each test."""
-
-    async def initialise() -> Path:
-        async with EngineHost(tmp_path_factory.mktemp("made")) as host:
-            await host.engine.initialise()
-            return host.volume
-
-    return asyncio.run(initialise())
-
-
 @pytest.fixture
-def folder(made: Path) -> Iterator[Path]:
+def folder(empty_volume: Path) -> Iterator[Path]:
     """Only this user may enter it, as may be the case for the folder of a project."""
     folder = Path(tempfile.mkdtemp(prefix="engine"))
-    subprocess.run(["cp", "-a", made, folder / "volume"], check=True)
+    subprocess.run(["cp", "-a", empty_volume, folder / "volume"], check=True)
     yield folder
     shutil.rmtree(folder)
 

@@ -19,7 +19,12 @@ def _serves(cluster: Cluster, id: str, role: str) -> bool:
     return found.get(id) == (role, "ok")
 
 
-def test_a_reader_follows_the_writer_and_takes_over_when_it_is_killed(cluster: Cluster) -> None:
+def _reader_endpoint_has_reader(cluster: Cluster) -> bool:
+    with cluster.connect(f"127.0.0.1:{cluster.port + 1}") as connection:
+        return connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(True,)]
+
+
+def test_a_reader_follows_takes_over_and_is_behind_the_reader_endpoint(cluster: Cluster) -> None:
     with cluster.connect() as writer:
         writer.execute("CREATE TABLE t AS SELECT generate_series(1, 1000) AS id")
         cluster.must("add-reader", "--az", "az2")
@@ -28,6 +33,7 @@ def test_a_reader_follows_the_writer_and_takes_over_when_it_is_killed(cluster: C
         cluster.until(lambda: _ask(cluster, "db2", "SELECT min(id) FROM t") == [(0,)])
     with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
         _ask(cluster, "db2", "DELETE FROM t")
+    cluster.until(lambda: _reader_endpoint_has_reader(cluster))
 
     cluster.kill("az1")
 
@@ -39,18 +45,9 @@ def test_a_reader_follows_the_writer_and_takes_over_when_it_is_killed(cluster: C
         cluster.until(lambda: _serves(cluster, "db1", "reader"))
         assert _ask(cluster, "db1", "SELECT count(*) FROM t") == [(1002,)]
 
-
-def test_the_reader_endpoint_leads_to_a_reader_and_without_one_to_the_writer(cluster: Cluster) -> None:
-    readers = cluster.dsn.replace(f"port={cluster.port}", f"port={cluster.port + 1}")
-
-    def reads_there() -> bool:
-        with psycopg.connect(readers, autocommit=True) as connection:
-            return connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(True,)]
-
-    cluster.must("add-reader")
-    cluster.until(reads_there)
-    cluster.kill("db2")
-    cluster.until(lambda: not reads_there())
+    cluster.until(lambda: _reader_endpoint_has_reader(cluster))
+    cluster.kill("db1")
+    cluster.until(lambda: not _reader_endpoint_has_reader(cluster))  # it leads to the writer
 
 
 def test_an_operator_chooses_the_writer(cluster: Cluster) -> None:

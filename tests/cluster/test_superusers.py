@@ -14,8 +14,8 @@ from volume.database import Login, StaleIndex
 
 
 @pytest.fixture
-async def host(tmp_path: Path) -> AsyncIterator[EngineHost]:
-    async with EngineHost(tmp_path) as host:
+async def host(host_folder: Path) -> AsyncIterator[EngineHost]:
+    async with EngineHost(host_folder) as host:
         await host.start()
         yield host
 
