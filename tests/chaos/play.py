@@ -21,6 +21,7 @@ from volume.database import EngineName
 
 _ROOT: Final = Path(__file__).parents[2]
 _AFTERWARDS_S: Final = 3.0
+"""The load runs this long on the mended cluster, so that the checkers also see commits after the last fault."""
 
 
 def read_options(parser: argparse.ArgumentParser, faults: Faults) -> argparse.Namespace:

@@ -24,7 +24,7 @@ def test_it_pauses_only_when_no_machine_has_a_busy_client(tmp_path):
         until(is_paused, "the first pause")
         with psycopg.connect(**usual, host=b.address) as session:
             session.execute("SET work_mem = '7MB'")
-            session.execute("SELECT pg_sleep(5)")
+            session.execute("SELECT pg_sleep(5)")  # longer than --pause-after, and no pause may end it
             until(is_paused, "the second pause")
             assert "paused since" in b.must("up", "--detach")
             assert session.execute("SHOW work_mem").fetchone() == ("7MB",)

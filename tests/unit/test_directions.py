@@ -1,7 +1,7 @@
 """The house rules that a machine can check: who may import whom, and which code performs no I/O."""
 
 import ast
-from collections.abc import Iterator
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Final
@@ -198,14 +198,17 @@ def _files() -> list[str]:
     return sorted(str(path.relative_to(_ROOT)) for path in found)
 
 
-def _imports(file: str) -> Iterator[tuple[int, str]]:
+@cache
+def _imports(file: str) -> list[tuple[int, str]]:
     """Line and full name of whatever the file imports, wherever in it."""
+    found: list[tuple[int, str]] = []
     for node in ast.walk(ast.parse((_ROOT / file).read_text())):
         if isinstance(node, ast.Import):
-            yield from ((node.lineno, alias.name) for alias in node.names)
+            found += ((node.lineno, alias.name) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, f"{file}:{node.lineno}: name the package, not the dots"
-            yield from ((node.lineno, f"{node.module}.{alias.name}") for alias in node.names)
+            found += ((node.lineno, f"{node.module}.{alias.name}") for alias in node.names)
+    return found
 
 
 _FILES: Final = _files()

@@ -103,7 +103,7 @@ async def test_a_new_leader_waits_only_for_leases_that_were_prolonged(seat):
 async def test_a_write_that_nobody_awaits_cannot_come_after_the_next_read(seat):
     store, _ = await leader_on(seat)
     writing = asyncio.create_task(store.write({"a": b"1"}, 0))
-    await asyncio.sleep(0)
+    await asyncio.sleep(0)  # lets the write begin
     writing.cancel()
     _, revision = await store.read()
     assert revision > 0
