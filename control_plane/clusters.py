@@ -31,7 +31,7 @@ from control_plane.observer import Observer
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
 from volume.database import EngineName
-from volume.errors import InvalidRequest, VolumeError
+from volume.errors import InvalidRequest, VolumeError, no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 events = get_logger("control.clusters")
@@ -116,9 +116,7 @@ class Clusters:
     def _keeper_of(self, name: str) -> Failover | GroupKeeper:
         found = self._running.get(name or MAIN_VOLUME)
         if found is None:
-            raise InvalidRequest(
-                f"no cluster is called {name or MAIN_VOLUME!r}; `sixfold clusters` lists them"
-            )
+            raise InvalidRequest(no_such_cluster(name or MAIN_VOLUME))
         return found[0]
 
     def trouble_of(self, name: str) -> str:

@@ -31,6 +31,7 @@ from runtime.addresses import address_at
 from runtime.master_key import ENCRYPTION_FILE
 from runtime.sealed_disk import is_sealed
 from volume.database import EngineName
+from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
@@ -187,7 +188,7 @@ class ClusterSpec:
             return self.endpoint
         for process in self.instances_of(cluster):
             return process.endpoint
-        raise LocalClusterError(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+        raise LocalClusterError(no_such_cluster(cluster))
 
     def matching(self, target: str) -> tuple[ProcessSpec, ...]:
         """The process of this name, or all processes of this zone. Empty if there is neither."""

@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
+from runtime.folders import make_folder, sync_folder
 from runtime.kernel_sync import KernelSync, OnSynced
 
 UNFINISHED: Final = ".new"
@@ -274,14 +275,14 @@ def _started_pool(threads: int) -> ThreadPoolExecutor:
 class RealDisk:
     def __init__(self, root: Path) -> None:
         self._root = root
-        _make_folder(root)
+        make_folder(root)
         self._executor = _started_pool(2)
         self._syncs = _Syncs(self._executor)
 
     def open(self, path: str, *, create: bool = False) -> RealFile:
         full = self._root / path
         if create:
-            _make_folder(full.parent)
+            make_folder(full.parent)
         return RealFile(full, self._syncs, create=create)
 
     def list(self, folder: str) -> list[str]:
@@ -298,23 +299,23 @@ class RealDisk:
 
     @staticmethod
     def _replace(path: Path, content: bytes) -> None:
-        _make_folder(path.parent)
+        make_folder(path.parent)
         temporary = path.with_name(path.name + UNFINISHED)
         with open(temporary, "wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
         os.replace(temporary, path)
-        _sync_folder(path.parent)
+        sync_folder(path.parent)
 
     def read_all(self, path: str) -> bytes:
         return (self._root / path).read_bytes()
 
     async def sync_folder(self, folder: str) -> None:
-        await self._in_thread(_sync_folder, self._root / folder)
+        await self._in_thread(sync_folder, self._root / folder)
 
     def link(self, path: str, name: str) -> None:
-        _make_folder((self._root / name).parent)
+        make_folder((self._root / name).parent)
         os.link(self._root / path, self._root / name)
 
     def remove(self, path: str) -> None:
@@ -334,11 +335,11 @@ def held(folder: Path) -> Iterator[None]:
 
     Raises BlockingIOError if another process holds it.
     """
-    _make_folder(folder)
-    _sync_folder(folder)
+    make_folder(folder)
+    sync_folder(folder)
     for above in folder.absolute().parents:
         with suppress(OSError):  # we may not have the right to read them
-            _sync_folder(above)
+            sync_folder(above)
     fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         try:
@@ -346,22 +347,5 @@ def held(folder: Path) -> Iterator[None]:
         except BlockingIOError:
             raise BlockingIOError(f"open {folder}: another process is using it") from None
         yield
-    finally:
-        os.close(fd)
-
-
-def _make_folder(folder: Path) -> None:
-    """Make the folder and its parents durably. Otherwise a power cut could remove them with their files."""
-    if folder.exists():
-        return
-    _make_folder(folder.parent)
-    folder.mkdir(exist_ok=True)
-    _sync_folder(folder.parent)
-
-
-def _sync_folder(folder: Path) -> None:
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
     finally:
         os.close(fd)

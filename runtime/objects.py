@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from runtime.bucket import Bucket
+from runtime.folders import make_folder, sync_folder
 from runtime.object_access import ARCHIVE_KEY, Access
 from runtime.object_store import Objects
 from runtime.sealed import Key
@@ -86,7 +87,7 @@ def write_privately(path: Path, data: bytes, *, replace: bool = True, hand_over:
 
     `hand_over`: root gives the file to its folder's owner. A cluster must still read its index after root has restored from it.
     """
-    _make_folder(path.parent)
+    make_folder(path.parent)
     fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=path.parent)
     try:
         with open(fd, "wb") as file:
@@ -105,19 +106,4 @@ def write_privately(path: Path, data: bytes, *, replace: bool = True, hand_over:
         raise ObjectExists(f"write {path}: it exists") from None
     finally:
         Path(unfinished).unlink(missing_ok=True)
-        _sync_folder(path.parent)
-
-
-def _make_folder(path: Path) -> None:
-    if not path.is_dir():
-        _make_folder(path.parent)
-        path.mkdir(exist_ok=True)
-        _sync_folder(path.parent)
-
-
-def _sync_folder(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+        sync_folder(path.parent)

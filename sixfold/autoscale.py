@@ -19,6 +19,7 @@ from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.times import length_in_words, parse_length
 from volume.capacity import Load, Scaling
+from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 _NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
@@ -81,7 +82,7 @@ def autoscale(
         clusters = client.ask(CLUSTERS, DescribeRequest(), DescribeReply).cluster
         found = next((each for each in clusters if each.name == cluster and not each.is_snapshot), None)
         if found is None:
-            raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+            raise CommandFailed(no_such_cluster(cluster))
         scaling = scaling_from(found.scaling) if found.HasField("scaling") else None
         if changes and scaling is None and max_readers is None:
             raise CommandFailed("say how many readers there may be, as in --max-readers 4")

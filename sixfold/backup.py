@@ -26,6 +26,7 @@ from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.status import backup_line
 from sixfold.times import length_in_words, parse_length
+from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
@@ -112,7 +113,7 @@ def backup(
     with ControlClient(control_address(dir, control)) as client:
         before = client.status(cluster)
         if not before.HasField("volume"):
-            raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+            raise CommandFailed(no_such_cluster(cluster))
         if where == "off":
             client.set_backup(pb.SetBackupRequest(cluster=cluster, off=True))
         elif where is not None:

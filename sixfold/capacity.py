@@ -18,6 +18,7 @@ from sixfold.ready import READY_S_MAX
 from sixfold.settings import is_taken
 from sixfold.times import parse_length
 from volume.capacity import ACU_STEP, PAUSE_AFTER_S_MAX, check_capacity
+from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 _MIN: Final = (
@@ -119,7 +120,7 @@ def capacity(
     wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
     with ControlClient(control_address(dir, control)) as client:
         if all(each.name != cluster or each.is_snapshot for each in client.describe()):
-            raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+            raise CommandFailed(no_such_cluster(cluster))
         if wish is not None:
             apply(client, cluster, wish, is_here=control is None)
         found = client.status(cluster)

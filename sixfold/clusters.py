@@ -34,7 +34,7 @@ from sixfold.output import console
 from sixfold.ready import until_writer_serves, wait_until_ready
 from sixfold.times import length_in_words, parse_length, parse_time, to_second
 from volume.database import EngineName, engine_called
-from volume.errors import LsnCollected, VolumeError
+from volume.errors import LsnCollected, VolumeError, no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 At = Annotated[str | None, typer.Option(metavar="TIME", help="As it was then: '10:05', '5 minutes ago'.")]
@@ -215,7 +215,7 @@ def window(
             client.set_window(cluster, int(parse_length(length).total_seconds()))
         found = next((each.volume for each in client.clusters() if each.volume.name == cluster), None)
     if found is None:
-        raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+        raise CommandFailed(no_such_cluster(cluster))
     kept = f"its history for {length_in_words(found.window_s)}" if found.window_s else "no history"
     console.out(f"{cluster} keeps {kept}.")
     if found.readable_since_s:

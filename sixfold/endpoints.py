@@ -24,6 +24,7 @@ from volume.endpoint import (
     Endpoint,
     Spread,
 )
+from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 ADDED_PORTS: Final = range(2, 10)
@@ -102,7 +103,7 @@ def _table(cluster: str, client: ControlClient) -> Table:
     table = Table("endpoint", "address", "leads to", box=box.SIMPLE_HEAD)
     here = [each for each in targets if each.cluster == cluster]
     if not here and cluster != MAIN_VOLUME:
-        raise CommandFailed(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+        raise CommandFailed(no_such_cluster(cluster))
     writer = next((each.id for each in here if each.writes), "no writer")
     found = client.status(cluster)
     if found.HasField("writer_group"):

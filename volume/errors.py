@@ -132,3 +132,8 @@ def error_from_text(text: str) -> VolumeError:
     name, _, message = text.partition(": ")
     kind = error_by_name(name)
     return kind(message) if kind is not None else Internal(text)
+
+
+def no_such_cluster(name: str) -> str:
+    """The message of every command and service for a name that is no cluster."""
+    return f"no cluster is called {name!r}; `sixfold clusters` lists them"

@@ -13,7 +13,7 @@ from control_plane.decisions.model import Appointment
 from proto import archive_pb2 as pb
 from runtime.object_access import Access
 from runtime.uninterrupted import uninterrupted
-from volume.errors import InvalidRequest
+from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
@@ -29,7 +29,7 @@ class BackupEdge:
     async def set_backup(self, request: pb.SetBackupRequest) -> None:
         cluster = request.cluster or MAIN_VOLUME
         if not (await self.backups.parts.metadata.state()).is_cluster(cluster):
-            raise InvalidRequest(f"no cluster is called {cluster!r}; `sixfold clusters` lists them")
+            raise InvalidRequest(no_such_cluster(cluster))
         if 0 < request.bytes_per_s < MIB:
             raise InvalidRequest("choose a rate of at least 1MiB a second")
         if request.off:

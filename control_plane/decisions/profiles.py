@@ -8,7 +8,7 @@ from control_plane.decisions.model import Instance, Setup
 from control_plane.decisions.rules import change_profile, put_endpoints, put_nodes
 from control_plane.decisions.state import State
 from volume.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
-from volume.errors import InvalidRequest
+from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_LAST
 from volume.options import Options, Sibling
@@ -26,7 +26,7 @@ _KEPT_ON_MACHINES: Final = ("machine", "etcd", "tls", "password", "control-plane
 def check_cluster(state: State, name: str) -> None:
     """Raises InvalidRequest unless it is a cluster, and stays one."""
     if not state.is_cluster(name):
-        raise InvalidRequest(f"no cluster is called {name!r}; `sixfold clusters` lists them")
+        raise InvalidRequest(no_such_cluster(name))
     if state.profile(name).deleting:
         raise InvalidRequest(f"{name} is being deleted")
 
