@@ -40,7 +40,7 @@ _PAUSE_AFTER_S: Final = 1
 _ACUS: Final = 4
 _LINGER_S: Final = 8.0
 """Longer than a leaving reader without sessions stays."""
-_PORT: Final = {EngineName.POSTGRES: "SELECT inet_server_port()", EngineName.MYSQL: "SELECT @@port"}
+_HOST: Final = {EngineName.POSTGRES: "SELECT inet_server_addr()", EngineName.MYSQL: "SELECT @@bind_address"}
 
 
 class Stage:
@@ -131,12 +131,12 @@ class Stage:
             self._until(leaves, f"{reader.name} leaves")
             end_s = time.monotonic() + _LINGER_S
             while time.monotonic() < end_s:
-                own_port = staying.execute(_PORT[self.engine]).fetchall()
+                own_host = staying.execute(_HOST[self.engine]).fetchall()
                 time.sleep(0.5)
             endpoint = self._described().reader_endpoint
             with self._connect(endpoint) as first, self._connect(endpoint) as second:
-                ports = [each.execute(_PORT[self.engine]).fetchall() for each in (first, second)]
-            assert own_port not in ports, f"a new session went to {reader.name}, which leaves"
+                hosts = [each.execute(_HOST[self.engine]).fetchall() for each in (first, second)]
+            assert own_host not in hosts, f"a new session went to {reader.name}, which leaves"
         self._until(lambda: not self._added(), f"{reader.name} is gone")
 
     def _want_readers(self, count: int) -> None:
