@@ -20,6 +20,7 @@ from control_plane.decisions import group_rules
 from control_plane.decisions.machine_status import add_machines, add_metadata
 from control_plane.decisions.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.decisions.profiles import refuse_idle, why_idle
+from control_plane.decisions.state import State
 from control_plane.decisions.status import StatusSources, describe
 from control_plane.machines import Machines, start_instance, start_node
 from control_plane.metadata.metadata import Metadata
@@ -275,24 +276,7 @@ class ControlServer:
         await self._observer.look(STATUS_LOOK_S)
         cluster = request.cluster or MAIN_VOLUME
         state = await self._metadata.state()
-        instances = state.instances
-        others = {each.id for each in instances if each.cluster != cluster}
-        processes = [self._own, *self._machines.facts()]
-        view = StatusSources(
-            cluster=self._cluster if cluster == MAIN_VOLUME else cluster,
-            volumes=await self._metadata.volumes(),
-            nodes=await self._metadata.nodes(),
-            instances=[each for each in instances if each.cluster == cluster],
-            processes=[each for each in processes if each.id not in others],
-            node_reports=self._observer.node_reports(),
-            instance_reports=self._observer.instance_reports(),
-            silent_s=self._observer.silent_s(),
-            gone_after_s=self._observer.gone_after_s,
-            volume=cluster,
-            short_since_s=self._volumes.windows.short_since_s,
-            trouble=self._clusters.trouble_of(cluster),
-            writer_group=state.writer_group if cluster == MAIN_VOLUME else None,
-        )
+        view = await self._sources(state, cluster)
         status = describe(view)
         status.engine = state.engine_of(cluster)
         status.accepts_plain = is_open_to_all(state, self._own.address)
@@ -317,6 +301,26 @@ class ControlServer:
         if self._regions and cluster == MAIN_VOLUME and (regions := await self._regions.status()):
             status.regions.CopyFrom(regions)
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
+
+    async def _sources(self, state: State, cluster: str) -> StatusSources:
+        instances = state.instances
+        others = {each.id for each in instances if each.cluster != cluster}
+        processes = [self._own, *self._machines.facts()]
+        return StatusSources(
+            cluster=self._cluster if cluster == MAIN_VOLUME else cluster,
+            volumes=await self._metadata.volumes(),
+            nodes=await self._metadata.nodes(),
+            instances=[each for each in instances if each.cluster == cluster],
+            processes=[each for each in processes if each.id not in others],
+            node_reports=self._observer.node_reports(),
+            instance_reports=self._observer.instance_reports(),
+            silent_s=self._observer.silent_s(),
+            gone_after_s=self._observer.gone_after_s,
+            volume=cluster,
+            short_since_s=self._volumes.windows.short_since_s,
+            trouble=self._clusters.trouble_of(cluster),
+            writer_group=state.writer_group if cluster == MAIN_VOLUME else None,
+        )
 
     async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:
         if request.wanted not in (Wanted.RUNNING, Wanted.PAUSED, Wanted.KILLED):
