@@ -106,6 +106,9 @@ def _complete(members: Sequence[Heard], now_s: float) -> Step:
             return Excuse(each.member.id)
     if any(each.state is MemberState.JOINING for each in outside):
         return Wait()  # the group takes in one member at a time
+    if any(each.is_dead or each.state is MemberState.WAITING for each in members if each.member.id in seen):
+        # The group may have lost its majority. An admitted member would count then, although it never got in.
+        return Wait()
     waiting = sorted(
         (each for each in outside if each.state is MemberState.WAITING), key=lambda it: it.outdated
     )

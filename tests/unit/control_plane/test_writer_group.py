@@ -83,6 +83,12 @@ def test_nothing_happens_to_a_member_until_the_group_has_expelled_it():
     assert _step(_FOUNDED, online, _heard("b", "waiting"), _heard("c", is_dead=True)) == Wait()
 
 
+@pytest.mark.parametrize("gone", [_heard("b", is_dead=True), _heard("b", "waiting")])
+def test_nobody_is_admitted_while_the_group_has_not_noticed_an_ended_engine(gone):
+    online = _heard("a", "online", sees=("a", "b"))
+    assert _step(_FOUNDED, online, gone, _heard("c", "waiting", counts=False)) == Wait()
+
+
 def _group():
     state = rules.create_volume(State(), "main", 1 << 20)
     state = rules.appoint(state, "main", Appointment(1, "db2", "the first writer", 0.0, 1.0))
