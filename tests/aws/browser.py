@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from selenium import webdriver
-from selenium.common.exceptions import StaleElementReferenceException
+from selenium.common.exceptions import ElementClickInterceptedException, StaleElementReferenceException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.wait import WebDriverWait
 
@@ -16,6 +16,9 @@ FLAGS = (
     *("--disable-background-networking", "--disable-component-update", "--disable-dev-shm-usage"),
     *("--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--hide-scrollbars"),
 )
+
+_REDRAWN = (StaleElementReferenceException, ElementClickInterceptedException)
+"""The page is drawn each second, which may remove or move an element. Nothing was clicked then."""
 
 
 class Browser:
@@ -36,7 +39,7 @@ class Browser:
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
 
     def until(self, condition, what=""):
-        wait = WebDriverWait(self.driver, WAIT_S, 0.1, [StaleElementReferenceException])
+        wait = WebDriverWait(self.driver, WAIT_S, 0.1, _REDRAWN)
         return wait.until(lambda _: condition(), what)
 
     def all(self, css):
@@ -54,9 +57,14 @@ class Browser:
     def press(self, name):
         """Click the button that has this label or text."""
         path = f'//button[@aria-label="{name}" or (not(@aria-label) and .="{name}")][not(@disabled)]'
-        button = self.until(lambda: self.driver.find_elements(By.XPATH, path), name)[0]
-        self.driver.execute_script("document.getElementById('toasts').replaceChildren()")
-        button.click()
+
+        def clicked():
+            self.driver.execute_script("document.getElementById('toasts').replaceChildren()")
+            if buttons := self.driver.find_elements(By.XPATH, path):
+                buttons[0].click()
+            return buttons
+
+        self.until(clicked, name)
 
     def confirm(self, name=""):
         if name:

@@ -7,9 +7,18 @@ import pytest
 from aws_advanced_python_wrapper import release_resources
 from aws_advanced_python_wrapper.database_dialect import DatabaseDialectManager
 from aws_advanced_python_wrapper.utils.properties import Properties
+from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.aws.aws_tools import client_of
 from tests.cluster.real_cluster import Cluster
+
+_TIMEOUT_S = 300
+"""A test may first have to start the cluster and one of its own, while two other processes do the same."""
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if not item.get_closest_marker("timeout"):
+        item.add_marker(pytest.mark.timeout(_TIMEOUT_S))
 
 
 @pytest.fixture(scope="session")
@@ -31,6 +40,24 @@ def aws(cluster: Cluster) -> Callable[..., Any]:
 @pytest.fixture(scope="session")
 def rds(aws: Callable[..., Any]) -> Any:
     return aws("rds")
+
+
+@pytest.fixture
+def mended(cluster: Cluster, rds: Any) -> Iterator[None]:
+    """For a test that kills or changes something that others share. The next test begins with everything available."""
+
+    def is_whole() -> bool:
+        try:
+            instances = rds.describe_db_instances()["DBInstances"]
+        except (BotoCoreError, ClientError):
+            return False
+        processes = cluster.status()["processes"]
+        return all(each["DBInstanceStatus"] in ("available", "stopped") for each in instances) and all(
+            each["state"] == "running" for each in processes
+        )
+
+    yield
+    cluster.until(is_whole)
 
 
 @pytest.fixture

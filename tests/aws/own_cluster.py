@@ -29,7 +29,16 @@ class OwnCluster:
         return next((each["DBInstanceIdentifier"] for each in members if each["IsClusterWriter"]), "")
 
     def reports(self) -> list[dict[str, Any]]:
-        return json.loads(self.cluster.must("status", "--json", "--cluster", self.name))["instances"]
+        """The command takes a control plane that needs two seconds for down, and then lists no instances."""
+        found: dict[str, Any] = {}
+
+        def is_complete() -> bool:
+            found.update(json.loads(self.cluster.must("status", "--json", "--cluster", self.name)))
+            return found["control_plane"] != "down"
+
+        self.cluster.until(is_complete)
+        assert len(found["instances"]) == len(self.instances)
+        return found["instances"]
 
     def until_available(self) -> None:
         for each in self.instances:

@@ -8,8 +8,6 @@ from tests.aws.aws_tools import client_of, wait
 from tests.aws.own_cluster import ADMIN, PASSWORD, OwnCluster, own_cluster
 from tests.cluster.real_cluster import Cluster
 
-pytestmark = pytest.mark.timeout(300)
-
 
 def _token(own):
     found = own.described()

@@ -59,9 +59,12 @@ def cloudwatch(request, cluster, monkeypatch):
 
 
 def test_cloudwatch_shows_the_load(cluster, loaded, cloudwatch):
-    assert ROWS <= sum(values(cloudwatch, "VolumeWriteIOPs")) <= billed(cluster)["writes"]
+    cluster.until(lambda: sum(values(cloudwatch, "VolumeWriteIOPs")) >= ROWS)
+    assert sum(values(cloudwatch, "VolumeWriteIOPs")) <= billed(cluster)["writes"]
     writer = [*OF_CLUSTER, {"Name": "Role", "Value": "WRITER"}]
-    cluster.until(lambda: max(values(cloudwatch, "CommitThroughput", "Maximum", writer)) > ROWS / 100)
+    cluster.until(
+        lambda: max(values(cloudwatch, "CommitThroughput", "Maximum", writer), default=0) > ROWS / 100
+    )
     assert 0 < max(values(cloudwatch, "CPUUtilization", "p99")) <= 100
     assert values(cloudwatch, "VolumeBytesUsed", Unit="Count") == []
     named = query("VolumeBytesUsed")["MetricStat"]["Metric"]
@@ -99,6 +102,7 @@ def test_cloudwatch_says_what_it_lacks(cloudwatch):
         cloudwatch.describe_alarms()
 
 
+@pytest.mark.usefixtures("mended")
 def test_the_bill_outlasts_the_control_plane_and_the_cluster(cluster, loaded, rds):
     (instance,) = billed(cluster)["instances"]
     assert (instance["class"], instance["seconds"]) == ("db.r6g.large", 600)

@@ -12,6 +12,7 @@ from selenium.webdriver import Keys
 from api.console.actions import ACTIONS
 from tests.aws.aws_tools import url_of
 from tests.aws.browser import Browser
+from tests.aws.control_port import Plane
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -185,7 +186,7 @@ def test_text_stays_text(page):
     assert not page.all("main img, dialog img")
 
 
-def test_copies_and_the_way_back(page):
+def test_copies_and_the_way_back(cluster, page):
     page.press("Clone")
     assert not page.confirm("console-dev")
     choose(page, "console-dev")
@@ -204,6 +205,8 @@ def test_copies_and_the_way_back(page):
     page.one("#backtrack").click()
     assert not page.confirm()
     page.sees("#failovers", "backtrack")
+    # For a moment the page may still show the writer of before the backtrack.
+    assert Plane(cluster).value(cluster.spec().endpoint_of("console-dev"), "TABLE orders") == 4711
     page.sees("#summary .state", "writes")
     run_sql(page, "TABLE orders", "4711")
 
@@ -216,8 +219,14 @@ def test_copies_and_the_way_back(page):
     assert "console-" not in page.one("#tree").text
 
 
-def test_readers_and_a_killed_zone(cluster, page):
-    before = cluster.status()
+def _instances(rds):
+    (main,) = rds.describe_db_clusters(DBClusterIdentifier="main")["DBClusters"]
+    return [each["DBInstanceIdentifier"] for each in main["DBClusterMembers"]]
+
+
+@pytest.mark.usefixtures("mended")
+def test_readers_and_a_killed_zone(cluster, rds, page):
+    before = _instances(rds)
     page.press("Add reader")
     assert not page.confirm()
     added = page.one("#toasts span").text.split()[0]
@@ -250,9 +259,10 @@ def test_readers_and_a_killed_zone(cluster, page):
         page.resize(1360, 1000)
     page.press(f"Remove {added}")
     assert not page.confirm()
-    assert len(cluster.status()["instances"]) == len(before["instances"])
+    assert _instances(rds) == before
 
 
+@pytest.mark.usefixtures("mended")
 def test_it_goes_on_after_the_control_plane_was_away(cluster, page):
     cluster.kill("control")
     try:

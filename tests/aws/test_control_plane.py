@@ -1,67 +1,23 @@
 """proto/clusters.proto against real processes, and the commands for what it makes."""
 
-import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import pytest
 
-from clients.clusters import CLUSTERS
 from launcher import pids
 from proto import clusters_pb2 as pb
-from runtime.socket_transport import SocketTransport
-from tests.cluster.dialects import ERRORS
+from tests.aws.control_port import Plane
 from tests.harness.ports import free_ports
-from volume.errors import InvalidRequest, RecordChanged, VolumeError
+from volume.errors import InvalidRequest, RecordChanged
 
 LONGEST = "plane-" + "x" * 57
 
 
-class Plane:
-    def __init__(self, cluster):
-        self.cluster = cluster
-
-    def ask(self, request, reply=pb.ChangeReply):
-        async def call():
-            transport = SocketTransport()
-            try:
-                return await CLUSTERS.ask(transport, self.cluster.spec().control.address, request, reply, 60)
-            finally:
-                await transport.close()
-
-        return asyncio.run(call())
-
-    def find(self, name):
-        return next(
-            (it for it in self.ask(pb.DescribeRequest(), pb.DescribeReply).cluster if it.name == name), None
-        )
-
-    def keys(self):
-        return [it.key for it in self.ask(pb.GetRecordsRequest(prefix="plane:"), pb.GetRecordsReply).record]
-
-    def serving(self, name, count):
-        def serve():
-            with suppress(VolumeError):
-                return [it.serves for it in self.find(name).instance] == [True] * count
-
-        self.cluster.until(serve)
-        return self.find(name)
-
-    def value(self, address, statement):
-        found = []
-
-        def answers():
-            with suppress(*ERRORS), self.cluster.connect(address) as connection:
-                found.append(connection.execute(statement).fetchone()[0])
-            return found
-
-        self.cluster.until(answers)
-        return found[0]
-
-
 def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cluster):
-    plane, port = Plane(cluster), free_ports(4)
+    plane = Plane(cluster)
+    while abs((port := free_ports(4)) - cluster.port) < 50:
+        pass  # the cluster keeps some ports on which nobody listens yet
     record = pb.Record(key="plane:a", json="{}", cluster="plane-a")
     plane.ask(pb.MakeClusterRequest(name="plane-empty"))
     with pytest.raises(RecordChanged):
@@ -105,6 +61,7 @@ def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cl
     assert {it.category for it in told if it.subject == "plane-a"} >= {"creation", "failover", "deletion"}
 
 
+@pytest.mark.usefixtures("mended")
 def test_a_stop_and_an_end_outlive_the_control_plane(cluster):
     plane = Plane(cluster)
     assert "will be deleted at" in cluster.must("clone", "plane-b", "--ttl", "1 hour")
@@ -137,6 +94,7 @@ def test_a_stop_and_an_end_outlive_the_control_plane(cluster):
     assert not cluster.folder.data_dir("plane-b-db1").exists()
 
 
+@pytest.mark.usefixtures("mended")
 def test_the_next_control_plane_finishes_a_drop(cluster):
     plane = Plane(cluster)
     plane.ask(pb.MakeClusterRequest(name="plane-d", source="main", with_writer=True))

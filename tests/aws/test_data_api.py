@@ -7,6 +7,7 @@ import json
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from decimal import Decimal
 from pathlib import Path
@@ -214,11 +215,11 @@ def test_bad_calls_say_what_is_wrong(db, rds):
     assert db.rows("SELECT 1;") == [[1]]
 
 
-async def test_calls_and_transactions_are_bounded_and_expire(db, cluster):
-    """With a DataApi of its own, whose limits are small."""
-    transport = SocketTransport()
+@asynccontextmanager
+async def limited(db, cluster, **limits):
+    """Yields a function that calls a DataApi of its own. Each test shortens only the time that it waits for."""
+    transport, api = SocketTransport(), DataApi(Limits(**limits))
     plane = Plane(transport, cluster.spec().process("control").address, cluster.folder.data_dir("api"))
-    api = DataApi(Limits(connections=2, transactions=1, waiting_calls=1, call_s=2, idle_s=1))
 
     async def call(path, **given):
         try:
@@ -226,32 +227,57 @@ async def test_calls_and_transactions_are_bounded_and_expire(db, cluster):
         except ApiError as error:
             return {"error": f"{error.code}: {error.message}"}
 
-    async def until(condition):
-        await asyncio.to_thread(cluster.until, condition)
-
-    inside = await call("/BeginTransaction")
-    slow = asyncio.gather(
-        call("/Execute", sql=db.sleep(100), **inside),
-        call("/Execute", sql=db.sleep(100), continueAfterTimeout=True),
-    )
-    assert "1 transactions are open" in (await call("/BeginTransaction"))["error"]
-    await until(lambda: len(db.sleepers()) == 2)
-    assert "still running a query" in (await call("/Execute", sql="SELECT 1", **inside))["error"]
-    assert "ServiceUnavailableError" in str(
-        await asyncio.gather(*(call("/Execute", sql="SELECT 1") for _ in "ab"))
-    )
-    assert all("StatementTimeoutException" in each["error"] for each in await slow)
-    await until(lambda: len(db.sleepers()) == 1)
-    assert await call("/RollbackTransaction", **inside) == {"transactionStatus": "Rollback Complete"}
-    ((left,),) = db.sleepers()
-    db.execute(f"SELECT pg_terminate_backend({left})" if db.engine == "postgresql" else f"KILL {left}")
-
-    forgotten = await call("/BeginTransaction")
-    while "error" in (later := await call("/BeginTransaction")):
-        await asyncio.sleep(0.1)
-    assert "TransactionNotFoundException" in (await call("/CommitTransaction", **forgotten))["error"]
-    await call("/RollbackTransaction", **later)
+    yield call
     await transport.close()
+
+
+async def until_sleepers(db, cluster, count):
+    await asyncio.to_thread(cluster.until, lambda: len(db.sleepers()) == count)
+
+
+async def end_sleepers(db, cluster):
+    for (id,) in db.sleepers():
+        db.execute(f"SELECT pg_terminate_backend({id})" if db.engine == "postgresql" else f"KILL {id}")
+    await until_sleepers(db, cluster, 0)
+
+
+async def test_calls_and_transactions_are_bounded(db, cluster):
+    async with limited(db, cluster, connections=2, transactions=1, waiting_calls=1, connect_s=45) as call:
+        inside = await call("/BeginTransaction")
+        assert "1 transactions are open" in (await call("/BeginTransaction"))["error"]
+        slow = asyncio.gather(
+            call("/Execute", sql=db.sleep(100), **inside), call("/Execute", sql=db.sleep(100))
+        )
+        await until_sleepers(db, cluster, 2)
+        assert "still running a query" in (await call("/Execute", sql="SELECT 1", **inside))["error"]
+        one_too_many, waiting = asyncio.as_completed([call("/Execute", sql="SELECT 1") for _ in "ab"])
+        assert "ServiceUnavailableError" in (await one_too_many)["error"]
+        await end_sleepers(db, cluster)
+        assert (await waiting)["records"] == [[{"longValue": 1}]]
+        await slow
+        await call("/RollbackTransaction", **inside)
+
+
+async def test_a_slow_call_is_cancelled_unless_it_may_go_on(db, cluster):
+    async with limited(db, cluster, call_s=2) as call:
+        inside = await call("/BeginTransaction")
+        slow = await asyncio.gather(
+            call("/Execute", sql=db.sleep(400), **inside),
+            call("/Execute", sql=db.sleep(400), continueAfterTimeout=True),
+        )
+        assert all("StatementTimeoutException" in each["error"] for each in slow)
+        await until_sleepers(db, cluster, 1)
+        assert await call("/RollbackTransaction", **inside) == {"transactionStatus": "Rollback Complete"}
+        await end_sleepers(db, cluster)
+
+
+async def test_a_forgotten_transaction_expires(db, cluster):
+    async with limited(db, cluster, transactions=1, idle_s=1) as call:
+        forgotten = await call("/BeginTransaction")
+        while "error" in (later := await call("/BeginTransaction")):
+            await asyncio.sleep(0.1)
+        assert "TransactionNotFoundException" in (await call("/CommitTransaction", **forgotten))["error"]
+        await call("/RollbackTransaction", **later)
 
 
 def test_an_operator_needs_an_account_with_a_password(db, cluster, aws):
@@ -321,13 +347,15 @@ def test_a_managed_password_is_rotated_and_shows_nowhere(postgresql, rds, cluste
 
     password = json.loads(db.secrets.get_secret_value(SecretId=secret)["SecretString"])["password"]
     assert password not in str([rds.describe_db_clusters(), db.secrets.describe_secret(SecretId=secret)])
+    # SQLite may split the password over two pages. Then one of its halves is still whole.
+    halves = ["-e", password[: len(password) // 2], "-e", password[len(password) // 2 :]]
     found = subprocess.run(
-        ["grep", "-rlF", "-D", "skip", "-e", password, cluster.folder.path], capture_output=True, text=True
+        ["grep", "-rlF", "-D", "skip", *halves, cluster.folder.path], capture_output=True, text=True
     )
     holders = {
         (Path(each).parent.name, Path(each).stat().st_mode & 0o777) for each in found.stdout.splitlines()
     }
-    assert holders <= {("control", 0o600)}  # SQLite may have split the password over two pages
+    assert holders == {("control", 0o600)}
 
 
 def test_a_failover_ends_transactions_and_then_calls_work_again(db, rds, cluster):

@@ -56,7 +56,6 @@ def _follow(own, session, how, numbers, acknowledged):
     assert own.writer() != old and host == own.hosts()[own.instances.index(own.writer())]
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.usefixtures("fresh_wrapper")
 @pytest.mark.parametrize("autocommit", [False, True])
 def test_one_wrapper_follows_three_failovers(own, autocommit):

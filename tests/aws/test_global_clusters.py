@@ -1,7 +1,5 @@
 """A global cluster on two real regions, each with its own api process."""
 
-import pytest
-
 from tests.aws.aws_tools import client_of, refused
 from tests.cluster.real_regions import global_database
 
@@ -25,7 +23,6 @@ def test_what_regions_cannot_do_is_refused_with_the_command(rds):
         rds.describe_global_clusters(**WORLD)
 
 
-@pytest.mark.timeout(300)
 def test_switchover_failover_and_removal_change_who_writes(tmp_path):
     with global_database(tmp_path, 2) as (one, two):
         rds = client_of(one, "rds")

@@ -88,12 +88,16 @@ def test_a_paused_cluster_is_seen_without_waking_and_woken_by_the_data_api(clust
             assert (described(rds)["Status"], instance["DBInstanceStatus"]) == ("available", "available")
             assert described(rds)["Capacity"] == 0 and "Last woken" not in page.one("#summary").text
 
+            # Each client must have time to come back before the cluster pauses again.
+            scale(rds, SecondsUntilAutoPause=300)
             with refused("DatabaseResumingException", "resuming"):
                 caller.execute("SELECT 1")
             cluster.until(lambda: answers(caller))
             page.sees("#summary", "by the Data API")
+            scale(rds, SecondsUntilAutoPause=2)
             page.sees("#summary", "paused since")
             page.screenshot("paused")
+            scale(rds, SecondsUntilAutoPause=300)
             page.type("#statement", "SELECT 6 * 7")
             page.press("Run")
             page.sees("#results", "42")

@@ -69,6 +69,7 @@ def test_a_persons_key_pair_needs_the_right_to_operate(own, cluster, aws):
     assert not _admits(own, user="jane", password=token)
 
 
+@pytest.mark.usefixtures("mended")
 def test_logins_need_neither_the_api_nor_the_control_plane(own, cluster):
     found, token = own.described(), _token(own)
     cluster.kill("api")
@@ -80,7 +81,6 @@ def test_logins_need_neither_the_api_nor_the_control_plane(own, cluster):
     finally:
         cluster.start("control")
         cluster.start("api")
-        cluster.until(lambda: cluster.run("status").returncode == 0)
 
 
 def test_superusers_and_readers_are_never_locked_out(own):
@@ -100,6 +100,7 @@ def test_the_admin_uses_tokens_once_it_grants_itself_the_role(own):
     assert _admits(own) and not _admits(own, password=_token(own, ADMIN))
 
 
+@pytest.mark.usefixtures("mended")
 def test_the_first_cluster_takes_tokens_without_a_restart(cluster, rds):
     place = {"host": "127.0.0.1", "port": cluster.port, "dbname": "main", "autocommit": True}
     with psycopg.connect(user="sixfold", **place) as session:
