@@ -91,7 +91,7 @@ class World:
         segment.membership_epoch = told.epoch
         if not any(each.node == node and each.filling for each in told.member):
             segment.state = pb.SegmentStatus.OK
-        return pb.SetMembershipReply(scl=segment.scl)
+        return pb.SetMembershipReply(scl=segment.scl, keeps_lease=True)
 
 
 def cluster_of(groups: int) -> State:

@@ -1,5 +1,6 @@
 """Asks storage nodes and instances: translate, call, translate."""
 
+import math
 from collections.abc import Mapping, Sequence
 
 from archive.envelope import wrap
@@ -120,6 +121,7 @@ class Agents:
         member: SlotHolder,
         nodes: Mapping[NodeId, Node],
         promised: Epoch,
+        lease_left_s: float = 0.0,
     ) -> Joined:
         """Once this returns, the segment refuses writers and peers with an older membership. Safe to repeat."""
         request = pb.SetMembershipRequest(
@@ -130,10 +132,11 @@ class Agents:
                 member=member_messages(group, nodes),
             ),
             promised=promised,
+            lease_left_ms=math.ceil(1000 * lease_left_s),
         )
         address = nodes[member.node].address
         reply = await self._node(address).ask(request, pb.SetMembershipReply)
-        return Joined(Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised))
+        return Joined(Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised), reply.keeps_lease)
 
     async def drop_segment(self, volume: VolumeId, group: Group, address: str) -> None:
         request = pb.DropSegmentRequest(
@@ -275,6 +278,7 @@ def _segment_report(told: pb.SegmentStatus) -> SegmentReport:
         shared_bytes=told.shared_bytes,
         window_from=Lsn(told.window_from),
         hears_writer=told.hears_writer,
+        writer_is_overdue=told.writer_is_overdue,
         failure=told.failure,
         remote_bytes=told.remote_bytes,
         remote_problem=told.remote_problem,

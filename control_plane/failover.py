@@ -7,7 +7,6 @@ its orders.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
@@ -31,7 +30,7 @@ from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from control_plane.planned_gap import PlannedGap
-from control_plane.witnesses import storage_hears
+from control_plane.witnesses import ask_storage
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
@@ -155,18 +154,20 @@ class Failover:
                 await self._metadata.change(partial(change_instance, id=each.id, is_new=False))
 
     async def _candidates(self, instances: Sequence[Instance], writer: str) -> list[Candidate]:
-        """The state of each instance. A silent writer counts as lost only if storage does not hear it, either."""
+        """The state of each instance. A silent writer counts as lost only if storage does not hear it, either.
+
+        If its whole machine is silent, an overdue writer is lost, too: the next one recovers while the lease ends.
+        """
         self._lookout.look()
         found = self._lookout.candidates(instances)
-        if not any(each.id == writer and each.sight is Sight.SILENT for each in found):
+        is_silent = any(each.id == writer and each.sight is Sight.SILENT for each in found)
+        if not (is_silent or any(each.id == writer and self._lookout.is_away(each) for each in instances)):
             return found
-        heard = await storage_hears(writer, self._cluster, self._metadata, self._agents)
+        testimony = await ask_storage(writer, self._cluster, self._metadata, self._agents)
         self._lookout.look()  # a process that was just ending has ended now, and the reason is known
         return [
-            replace(each, sight=Sight.UNKNOWN if heard else Sight.LOST)
-            if each.id == writer and each.sight is Sight.SILENT
-            else each
-            for each in self._lookout.candidates(instances)
+            self._lookout.judged(each, testimony) if each.id == writer else candidate
+            for each, candidate in zip(instances, self._lookout.candidates(instances), strict=True)
         ]
 
     async def appoint(self, decision: Appoint, history: Sequence[Appointment]) -> Appointment:

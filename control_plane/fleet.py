@@ -1,7 +1,7 @@
 """The `Machines` of a cluster that listens beyond loopback.
 
 What each machine should run follows from the metadata alone. A machine reports every second, and the answer tells it. Only
-the last reports are in memory. Nothing is concluded from a silent machine: its processes may still run.
+the last reports are in memory. The processes of a silent machine may still run.
 """
 
 import asyncio

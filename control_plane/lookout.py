@@ -1,12 +1,14 @@
 """Judges the state of instances: from their answers and, on this machine, from the state of their processes."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from control_plane.attendance import Attendance, Attended
 from control_plane.decisions.choosing_writer import Candidate, Sight
 from control_plane.decisions.model import Instance, InstanceReport
 from control_plane.machines import Machines
+from control_plane.witnesses import Testimony
 from launcher.plan import ProcessFacts, Wanted
 from runtime.clock import Clock
 from volume.endpoint import Target
@@ -43,6 +45,16 @@ class Lookout:
 
     def candidates(self, instances: Sequence[Instance]) -> list[Candidate]:
         return [self._candidate(instance) for instance in instances]
+
+    def judged(self, writer: Instance, testimony: Testimony) -> Candidate:
+        """The state of the writer, given what storage says of it."""
+        found = self._candidate(writer)
+        if testimony is Testimony.OVERDUE and self.is_away(writer):
+            silent_s = self._clock.monotonic() - self._attendance.seen[writer.id].answered_s
+            return replace(found, sight=Sight.LOST, why="its machine is silent", lost_s=silent_s)
+        if found.sight is not Sight.SILENT:
+            return found
+        return replace(found, sight=Sight.LOST if testimony is Testimony.MISSED else Sight.UNKNOWN)
 
     def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
         return [
@@ -93,6 +105,13 @@ class Lookout:
         if facts is None or facts.pid is None:
             return False
         return seen is None or seen.report is None or facts.age_s > self._clock.monotonic() - seen.answered_s
+
+    def is_away(self, instance: Instance) -> bool:
+        """Is the instance's answer due, while its whole machine is silent?"""
+        seen = self._attendance.seen.get(instance.id)
+        if seen is None or not instance.machine or instance.id in self._facts:
+            return False
+        return seen.report is None or self._clock.monotonic() - seen.answered_s > _ANSWERED_S
 
     def answer_of(self, id: str) -> InstanceReport | None:
         """What the instance says of itself; None if it has not answered the last question."""

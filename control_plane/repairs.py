@@ -207,8 +207,10 @@ class Repairs:
 
     async def _finish(self, step: Finish, nodes: dict[NodeId, Node]) -> None:
         volume, group, new = step.volume, step.group, step.replacement
-        # Before the new member gets a vote, it takes over the promises that the group has given.
-        await self._agents.set_membership(volume, group, new, nodes, step.promised)
+        # Before the new member gets a vote, it takes over the promises and the lease that the group has given.
+        told = await self._agents.set_membership(volume, group, new, nodes, step.promised, step.lease_left_s)
+        if step.lease_left_s and not told.keeps_lease:
+            return  # a later round finishes, when the lease is over
         after = (await self._end_change(step, keep_new=True)).volume(volume.name)
         events.info(f"{new.reason}.done", volume=volume.name, group=group.id, slot=new.slot, node=new.node)
         await self._tell(after, after.groups[group.id], nodes, step.awaited)

@@ -20,11 +20,10 @@ from db_instance.region import RegionDuties
 from db_instance.served_files import ServedFiles
 from db_instance.tasks import start, until_first_ends
 from db_instance.volume_files import VolumeFiles
-from runtime.clock import until_tick
 from runtime.uninterrupted import ending_in_order
 from volume.database import Login
 from volume.errors import VolumeBusy, VolumeError
-from volume.limits import BEAT_S, LEASE_S
+from volume.limits import LEASE_S
 from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
@@ -134,8 +133,8 @@ class Writer(Life):
 
     async def _renew(self, volume: Volume) -> None:
         while True:
-            self.around.lease.until_s = volume.answers_until_s
-            await self.around.clock.sleep(until_tick(BEAT_S / 2))
+            until_s = self.around.lease.until_s = volume.answers_until_s
+            await volume.until_lease_beyond(until_s)
 
     async def _until_leased(self, volume: Volume) -> None:
         """Return once storage has confirmed the epoch. Without a lease, the watchdog would kill the engine at once."""

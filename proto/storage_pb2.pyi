@@ -36,6 +36,7 @@ class AppendRequest(_message.Message):
     FRAMES_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_FIELD_NUMBER: _builtins.int
     BEAT_FIELD_NUMBER: _builtins.int
+    LEASE_MS_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     epoch: _builtins.int
     vdl: _builtins.int
@@ -46,6 +47,8 @@ class AppendRequest(_message.Message):
     """log frames of any of the node's groups, one after the other; may be empty (heartbeat)"""
     beat: _builtins.int
     """if not 0, the node answers it, and so confirms that it has promised no newer epoch"""
+    lease_ms: _builtins.int
+    """how long the writer relies on the answer to this beat; 0: the longest lease"""
     @_builtins.property
     def membership(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupEpoch]:
         """that the writer knows: sent first, and again when one has changed"""
@@ -60,10 +63,11 @@ class AppendRequest(_message.Message):
         frames: _builtins.bytes = ...,
         membership: _abc.Iterable[Global___GroupEpoch] | None = ...,
         beat: _builtins.int = ...,
+        lease_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["beat", b"beat", "epoch", b"epoch", "frames", b"frames", "membership", b"membership", "read_floor", b"read_floor", "vdl", b"vdl", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["beat", b"beat", "epoch", b"epoch", "frames", b"frames", "lease_ms", b"lease_ms", "membership", b"membership", "read_floor", b"read_floor", "vdl", b"vdl", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -940,7 +944,10 @@ class SetMembershipRequest(_message.Message):
 
     MEMBERSHIP_FIELD_NUMBER: _builtins.int
     PROMISED_FIELD_NUMBER: _builtins.int
+    LEASE_LEFT_MS_FIELD_NUMBER: _builtins.int
     promised: _builtins.int
+    lease_left_ms: _builtins.int
+    """a lease that other members have granted may last so long: tell that to newer writers"""
     @_builtins.property
     def membership(self) -> Global___Membership: ...
     def __init__(
@@ -948,10 +955,11 @@ class SetMembershipRequest(_message.Message):
         *,
         membership: Global___Membership | None = ...,
         promised: _builtins.int = ...,
+        lease_left_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["membership", b"membership"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["membership", b"membership", "promised", b"promised"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_left_ms", b"lease_left_ms", "membership", b"membership", "promised", b"promised"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -967,10 +975,13 @@ class SetMembershipReply(_message.Message):
     TIMELINE_EPOCH_FIELD_NUMBER: _builtins.int
     PROMISED_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_EPOCH_FIELD_NUMBER: _builtins.int
+    KEEPS_LEASE_FIELD_NUMBER: _builtins.int
     scl: _builtins.int
     timeline_epoch: _builtins.int
     promised: _builtins.int
     membership_epoch: _builtins.int
+    keeps_lease: _builtins.bool
+    """it has taken over lease_left_ms; older releases do not"""
     def __init__(
         self,
         *,
@@ -978,10 +989,11 @@ class SetMembershipReply(_message.Message):
         timeline_epoch: _builtins.int = ...,
         promised: _builtins.int = ...,
         membership_epoch: _builtins.int = ...,
+        keeps_lease: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["membership_epoch", b"membership_epoch", "promised", b"promised", "scl", b"scl", "timeline_epoch", b"timeline_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keeps_lease", b"keeps_lease", "membership_epoch", b"membership_epoch", "promised", b"promised", "scl", b"scl", "timeline_epoch", b"timeline_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1489,6 +1501,7 @@ class SegmentStatus(_message.Message):
     WINDOW_FROM_FIELD_NUMBER: _builtins.int
     SHARED_BYTES_FIELD_NUMBER: _builtins.int
     HEARS_WRITER_FIELD_NUMBER: _builtins.int
+    WRITER_IS_OVERDUE_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
     REMOTE_BYTES_FIELD_NUMBER: _builtins.int
     REMOTE_PROBLEM_FIELD_NUMBER: _builtins.int
@@ -1514,6 +1527,8 @@ class SegmentStatus(_message.Message):
     """of layer_bytes: in files that other segments of the node have as well"""
     hears_writer: _builtins.bool
     """the volume's writer is connected here, and has a lease"""
+    writer_is_overdue: _builtins.bool
+    """the writer is connected, but has sent no beat for so long that its lease ends soon"""
     failure: _builtins.str
     """why it has failed, if it has"""
     remote_bytes: _builtins.int
@@ -1547,6 +1562,7 @@ class SegmentStatus(_message.Message):
         window_from: _builtins.int = ...,
         shared_bytes: _builtins.int = ...,
         hears_writer: _builtins.bool = ...,
+        writer_is_overdue: _builtins.bool = ...,
         failure: _builtins.str = ...,
         remote_bytes: _builtins.int = ...,
         remote_problem: _builtins.str = ...,
@@ -1554,7 +1570,7 @@ class SegmentStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fill", b"fill"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delta_layers", b"delta_layers", "failure", b"failure", "fill", b"fill", "group", b"group", "hears_writer", b"hears_writer", "hot_bytes", b"hot_bytes", "image_layers", b"image_layers", "known_vdl", b"known_vdl", "layer_bytes", b"layer_bytes", "membership_epoch", b"membership_epoch", "promised_epoch", b"promised_epoch", "remote_bytes", b"remote_bytes", "remote_damaged", b"remote_damaged", "remote_problem", b"remote_problem", "retained_from", b"retained_from", "scl", b"scl", "shared_bytes", b"shared_bytes", "slot", b"slot", "state", b"state", "timeline_epoch", b"timeline_epoch", "volume", b"volume", "window_from", b"window_from"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delta_layers", b"delta_layers", "failure", b"failure", "fill", b"fill", "group", b"group", "hears_writer", b"hears_writer", "hot_bytes", b"hot_bytes", "image_layers", b"image_layers", "known_vdl", b"known_vdl", "layer_bytes", b"layer_bytes", "membership_epoch", b"membership_epoch", "promised_epoch", b"promised_epoch", "remote_bytes", b"remote_bytes", "remote_damaged", b"remote_damaged", "remote_problem", b"remote_problem", "retained_from", b"retained_from", "scl", b"scl", "shared_bytes", b"shared_bytes", "slot", b"slot", "state", b"state", "timeline_epoch", b"timeline_epoch", "volume", b"volume", "window_from", b"window_from", "writer_is_overdue", b"writer_is_overdue"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -76,7 +76,7 @@ class ConnectedWriter:
     async def _take(self, request: pb.AppendRequest) -> None:
         for told in request.membership:
             self._learn(GroupId(told.group), told.epoch)
-        beat = request.beat if request.beat and self._confirm_lease() else 0
+        beat = request.beat if request.beat and self._confirm_lease(request.lease_ms / 1000) else 0
         frames = split_frames(request.frames)
         vdl, read_floor = Lsn(request.vdl), Lsn(request.read_floor)
         self._on_taken(frames, await self._node.append(self._volume, self._epoch, frames, vdl, read_floor))
@@ -97,10 +97,10 @@ class ConnectedWriter:
         if (segment := self._host.segments.get((self._volume, group))) is not None:
             self._changed[group] = segment
 
-    def _confirm_lease(self) -> bool:
+    def _confirm_lease(self, lease_s: float) -> bool:
         """Confirm the writer's lease. False if the writer does not know the current members of group 0: its lease depends
         on them. Raises StaleEpoch."""
-        self._node.leases.grant(self._volume, self._epoch)
+        self._node.leases.grant(self._volume, self._epoch, lease_s)
         self._node.leases.writers[self._volume] = self
         segment = self._host.segments.get((self._volume, GroupId(0)))
         if segment is None or segment.failed is not None:

@@ -245,12 +245,14 @@ class StorageService:
         segment = self._host.segment(VolumeId(told.volume), GroupId(told.group))
         segment.check_sound()
         await self._host.join(segment, membership, Epoch(request.promised))
+        self._node.leases.take_over(segment.volume, request.lease_left_ms / 1000)
         chain = segment.chain
         return pb.SetMembershipReply(
             scl=chain.durable_scl,
             timeline_epoch=chain.timeline.epoch,
             promised=chain.promised,
             membership_epoch=segment.place.membership.epoch,
+            keeps_lease=True,
         )
 
     async def drop_segment(self, request: pb.DropSegmentRequest) -> pb.DropSegmentReply:
@@ -362,6 +364,7 @@ class StorageService:
                 window_from=segment.retention.window_from,
                 shared_bytes=shared[segment.key],
                 hears_writer=node.leases.hears_writer(segment.volume),
+                writer_is_overdue=node.leases.is_overdue(segment.volume),
                 remote_bytes=node.fetcher.bytes_left(segment),
             )
             if status.remote_bytes and (problem := node.fetcher.problems.get(segment)):

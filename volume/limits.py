@@ -54,12 +54,16 @@ LOCAL_CACHE_BYTES_MAX: Final = 64 * GIB
 """An instance's local cache, by default and at most. Its index takes 3.3 MB of memory for each GiB, and is saved whole."""
 
 LEASE_S: Final = 6.0
-"""A writer answers reads for this long after storage last confirmed its epoch. A newer writer waits as long, unless all
-processes of the older one are known to have ended. An overloaded machine sometimes stands still for three or four seconds,
-and that must not end a healthy engine."""
+"""The longest lease: a writer answers reads for at most this long after its epoch was last confirmed. A newer writer waits
+until the lease is over, unless all processes of the older one are known to have ended."""
+
+STANDSTILL_S: Final = 4.5
+"""A lease from storage reaches this far beyond the next beat. An overloaded machine sometimes stands still for three or four
+seconds, and that must not end a healthy engine."""
 
 BEAT_S: Final = 1.0
-"""How often a writer asks storage to confirm its epoch. A lease survives a few lost answers."""
+BUSY_BEAT_S: Final = 0.25
+"""How often a writer asks storage to confirm its epoch: while it is idle, and while it commits."""
 
 PIN_S: Final = 60.0
 """A pin ends if its holder does not renew it for this long. The holder renews it four times as often."""
@@ -77,7 +81,7 @@ CONNECT_TIMEOUT_S: Final = 2.0
 CALL_TIMEOUT_S: Final = 5.0
 """Deadline of a small request between services. A healthy process answers much sooner."""
 
-assert 2 * BEAT_S < LEASE_S
+assert 2 * BEAT_S < STANDSTILL_S <= LEASE_S - BEAT_S
 assert SEGMENT_SIZE_BYTES % PAGE_SIZE_BYTES == 0
 assert PAGE_SIZE_BYTES < FRAME_BYTES_MAX < APPEND_MESSAGE_BYTES_MAX < MESSAGE_BYTES_MAX
 assert GOSSIP_REPLY_BYTES_MAX + FRAME_BYTES_MAX < MESSAGE_BYTES_MAX

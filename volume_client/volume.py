@@ -23,7 +23,7 @@ from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from volume.errors import StaleEpoch, VolumeError
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
-from volume.limits import BEAT_S, MIB
+from volume.limits import MIB
 from volume.page import ZERO_PAGE
 from volume.read_point import ReadPoint
 from volume_client.control_client import VolumeControl
@@ -133,6 +133,10 @@ class Volume:
     def answers_until_s(self) -> float:
         """When the lease ends, in monotonic seconds. Until then, no newer writer acknowledges a commit."""
         return self._keeper.lease.until_s
+
+    async def until_lease_beyond(self, known_s: float) -> None:
+        """Return as soon as `answers_until_s` is later than this."""
+        await self._keeper.until_beyond(known_s)
 
     @property
     def lacks_room(self) -> bool:
@@ -273,8 +277,10 @@ class Volume:
         events.info("volume.grown", group=group)
 
     async def _beat(self) -> None:
+        pause_s, last_lsn = self._keeper.pace(commits=False), self.last_lsn
         while True:
-            await asyncio.sleep(until_tick(BEAT_S))
+            await asyncio.sleep(until_tick(pause_s))
+            pause_s, last_lsn = self._keeper.pace(commits=self.last_lsn != last_lsn), self.last_lsn
             self._nodes.beat()
             self._keeper.renew_if_short()
 

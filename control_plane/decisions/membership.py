@@ -7,8 +7,8 @@ are the steps in which segment G replaces segment F:
     (create  reconcile.py asks G's node to make it)
     tell     the members learn the epoch. Once a read quorum has learned it, a writer that does not know G cannot reach a
              write quorum any more. What the members had by then is the fence: the mark that G must reach
-    finish   G has reached the fence and taken over the group's promises, and every lease from before the fence is over:
-             the metadata name G alone, in the next epoch
+    finish   G has reached the fence, and has taken over the group's promises and the rest of any lease from before the
+             fence: the metadata name G alone, in the next epoch
     revert   instead of finish, if F comes back first or G is lost: the metadata name F alone, in the next epoch
     drop     a node that is no member any more deletes its segment
 
@@ -57,6 +57,8 @@ class Joined:
     scl: Lsn
     timeline_epoch: Epoch
     promised: Epoch
+    keeps_lease: bool = False
+    """Its node can take over a lease. Those of older releases cannot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +116,9 @@ class Finish(_OfGroup):
     promised: Epoch
     awaited: Collection[NodeId] = ()
     """See Tell.awaited; for the membership that follows."""
+    lease_left_s: float = 0.0
+    """How long a lease from before the fence may still last. The replacement's node has not granted that lease, and yet
+    it may be the only one to tell a new writer of it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,7 +265,8 @@ class _Planner:
         if fence is not None and self._is_filled(volume, group, replacement, fence):
             # The newest writer may not know the replacement yet. Promising its epoch keeps older writers out.
             promised = max(fence.promised, volume.epoch)
-            return Finish(volume, group, replacement, promised, self._awaited(volume, group))
+            lease_left_s = max(0.0, fence.since_s + LEASE_S - self._facts.now_s)
+            return Finish(volume, group, replacement, promised, self._awaited(volume, group), lease_left_s)
         why = self._suspicion(volume, group, replacement) or self._refusal(volume, group, replacement)
         if not why:
             return None
@@ -273,7 +279,6 @@ class _Planner:
         return (
             replacement.created  # otherwise its node would be asked to make it again, empty, when it has a vote
             and fence.epoch == group.membership_epoch
-            and self._facts.now_s - fence.since_s >= LEASE_S
             and self._answers(replacement.node)
             and report is not None
             and report.state is SegmentState.FILLING

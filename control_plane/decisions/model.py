@@ -397,6 +397,8 @@ class SegmentReport:
     """Where the volume's window begins, as the control plane last told the node."""
     hears_writer: bool = False
     """The volume's writer is connected there, and has a lease."""
+    writer_is_overdue: bool = False
+    """The writer is connected there, but has sent no beat for so long that its lease ends soon."""
     failure: str = ""
     """Why it has failed, if it has."""
     remote_bytes: int = 0

@@ -27,7 +27,6 @@ import db_instance.reader
 import db_instance.writer
 import storage_node.flusher
 import storage_node.leases
-import volume_client.volume
 import volume_client.writing.lease
 import volume_client.writing.lease_keeper
 from control_plane.decisions import model
@@ -55,7 +54,6 @@ from volume_client.local.cache import CacheState, LocalCache
 
 SECONDS: Final = 12.0
 _QUIET_S: Final = 120.0
-_BEAT_S: Final = 0.1
 _LEASE_S: Final = 2.0
 """As in a real cluster, another instance can be ready to write while the old lease still lasts."""
 
@@ -393,16 +391,20 @@ _WITH_LEASES: Final = (
     control_plane.prolonged_leases,
     storage_node.leases,
     volume_client.writing.lease,
-    volume_client.writing.lease_keeper,
 )
 
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.attendance: {"WAIT_S": 0.2, "SILENCE_S_MAX": 0.1},
     control_plane.decisions.choosing_writer: {"STEADY_S": 1.0, "PAUSE_S_MAX": 2.0},
     db_instance.reader: {"READER_LEASE_S": 1.0, "PRIVATE_BYTES_MAX": 30_000},
-    db_instance.writer: {"LEASE_S": _LEASE_S, "BEAT_S": _BEAT_S},
+    db_instance.writer: {"LEASE_S": _LEASE_S},
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},
-    volume_client.volume: {"BEAT_S": _BEAT_S},
+    volume_client.writing.lease_keeper: {
+        "LEASE_S": _LEASE_S,
+        "BEAT_S": 0.4,
+        "BUSY_BEAT_S": 0.1,
+        "STANDSTILL_S": 1.5,
+    },
     storage_node.flusher: {"_SEGMENT_FLUSH_BYTES": 4_000},
 }
 

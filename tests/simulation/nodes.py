@@ -40,7 +40,6 @@ import volume.recovery
 import volume_client.local.cache
 import volume_client.pins
 import volume_client.reading.read_batcher
-import volume_client.volume
 import volume_client.writing.bulk_pace
 import volume_client.writing.frames
 import volume_client.writing.lease
@@ -121,9 +120,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.decisions.kept_history: {"_NOTE_EVERY_S": 0.2},
     volume_client.local.cache: {"_SAVE_S": 0.5},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_TRY_AGAIN_S": PIN_S / 20},
-    volume_client.volume: {"BEAT_S": 0.5},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
-    volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S},
+    volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S, "BEAT_S": 0.5, "STANDSTILL_S": 0.25},
     volume_client.writing.frames: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
     volume_client.writing.log_writer: {
         "LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT,

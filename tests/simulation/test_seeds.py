@@ -26,7 +26,7 @@ from tests.simulation.world import is_encrypted
 pytestmark = pytest.mark.timeout(600)
 """They wait for worker processes, which have limits of their own."""
 
-_SEEDS: Final = (35, 24, 1, 2, 25, 14, 3, 9, 19, 33, 5, 10, 16, 29)
+_SEEDS: Final = (35, 18, 19, 1, 24, 2, 25, 14, 3, 9, 33, 5, 10, 16, 29)
 """Between them they meet every kind of trouble; the most varied come first. `make sim-long` lives through new ones."""
 
 _TROUBLE_MIN: Final = {

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from runtime.clock import Clock
 from volume.errors import StaleEpoch, VolumeError
 from volume.ids import Epoch
-from volume.limits import CALL_TIMEOUT_S, LEASE_S
+from volume.limits import BEAT_S, BUSY_BEAT_S, CALL_TIMEOUT_S, LEASE_S, STANDSTILL_S
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.lifetime import Lifetime
 from volume_client.writing.lease import Lease
@@ -22,7 +22,9 @@ class LeaseKeeper:
         on_layout: Callable[[VolumeLayout], None],
     ) -> None:
         """`on_layout` is called with each answer of the control plane."""
-        self.lease = Lease()
+        self._longer = asyncio.Event()
+        self.lease = Lease(self._longer.set)
+        self._pause_s = BEAT_S
         self._on_layout = on_layout
         self._epoch = epoch
         self._control = control
@@ -30,9 +32,21 @@ class LeaseKeeper:
         self._lifetime = lifetime
         self._asking: asyncio.Task[None] | None = None
 
-    def now_us(self) -> int:
-        """The time that a beat carries."""
-        return int(1e6 * self._clock.monotonic())
+    def pace(self, *, commits: bool) -> float:
+        """Choose the pause until the next beat. With quick beats, a shorter lease outlasts the same standstill, and a
+        newer writer waits less. An idle writer saves that work."""
+        self._pause_s = BUSY_BEAT_S if commits else BEAT_S
+        return self._pause_s
+
+    def wanted(self) -> tuple[int, int]:
+        """For a beat that is sent now: the lease's length in milliseconds, and its end in microseconds of our clock."""
+        length_ms = int(1000 * min(LEASE_S, self._pause_s + STANDSTILL_S))
+        return length_ms, int(1e6 * self._clock.monotonic()) + 1000 * length_ms
+
+    async def until_beyond(self, known_s: float) -> None:
+        while self.lease.until_s <= known_s:
+            self._longer.clear()
+            await self._longer.wait()
 
     def renew_if_short(self) -> None:
         """Call this at each beat. Asks the control plane if storage alone does not prolong the lease."""

@@ -253,7 +253,7 @@ class NodeClient:
         self._beat_due = False
         layout, vdl = self._opened.layout, self._log.frontier.vdl
         request = storage_pb2.AppendRequest(volume=layout.volume, epoch=layout.epoch, vdl=vdl, read_floor=vdl)
-        request.beat = self._keeper.now_us()
+        request.lease_ms, request.beat = self._keeper.wanted()
         if self._memberships_told != self._log.frontier.changes_heard:
             self._memberships_told = self._log.frontier.changes_heard
             for group in self.groups:

@@ -91,6 +91,10 @@ class Machine:
     """No segment can be made there."""
     cramped: bool = False
     """One can be made there, and has no room for a peer's layers."""
+    keeps_lease: bool = True
+    """Older releases do not."""
+    lease_until_s: float = 0.0
+    """Of the leases that it has taken over."""
     segments: dict[GroupId, Segment] = field(default_factory=dict)
     seen: tuple[NodeReport, float] | None = None
     """What the control plane heard of it last."""
@@ -300,6 +304,7 @@ class Cluster:
         member: SlotHolder,
         nodes: Mapping[NodeId, Node],
         promised: Epoch,
+        lease_left_s: float = 0.0,
     ) -> Joined:
         await asyncio.sleep(0)
         request = ("join", (member.node, group.id, self.members_of(group), promised))
@@ -308,8 +313,10 @@ class Cluster:
         if segment is None:
             raise UnknownSegment(f"join pg{group.id} at {member.node}")
         joined = segment.join(self.members_of(group), promised)
+        if machine.keeps_lease and lease_left_s:
+            machine.lease_until_s = max(machine.lease_until_s, self.now_s + lease_left_s)
         self._answers(member.node)
-        return joined
+        return replace(joined, keeps_lease=machine.keeps_lease)
 
     async def drop_segment(self, volume: VolumeId, group: Group, address: str) -> None:
         await asyncio.sleep(0)

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
@@ -72,6 +72,8 @@ class Network:
         """Instances that the control plane cannot hear."""
         self.hearing: set[str] = set()
         """Storage nodes that hear the writer."""
+        self.overdue: set[str] = set()
+        """Storage nodes at which its lease ends soon."""
         self.asked_storage = 0
         self.storage_answers = asyncio.Event()
         self.storage_answers.set()
@@ -83,7 +85,10 @@ class Network:
             self.asked_storage += 1
             await self.storage_answers.wait()
             segment = storage_pb2.SegmentStatus(
-                volume=1, state=storage_pb2.SegmentStatus.OK, hears_writer=address in self.hearing
+                volume=1,
+                state=storage_pb2.SegmentStatus.OK,
+                hears_writer=address in self.hearing,
+                writer_is_overdue=address in self.overdue,
             )
             return storage_pb2.NodeStatusReply(segment=[segment]).SerializeToString()
         if address in self.silent:
@@ -197,6 +202,25 @@ async def test_a_silent_writer_is_replaced_once_storage_does_not_hear_it_either(
     assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
     cluster.network.hearing.remove("s0")  # three hear it, and that is not enough for a lease
     await cluster.until_writes("db2")
+
+
+@pytest.mark.parametrize(("machine", "overdue", "writers"), [("m1", 3, 2), ("m1", 2, 1), ("", 6, 1)])
+async def test_an_overdue_writer_on_a_silent_machine_is_replaced_before_its_lease_ends(
+    cluster: Cluster, machine: str, overdue: int, writers: int
+) -> None:
+    await _add_storage(cluster)
+    cluster.network.hearing = {f"s{slot}" for slot in range(6)}
+    cluster.network.overdue = {f"s{slot}" for slot in range(overdue)}
+    await cluster.stop()
+    await cluster.metadata.put_nodes([], [replace((await cluster.metadata.instances())[0], machine=machine)])
+    cluster.network.silent = {"db1"}
+    await cluster.restart_control_plane()
+    seen = cluster.failover.attendance.seen
+    await cluster.until(lambda: "db3" in seen and seen["db3"].report is not None)
+    await cluster.stop()
+    await cluster.failover.act()
+    await cluster.failover.attendance.close()
+    assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == writers
 
 
 async def test_a_control_plane_that_starts_again_leaves_a_writer_that_is_well(cluster: Cluster) -> None:

@@ -371,7 +371,6 @@ def test_a_change_goes_on(why: str, seen: Scene, expected: list[str]) -> None:
     [
         ("nobody was told yet", scene(_FILLING, g="az3")),
         ("they were told of an older epoch", scene(_FILLING, epoch=2, g="az3").fence(epoch=Epoch(1))),
-        ("a lease from before may run", scene(_FILLING, g="az3").fence(ago_s=LEASE_S - 0.01)),
         ("it lacks log", scene(_FILLING, g="az3").fence(scl=Lsn(101))),
         ("it lacks the timeline", scene(_FILLING, g="az3").fence(timeline_epoch=Epoch(2))),
         ("it does not answer", scene(_FILLING, g="az3").silent(g=3.1).fence()),

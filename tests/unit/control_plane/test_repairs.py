@@ -176,8 +176,23 @@ def test_a_drained_node_is_left_by_all_groups() -> None:
     _with_cluster(story, _NINE, groups=3)
 
 
-def test_a_control_plane_that_starts_anew_goes_on_where_the_last_one_was() -> None:
+def test_a_replacement_takes_over_the_lease_and_need_not_wait_for_its_end() -> None:
     async def story(cluster: Cluster) -> None:
+        _down(cluster, "f")
+        await _pass(cluster, PATIENCE.unreachable_s)
+        before_fence_s = cluster.now_s
+        for _ in range(4):
+            await _pass(cluster, 0.5)
+            cluster.gossip()
+        assert await cluster.describe() == ["a b c d e i"]
+        assert cluster.machines[NodeId("i")].lease_until_s >= before_fence_s + LEASE_S
+
+    _with_cluster(story, _NINE)
+
+
+def test_a_control_plane_that_starts_anew_waits_for_a_lease_that_an_older_node_does_not_take_over() -> None:
+    async def story(cluster: Cluster) -> None:
+        cluster.machines[NodeId("i")].keeps_lease = False
         _down(cluster, "f")
         await _pass(cluster, PATIENCE.unreachable_s + 1)
         cluster.restart_control()

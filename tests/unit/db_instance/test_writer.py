@@ -17,7 +17,46 @@ from tests.simulation.sim_cache import SimCacheFiles
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import CONTROL, VOLUME, World, in_world
 from volume.database import Database
+from volume.limits import STANDSTILL_S
 from volume_client.local.cache import LocalCache
+
+
+def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
+    site = Site(world.dice, lambda _one, _other: True, lambda _task: None)
+    config = InstanceConfig(
+        id="w1",
+        az="az1",
+        dir=tmp_path,
+        control=CONTROL,
+        listen="w1:1",
+        metrics="",
+        sql="w1:2",
+        endpoint="",
+        volume="main",
+        postgres=None,
+        settings={},
+        cache_bytes=1 << 20,
+        password="",
+    )
+    process = Process("w1")
+    host, lease = world.network.host("w1", process), LeaseFile(tmp_path / "lease")
+    around = Surroundings(
+        config,
+        host,
+        SimClock(),
+        world.dice,
+        site.kind._replace(new=server),
+        site,
+        site.mount,
+        lease,
+        LocalCache(SimCacheFiles(world.dice), 1 << 20),
+        Tally(SimClock(), lambda: 0.0),
+        lambda: None,
+        Tuning(lambda _: None, SimClock(), lambda: None),
+    )  # type: ignore[arg-type]
+    orders = Orders(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))
+    process.spawn(Writer(around, orders).run)
+    return process
 
 
 def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
@@ -31,43 +70,22 @@ def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
             raise EngineKilled("out of memory")
 
     async def scene(world: World) -> None:
-        site = Site(world.dice, lambda _one, _other: True, lambda _task: None)
-        config = InstanceConfig(
-            id="w1",
-            az="az1",
-            dir=tmp_path,
-            control=CONTROL,
-            listen="w1:1",
-            metrics="",
-            sql="w1:2",
-            endpoint="",
-            volume="main",
-            postgres=None,
-            settings={},
-            cache_bytes=1 << 20,
-            password="",
-        )
-        process = Process("w1")
-        host, lease = world.network.host("w1", process), LeaseFile(tmp_path / "lease")
-        around = Surroundings(
-            config,
-            host,
-            SimClock(),
-            world.dice,
-            site.kind._replace(new=TooLarge),
-            site,
-            site.mount,
-            lease,
-            LocalCache(SimCacheFiles(world.dice), 1 << 20),
-            Tally(SimClock(), lambda: 0.0),
-            lambda: None,
-            Tuning(lambda _: None, SimClock(), lambda: None),
-        )  # type: ignore[arg-type]
-        orders = Orders(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))
-        process.spawn(Writer(around, orders).run)
+        process = _start(world, tmp_path, TooLarge)
         await asyncio.sleep(10.0)
         await process.kill()
 
     in_world(scene)
     assert len(starts) > 5
     assert all(after - before >= 0.5 for before, after in zip(starts, starts[1:], strict=False))
+
+
+def test_the_watchdog_hears_of_each_longer_lease_at_once(tmp_path: Path) -> None:
+    async def scene(world: World) -> None:
+        process, lease = _start(world, tmp_path, LogServer), LeaseFile(tmp_path / "lease")
+        await asyncio.sleep(3.0)
+        for _ in range(40):
+            await asyncio.sleep(0.05)
+            assert lease.until_s - SimClock().monotonic() > STANDSTILL_S - 0.05
+        await process.kill()
+
+    in_world(scene)

@@ -680,6 +680,19 @@ def test_a_newer_writer_hears_how_long_the_older_one_may_read() -> None:
     _with_node(work)
 
 
+def test_a_short_lease_takes_nothing_from_a_longer_one() -> None:
+    async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
+        node.leases.grant(VOLUME, _ONE, 1.0)
+        assert _lease_left_s(node, 2) > LEASE_S - 1, "from before its start"
+        await asyncio.sleep(10)
+        node.leases.grant(VOLUME, _ONE, 3.0)
+        node.leases.grant(VOLUME, Epoch(2), 1.0)
+        node.leases.take_over(VOLUME, 2.0)
+        assert _lease_left_s(node, 3) == 3.0
+
+    _with_node(work)
+
+
 def test_a_node_that_was_started_anew_does_not_remember_its_leases_and_says_so() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await asyncio.sleep(10)

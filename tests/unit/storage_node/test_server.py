@@ -311,11 +311,20 @@ def test_a_writer_is_heard_while_it_is_connected_and_has_a_lease() -> None:
             reply = pb.NodeStatusReply.FromString(await wired.ask("NodeStatus", pb.NodeStatusRequest()))
             return {segment.hears_writer for segment in reply.segment}
 
+        async def is_overdue() -> bool:
+            reply = pb.NodeStatusReply.FromString(await wired.ask("NodeStatus", pb.NodeStatusRequest()))
+            return reply.segment[0].writer_is_overdue
+
         assert await is_heard() == {False}
+        assert not await is_overdue()
         await writer.tell(beat=77)
         await writer.hear()
+        await asyncio.sleep(0.6 * LEASE_S)
+        assert not await is_overdue()
+        await asyncio.sleep(0.1 * LEASE_S)
+        assert await is_overdue()
         assert await is_heard() == {True}
-        await asyncio.sleep(2 * LEASE_S)
+        await asyncio.sleep(LEASE_S)
         assert await is_heard() == {False}, "its lease is over"
         await writer.tell(beat=78)
         await writer.hear()
@@ -535,6 +544,16 @@ def _set_membership(words: str, epoch: int, promised: int = 0) -> pb.SetMembersh
     for m in members.members:
         told.member.add(slot=m.slot, node=m.node, address=m.address, az=m.az, filling=m.filling)
     return pb.SetMembershipRequest(membership=told, promised=promised)
+
+
+def test_a_segment_takes_over_a_lease_that_others_have_granted() -> None:
+    async def work(wired: Wired, writer: Writer) -> None:
+        request = _set_membership("a b c d e f+n", 4)
+        request.lease_left_ms = 3000
+        assert pb.SetMembershipReply.FromString(await wired.ask("SetMembership", request)).keeps_lease
+        assert 2.5 < wired.node.leases.left_s(VOLUME, Epoch(2)) <= 3
+
+    _wired(work)
 
 
 def test_a_segment_that_is_told_its_members_says_where_it_stands() -> None:

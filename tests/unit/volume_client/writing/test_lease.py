@@ -20,7 +20,7 @@ def _after(beats: str, words: str = "a b c d e f") -> Lease:
     """`a3 b4`: A has confirmed what was sent in second 3, then B what was sent in second 4."""
     lease = Lease()
     for beat in beats.split():
-        lease.on_confirmed(beat[0], int(float(beat[1:]) * _S), quorum_set(words))
+        lease.on_confirmed(beat[0], int((float(beat[1:]) + LEASE_S) * _S), quorum_set(words))
     return lease
 
 
@@ -59,7 +59,7 @@ def test_the_control_plane_confirms_where_storage_does_not() -> None:
     lease.on_confirmed("d", 5 * _S, quorum_set("a b c d e f"))
     assert lease.until_s == 8 + LEASE_S, "nor does storage that has confirmed less"
     for node in "abcd":
-        lease.on_confirmed(node, 9 * _S, quorum_set("a b c d e f"))
+        lease.on_confirmed(node, int((9 + LEASE_S) * _S), quorum_set("a b c d e f"))
     assert lease.until_s == 9 + LEASE_S
 
 
@@ -67,7 +67,7 @@ def test_other_members_may_end_a_lease_that_only_storage_gave() -> None:
     lease = _after("a5 b5 c5 d5")
     lease.on_members(quorum_set("a b c d+g e f", 2))
     assert lease.until_s == 0, "D no longer answers for its slot alone"
-    lease.on_confirmed("g", 6 * _S, quorum_set("a b c d+g e f", 2))
+    lease.on_confirmed("g", int((6 + LEASE_S) * _S), quorum_set("a b c d+g e f", 2))
     assert lease.until_s == 5 + LEASE_S
     lease.on_members(quorum_set("a b c g e f", 3))
     assert lease.until_s == 5 + LEASE_S
@@ -111,16 +111,16 @@ class World:
     """Confirmations on their way back: they may arrive at any time."""
 
     def send_beat(self, heard_by: set[str], on_the_way_s: float) -> None:
-        sent_us = int(self.now_s * _S)
+        end_us = int((self.now_s + LEASE_S) * _S)
         self.now_s += on_the_way_s
         for node in sorted(heard_by):
             if self.storage[node].on_beat(1, self.now_s):
-                self.coming.append((node, sent_us))
+                self.coming.append((node, end_us))
 
     def arrive(self, of: set[str]) -> None:
-        for node, sent_us in self.coming:
+        for node, end_us in self.coming:
             if node in of:
-                self.lease.on_confirmed(node, sent_us, quorum_set("a b c d e f"))
+                self.lease.on_confirmed(node, end_us, quorum_set("a b c d e f"))
         self.coming = [each for each in self.coming if each[0] not in of]
 
     def open_by_a_newer_writer(self, asked: list[str]) -> float:
