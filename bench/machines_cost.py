@@ -1,9 +1,10 @@
 """What TLS, encryption at rest and the endpoint's relay cost: TPC-B on clusters that differ in nothing else.
 
-Each cluster has a host to itself, with six storage nodes and a writer. pgbench runs on that host.
+Each cluster has a host to itself, with six storage nodes and a writer. pgbench runs on that host. The cluster without TLS also
+takes clients with TLS: that turn shows PostgreSQL's own share of the cost.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import median
 from typing import Final
 
@@ -54,8 +55,10 @@ def _dsn(host: Host, address: str, port: int) -> str:
 def measure(rounds: int, seconds: int, table: TextTable) -> None:
     with hosts(3) as (first, second, third):
         key = ("--master-key-file", str(third.home / "master.key"))
+        first_side = _side("without TLS", first, "--set", "ssl=on")
         sides = [
-            _side("without TLS", first),
+            replace(first_side, dsn=f"{first_side.dsn} sslmode=disable"),
+            HostSide("TLS only for the client", first, f"{first_side.dsn} sslmode=require"),
             _side("TLS", second, "--listen", second.address, "--az", "az1"),
             _side("TLS and encryption", third, "--listen", third.address, "--az", "az1", *key),
             HostSide("TLS, through the endpoint", second, _dsn(second, second.address, SQL_PORT)),
@@ -71,6 +74,8 @@ def measure(rounds: int, seconds: int, table: TextTable) -> None:
             spread(ratios),
             verdict(ratios, GOALS[side.name]) if side.name in GOALS else "",
         )
+    own_share = [ours.tps / theirs.tps for ours, theirs in zip(others[1], others[0], strict=True)]
+    table.add("TLS, against TLS only for the client", spread(own_share), "")
     for side, samples in zip(sides, (plain, *others), strict=True):
         table.add(
             f"processor time of a transaction, {side.name}",
