@@ -1,58 +1,56 @@
-"""The metrics of the control plane for Prometheus."""
+"""The metrics of the control plane for Prometheus. Each round only notes the values, because most are never asked for."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from typing import Final
 
-from prometheus_client import CollectorRegistry, Gauge
-from prometheus_client.core import Metric
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import GaugeMetricFamily, Metric
 
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import Observer
 from runtime.metrics import memory_metrics
 
-
-class _Memory:
-    def collect(self) -> Iterator[Metric]:
-        return memory_metrics()
+_GAUGES: Final = {
+    "volume_epoch": ("Newest epoch granted", "volume"),
+    "volume_groups": ("Protection groups", "volume"),
+    "volume_segments_uncreated": ("Segments that their node has not confirmed yet", "volume"),
+    "node_answering": ("1 while the storage node answers", "node"),
+    "machine_answering": ("1 while the machine reports", "machine"),
+    "process_crashes": ("Crashes in a row of a local process", "process"),
+    "etcd_running": ("1 while the machine runs its member of etcd", "machine"),
+}
+"""Each with its meaning and its label."""
 
 
 class Gauges:
     def __init__(self, registry: CollectorRegistry, metadata: Metadata) -> None:
-        registry.register(_Memory())
         self._metadata = metadata
+        self._values: dict[str, Mapping[str, float]] = {}
+        registry.register(self)
 
-        def gauge(name: str, meaning: str, of: str) -> Gauge:
-            return Gauge(f"sixfold_{name}", meaning, [of], registry=registry)
-
-        self._epoch = gauge("volume_epoch", "Newest epoch granted", "volume")
-        self._groups = gauge("volume_groups", "Protection groups", "volume")
-        self._uncreated = gauge(
-            "volume_segments_uncreated", "Segments that their node has not confirmed yet", "volume"
-        )
-        self._answering = gauge("node_answering", "1 while the storage node answers", "node")
-        self._machines = gauge("machine_answering", "1 while the machine reports", "machine")
-        self._crashes = gauge("process_crashes", "Crashes in a row of a local process", "process")
-        self._etcd = gauge("etcd_running", "1 while the machine runs its member of etcd", "machine")
+    def collect(self) -> Iterator[Metric]:
+        yield from memory_metrics()
+        for name, (meaning, label) in _GAUGES.items():
+            family = GaugeMetricFamily(f"sixfold_{name}", meaning, labels=[label])
+            for of, value in self._values.get(name, {}).items():
+                family.add_metric([of], float(value))
+            yield family
 
     async def update(self, observer: Observer, machines: Machines) -> None:
         volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
-        of_volumes = self._epoch, self._groups, self._uncreated
-        for gauge in (*of_volumes, self._answering, self._machines, self._crashes, self._etcd):
-            gauge.clear()  # else deleted volumes and removed processes would stay
-        for volume in volumes:
-            self._epoch.labels(volume.name).set(volume.epoch)
-            self._groups.labels(volume.name).set(len(volume.groups))
-            missing = sum(not member.created for group in volume.groups for member in group.members)
-            self._uncreated.labels(volume.name).set(missing)
-        answering = observer.answering()
-        for node in nodes:
-            self._answering.labels(node.id).set(node.id in answering)
-        heard = machines.heard()
-        for machine in self._metadata.known.present_machines():
-            self._machines.labels(machine.name).set(machine.name in heard)
-        for id, crashes in machines.crashes().items():
-            self._crashes.labels(id).set(crashes)
-        if seats := (await self._metadata.state()).council.seats:
-            running = {each.id for each in machines.facts() if each.pid}
-            for seat in seats:
-                self._etcd.labels(seat.machine).set(f"etcd@{seat.machine}" in running)
+        state = await self._metadata.state()
+        answering, heard, seats = observer.answering(), machines.heard(), state.council.seats
+        running = {each.id for each in machines.facts() if each.pid} if seats else set()
+        self._values = {
+            "volume_epoch": {each.name: each.epoch for each in volumes},
+            "volume_groups": {each.name: len(each.groups) for each in volumes},
+            "volume_segments_uncreated": {
+                each.name: sum(not member.created for group in each.groups for member in group.members)
+                for each in volumes
+            },
+            "node_answering": {each.id: each.id in answering for each in nodes},
+            "machine_answering": {each.name: each.name in heard for each in state.present_machines()},
+            "process_crashes": machines.crashes(),
+            "etcd_running": {each.machine: f"etcd@{each.machine}" in running for each in seats},
+        }

@@ -16,6 +16,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from runtime.clock import until_tick
 from runtime.events import get_logger
 from runtime.transport import Stream, StreamHandler, Unary
 from volume.errors import (
@@ -79,22 +80,37 @@ def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
 
 
 class Calls:
-    """The caller's end of one stream. When the stream breaks, another Calls is needed."""
+    """The caller's end of one stream. When the stream breaks or stays unused, another Calls is needed."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: Stream, unused_s: float = 0.0) -> None:
+        """With `unused_s`, the stream ends after a whole period of this length without a call. So its pings end, too."""
         self._stream = stream
         self._numbers = count()
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
         self._receiving = asyncio.create_task(self._receive())
+        self._under_way = 0
+        self._was_used = True
+        self._is_given_up = False
+        if unused_s:
+            self._end_if_unused(unused_s)
 
     @property
     def is_over(self) -> bool:
-        return self._receiving.done()
+        return self._is_given_up or self._receiving.done()
+
+    def _end_if_unused(self, every_s: float) -> None:
+        if not self._under_way and not self._was_used:
+            self._is_given_up = True
+            self._receiving.cancel()
+        elif not self.is_over:
+            self._was_used = False
+            asyncio.get_running_loop().call_later(until_tick(every_s), self._end_if_unused, every_s)
 
     async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
         """Raises the VolumeError that the handler raised, PeerUnavailable, DeadlineExceeded."""
         number, name = next(self._numbers), method.encode()
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._under_way += 1
         try:
             async with asyncio.timeout(timeout_s):
                 await self._stream.send(_HEAD.pack(number, len(name)) + name + request)
@@ -103,6 +119,8 @@ class Calls:
         except TimeoutError:
             raise DeadlineExceeded(f"{method}: no answer in time") from None
         finally:
+            self._under_way -= 1
+            self._was_used = True
             self._waiting.pop(number, None)
             if answer.cancelled() and self._stream.has_room:
                 self._stream.send_at_once(_HEAD.pack(number, 0))

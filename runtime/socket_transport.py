@@ -66,8 +66,12 @@ async def _locate(address: str) -> tuple[int, str]:
 
 
 class SocketTransport:
-    def __init__(self, tls: Tls | None = None, token: str = "") -> None:
-        """Without `tls`, a token that ends in an authority's hash is enough for TLS. Raises InvalidRequest."""
+    def __init__(self, tls: Tls | None = None, token: str = "", *, unused_s: float = 0.0) -> None:
+        """Without `tls`, a token that ends in an authority's hash is enough for TLS. Raises InvalidRequest.
+
+        Calls explains `unused_s`.
+        """
+        self._unused_s = unused_s
         self.tls: Final = tls
         self._token = token.strip()
         self._client_tls: ClientTls | None = tls
@@ -89,7 +93,7 @@ class SocketTransport:
     async def _call_one(self, address: str, method: str, request: bytes, timeout_s: float) -> bytes:
         calls = self._calls.get(address)
         if calls is None or calls.is_over:
-            calls = self._calls[address] = Calls(self.open_stream(address, _CALLS))
+            calls = self._calls[address] = Calls(self.open_stream(address, _CALLS), self._unused_s)
         return await calls.call(method, request, timeout_s)
 
     def open_stream(self, address: str, method: str) -> Stream:

@@ -28,6 +28,9 @@ from volume.errors import VolumeError
 RESTART: Final = 4
 """Exit status that asks the supervisor to start this process again."""
 
+_UNUSED_S: Final = 16.0
+"""A resting node asks a peer about once a minute. The pings of open connections to all peers would cost more."""
+
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m storage_node", description="A Sixfold storage node.")
@@ -44,7 +47,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
-    log, transport = events.get_logger("storage_node"), SocketTransport(arguments.tls)
+    log, transport = events.get_logger("storage_node"), SocketTransport(arguments.tls, unused_s=_UNUSED_S)
     with ExitStack() as until_stopped:
         try:
             # Lock first: opening removes unfinished files, and a node that still runs may be writing them.

@@ -42,13 +42,13 @@ class _Answers:
 
 
 @asynccontextmanager
-async def _called() -> AsyncIterator[tuple[Calls, _Answers, StreamServer]]:
+async def _called(unused_s: float = 0.0) -> AsyncIterator[tuple[Calls, _Answers, StreamServer]]:
     answers = _Answers()
     methods = {name: getattr(answers, name) for name in ("echo", "refuse", "fail", "wait")}
     server = StreamServer({"calls": answering(methods)})
     await server.start("127.0.0.1")
 
-    calls = Calls(connect(f"127.0.0.1:{server.port}", "calls"))
+    calls = Calls(connect(f"127.0.0.1:{server.port}", "calls"), unused_s)
     try:
         async with asyncio.timeout(_LIMIT_S):
             yield calls, answers, server
@@ -104,3 +104,13 @@ async def test_a_call_fails_when_the_other_end_is_gone(end: Callable) -> None:  
         assert calls.is_over
         with pytest.raises(PeerUnavailable):
             await calls.call("echo", b"", _LIMIT_S)
+
+
+async def test_a_stream_ends_when_it_is_unused_but_not_during_a_call() -> None:
+    async with _called(unused_s=0.01) as (calls, _, server):
+        with pytest.raises(DeadlineExceeded):
+            await calls.call("wait", b"", 0.05)
+        assert await calls.call("echo", b"still here", _LIMIT_S) == b"still here"
+        while server.streams:
+            await asyncio.sleep(0.005)
+        assert calls.is_over
