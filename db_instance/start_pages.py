@@ -7,6 +7,7 @@ hint: files may have moved to other pages, and a page that is not in the list is
 
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,9 +16,12 @@ from volume.ids import PageNumber
 _PAGES_MAX: Final = 8192
 """32 MiB: what an almost empty database of MySQL needs, with some room. Reading more would take longer than it saves."""
 
+_PLAIN_START_PAGES_MAX: Final = 4096
+"""A writer with more pages in memory has made its database, or has repeated much log."""
+
 
 class StartPages:
-    """A file of the instance with little-endian page numbers of four bytes each. Readers write it; writers use it, too."""
+    """A file of the instance with little-endian page numbers of four bytes each."""
 
     def __init__(self, folder: Path) -> None:
         self._file = folder / "reader.start-pages"
@@ -26,6 +30,12 @@ class StartPages:
         """`pages`: all pages in memory, the most recently used one first."""
         kept = pages[:_PAGES_MAX]
         self._file.write_bytes(struct.pack(f"<{len(kept)}I", *kept))
+
+    def remember_first(self, pages: Sequence[PageNumber]) -> None:
+        """For a writer, which may never have been a reader. Only a plain start tells what the next one needs."""
+        if len(pages) <= _PLAIN_START_PAGES_MAX and not self._file.exists():
+            with suppress(OSError):  # a hint must not keep a writer from serving
+                self.remember(pages)
 
     def recall(self, size_pages: int) -> list[PageNumber]:
         """The remembered pages, without those beyond the volume's end."""

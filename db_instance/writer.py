@@ -165,6 +165,7 @@ class Writer(Life):
                 return
             served.mount.refuses_growth = not follows  # an error would end the replay
             await self.ask_activity(engine)
+            self.start_pages.remember_first(volume.pages_in_memory())
             events.info("instance.ready", epoch=volume.epoch, sql=config.sql)
             emptying = start(stack, empty_free_pages(volume, served.files, self.around.clock))
             steps_down = start(stack, self._steps_down.wait())

@@ -154,6 +154,10 @@ class Volume:
     def cache_bytes(self) -> int:
         return self._cache.size_bytes
 
+    def pages_in_memory(self) -> list[PageNumber]:
+        """The most recently used page comes first."""
+        return self._cache.pages()
+
     def traffic(self) -> tuple[int, int, int]:
         """Pages read, writes and bytes of log, as in volume/counts.py."""
         return self._chooser.pages_read, self._log.write_units, self._log.bytes_written

@@ -23,3 +23,10 @@ def test_a_file_that_was_cut_off_does_no_harm(tmp_path: Path) -> None:
     (file,) = tmp_path.iterdir()
     file.write_bytes(file.read_bytes()[:-1])
     assert pages.recall(100) == _pages(5)
+
+
+def test_a_writer_remembers_only_its_first_plain_start(tmp_path: Path) -> None:
+    pages = StartPages(tmp_path)
+    for in_memory in (range(1, 5000), [7, 8], [9]):
+        pages.remember_first([PageNumber(each) for each in in_memory])
+    assert pages.recall(10_000) == [7, 8]
