@@ -187,5 +187,9 @@ def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(cluster)
 def change(cluster, request):
     with ControlClient(control_address(cluster.folder)) as client:
         client.change_cluster(request)
-        while not any(it.writes and it.serves and not it.restarting for it in client.describe()[0].instance):
-            client.until_news()
+        wait_until(lambda: _writer_serves(client), "the writer")
+
+
+def _writer_serves(client):
+    (main,) = (each for each in client.describe() if each.name == "main")
+    return any(it.writes and it.serves and not it.restarting for it in main.instance)
