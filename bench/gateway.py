@@ -1,25 +1,29 @@
 """The gateway and pauses: gaps in failovers, processor time, throughput against a direct connection, and waking."""
 
+import os
+import shutil
 import statistics
+import subprocess
 import threading
 import time
 from argparse import Namespace
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import psycopg
 
 from bench import pgbench
-from bench.commands import run
+from bench.commands import run, start
 from bench.errors import BenchFailed
-from bench.processes import cpu_seconds, exact_cpu_seconds, until_idle
+from bench.processes import exact_cpu_seconds, until_idle
 from bench.rounds import spread, verdict, verdict_below
 from bench.script import parser_of, report, say
-from bench.side import PROGRAMS
+from bench.side import HOST, PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.clusters import CLUSTERS
@@ -30,6 +34,8 @@ from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.options import control_address
+from sixfold.settings import is_taken
+from volume.database import Login
 
 CLIENTS: Final = 4
 WAIT_S_MAX: Final = 60.0
@@ -38,6 +44,14 @@ STATEMENTS: Final = {
     "1,000 rows of 100 bytes": ("SELECT repeat('x', 100) FROM generate_series(1, 1000)", 150),
 }
 """Each with its goal in microseconds."""
+
+_BOUNCER_PORT: Final = 900
+"""Above the base port."""
+
+
+class Proxy(NamedTuple):
+    dsn: str
+    pid: int
 
 
 @dataclass
@@ -62,37 +76,76 @@ class Bench:
         return pgbench.tps_of(run([PROGRAMS / "pgbench", *words]))
 
 
-def cpu(bench: Bench) -> None:
-    """The time of the process that holds the gateway, divided by the statements."""
-    process, script = pids.find(bench.side.folder, "endpoints"), bench.side.folder.path / "statement.sql"
+@contextmanager
+def _proxies(bench: Bench) -> Iterator[dict[str, Proxy]]:
+    """The gateway; and PgBouncer if it is installed, also with a server process for each session."""
+    process = pids.find(bench.side.folder, "endpoints")
     if process is None:
         raise BenchFailed("the process `endpoints` does not run")
-    for name, (sql, goal_us) in STATEMENTS.items():
-        script.write_text(sql)
-        found, seconds = [], max(1, bench.settings.seconds - 1)
-        for _ in range(bench.settings.rounds):
-            before_s = cpu_seconds([process.pid])
-            tps = bench.pgbench(bench.side.dsn, CLIENTS, seconds, "-f", str(script))
-            found.append(1e6 * (cpu_seconds([process.pid]) - before_s) / tps / seconds)
-        bench.add(f"CPU of the gateway: {name}", found, goal_us, "µs", digits=0)
+    gateway = {"the gateway": Proxy(bench.side.dsn, process.pid)}
+    if not (program := shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")):
+        say("PgBouncer is not installed, so its rows are left out")
+        yield gateway
+        return
+    port, file = bench.settings.base_port + _BOUNCER_PORT, bench.side.folder.path.parent / "pgbouncer.ini"
+    file.write_text(_bouncer_settings(bench.writer().sql, port))
+    with start([program, "--quiet", file], output=subprocess.DEVNULL) as bouncer:
+        try:
+            _until(lambda: is_taken(f"{HOST}:{port}"))
+            yield {**gateway, "PgBouncer": Proxy(f"{bench.side.dsn} port={port}", bouncer.pid)}
+        finally:
+            bouncer.terminate()
+
+
+def _bouncer_settings(writer: str, port: int) -> str:
+    host, writer_port = host_and_port(writer)
+    return (
+        f"[databases]\n* = host={host} port={writer_port} user={Login().user}\n"
+        f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
+        "auth_type = any\npool_mode = session\n" + "user = nobody\n" * (os.geteuid() == 0)
+    )
+
+
+def cpu(bench: Bench) -> None:
+    """The time of the proxy's process, divided by the statements."""
+    script, seconds = bench.side.folder.path / "statement.sql", max(1, bench.settings.seconds - 1)
+    with _proxies(bench) as proxies:
+        until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
+        for name, (sql, goal_us) in STATEMENTS.items():
+            script.write_text(sql)
+            found: dict[str, list[float]] = {each: [] for each in proxies}
+            for who in _turns(list(proxies), bench.settings.rounds):
+                before_s = exact_cpu_seconds([proxies[who].pid])
+                tps = bench.pgbench(proxies[who].dsn, CLIENTS, seconds, "-f", str(script))
+                found[who].append(1e6 * (exact_cpu_seconds([proxies[who].pid]) - before_s) / tps / seconds)
+            bench.add(f"CPU of the gateway: {name}", found.pop("the gateway"), goal_us, "µs", digits=0)
+            for who, values in found.items():
+                bench.table.add(f"CPU of {who}: {name}", f"{spread(values, 0)} µs", "")
 
 
 def throughput(bench: Bench) -> None:
     pgbench.fill(bench.side)
     host, port = host_and_port(bench.writer().sql)
-    dsns = [bench.side.dsn, f"{bench.side.dsn} host={host} port={port}"]
-    for name, options in {"TPC-B": (), "`-S`": ("-S",)}.items():
-        tps: dict[str, list[float]] = {dsn: [] for dsn in dsns}
-        until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
-        bench.pgbench(dsns[1], 16, 1, *options)  # fills the caches
-        for number in range(bench.settings.rounds):
-            for dsn in dsns[:: -1 if number % 2 else 1]:
-                tps[dsn].append(bench.pgbench(dsn, 16, bench.settings.seconds, *options))
-        ratios = [through / direct for through, direct in zip(*tps.values(), strict=True)]
-        rates = " against ".join(f"{statistics.median(each):,.0f}" for each in tps.values())
-        bench.table.add(
-            f"{name}, 16 clients, against direct", f"{spread(ratios)}: {rates} tps", verdict(ratios, 0.9)
-        )
+    with _proxies(bench) as proxies:
+        dsns = {who: each.dsn for who, each in proxies.items()}
+        dsns["direct"] = f"{bench.side.dsn} host={host} port={port}"
+        for name, options in {"TPC-B": (), "`-S`": ("-S",)}.items():
+            tps: dict[str, list[float]] = {who: [] for who in dsns}
+            until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
+            bench.pgbench(dsns["direct"], 16, 1, *options)  # fills the caches
+            for who in _turns(list(dsns), bench.settings.rounds):
+                tps[who].append(bench.pgbench(dsns[who], 16, bench.settings.seconds, *options))
+            own = tps.pop("the gateway")
+            for who, theirs in tps.items():
+                ratios = [ours / other for ours, other in zip(own, theirs, strict=True)]
+                rates = f"{statistics.median(own):,.0f} against {statistics.median(theirs):,.0f} tps"
+                goal = verdict(ratios, 0.9) if who == "direct" else ""
+                bench.table.add(f"{name}, 16 clients, against {who}", f"{spread(ratios)}: {rates}", goal)
+
+
+def _turns(names: list[str], rounds: int) -> list[str]:
+    """Every second round goes backwards, so that a drift favours nobody."""
+    return [name for number in range(rounds) for name in names[:: -1 if number % 2 else 1]]
 
 
 def gaps(bench: Bench) -> None:
@@ -110,6 +163,9 @@ def gaps(bench: Bench) -> None:
             gap_s, failed = _one_failover(bench, kill=name == "writer killed")
             found, errors = [*found, gap_s], errors + failed
         bench.add(f"longest gap of a client: {name} ({errors} errors in {len(found)})", found, goal_s, "s")
+    for each in bench.described().instance:
+        if not each.writes:
+            bench.side.command("remove-reader", each.name)
 
 
 class _Inserter(threading.Thread):
@@ -156,9 +212,6 @@ def _one_failover(bench: Bench, *, kill: bool) -> tuple[float, int]:
 
 
 def pauses(bench: Bench) -> None:
-    for each in bench.described().instance:
-        if not each.writes:
-            bench.side.command("remove-reader", each.name)
     bench.side.command("capacity", "--min", "0", "--pause-after", "1s")
     found = []
     for _ in range(bench.settings.rounds + 2):
@@ -194,7 +247,8 @@ def _until(condition: Callable[[], bool]) -> None:
         time.sleep(0.1)
 
 
-PARTS: Final = {"cpu": cpu, "gaps": gaps, "pauses": pauses, "throughput": throughput}
+PARTS: Final = {"cpu": cpu, "pauses": pauses, "gaps": gaps, "throughput": throughput}
+"""The pauses come before any failover: an instance that was a reader has learnt what a start needs."""
 
 
 def measure(settings: Namespace, table: TextTable, folder: Path) -> None:
