@@ -151,8 +151,11 @@ class ControlClient:
         self._call(request, pb.AddInstanceReply)
 
     def start_instance(self, cluster: str, az: str | None, tier: int) -> pb.AddInstanceReply:
+        """A paused cluster wakes first, which may take a while."""
         self.status()  # raises if the control plane is too old for this
-        return self._call(pb.AddInstanceRequest(cluster=cluster, az=az or "", tier=tier), pb.AddInstanceReply)
+        return self._call(
+            pb.AddInstanceRequest(cluster=cluster, az=az or "", tier=tier), pb.AddInstanceReply, SLOW_S_MAX
+        )
 
     def create_cluster(
         self, source: str, name: str, time_us: int, ttl_s: int = 0, capacity: Capacity | None = None
