@@ -174,7 +174,7 @@ bench-cold: $(VENV)/dev-ready ## measure reads of a table that nobody has in mem
 bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-failover ARGS="--failovers 10 --sizes 10MB"
 	@$(BIN)/python -m bench.failover $(ARGS)
 
-bench-gateway: $(VENV)/dev-ready ## measure the gateway and pauses, in 4 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
+bench-gateway: $(VENV)/dev-ready ## measure the gateway and pauses, in 5 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
 	@$(BIN)/python -m bench.gateway $(ARGS)
 
 bench-forks: $(VENV)/dev-ready ## measure clones and backtrack: make bench-forks ARGS="--sizes 10MB --commits 1000 --clones 16"
