@@ -107,10 +107,11 @@ async def test_a_call_fails_when_the_other_end_is_gone(end: Callable) -> None:  
 
 
 async def test_a_stream_ends_when_it_is_unused_but_not_during_a_call() -> None:
-    async with _called(unused_s=0.01) as (calls, _, server):
+    async with _called(unused_s=0.01) as (calls, _, _):
         with pytest.raises(DeadlineExceeded):
             await calls.call("wait", b"", 0.05)
         assert await calls.call("echo", b"still here", _LIMIT_S) == b"still here"
-        while server.streams:
+        while not calls.is_over:
             await asyncio.sleep(0.005)
-        assert calls.is_over
+        with pytest.raises(PeerUnavailable):
+            await calls.call("echo", b"", _LIMIT_S)
