@@ -135,6 +135,7 @@ class BackupStatus(_message.Message):
     LOG_BYTES_FIELD_NUMBER: _builtins.int
     KEEP_S_FIELD_NUMBER: _builtins.int
     MASTER_KEY_FIELD_NUMBER: _builtins.int
+    LACKS_OPTIONS_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     restorable: _builtins.bool
     """not set until the archive has been read"""
@@ -159,6 +160,8 @@ class BackupStatus(_message.Message):
     """the retention period"""
     master_key: _builtins.str
     """of an encrypted backup: the id of the master key that opens it"""
+    lacks_options: _builtins.bool
+    """the cluster's options have changed since the last round"""
     def __init__(
         self,
         *,
@@ -177,10 +180,11 @@ class BackupStatus(_message.Message):
         log_bytes: _builtins.int = ...,
         keep_s: _builtins.int = ...,
         master_key: _builtins.str = ...,
+        lacks_options: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "earliest_s", b"earliest_s", "last_commit_s", b"last_commit_s", "lsn", b"lsn", "restorable", b"restorable"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "bytes_per_s", b"bytes_per_s", "copy_bytes_done", b"copy_bytes_done", "copy_bytes_total", b"copy_bytes_total", "earliest_s", b"earliest_s", "gaps", b"gaps", "held_by", b"held_by", "keep_s", b"keep_s", "last_commit_s", b"last_commit_s", "log_bytes", b"log_bytes", "lsn", b"lsn", "master_key", b"master_key", "restorable", b"restorable", "size_bytes", b"size_bytes", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "bytes_per_s", b"bytes_per_s", "copy_bytes_done", b"copy_bytes_done", "copy_bytes_total", b"copy_bytes_total", "earliest_s", b"earliest_s", "gaps", b"gaps", "held_by", b"held_by", "keep_s", b"keep_s", "lacks_options", b"lacks_options", "last_commit_s", b"last_commit_s", "log_bytes", b"log_bytes", "lsn", b"lsn", "master_key", b"master_key", "restorable", b"restorable", "size_bytes", b"size_bytes", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__behind_s: _TypeAlias = _typing.Literal["behind_s"]  # noqa: Y015
     _WhichOneofArgType__behind_s: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s"]  # noqa: Y015

@@ -1288,7 +1288,7 @@ Global___InspectSessionRequest: _TypeAlias = InspectSessionRequest  # noqa: Y015
 
 @_typing.final
 class SessionFacts(_message.Message):
-    """SessionFacts in db_instance/engines/engine.py explains these fields."""
+    """SessionFacts in volume/database.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

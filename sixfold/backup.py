@@ -188,7 +188,8 @@ def _wait(client: ControlClient, cluster: str, vdl: int, *, quietly: bool) -> No
     began_s = told_s = moved_s = time.monotonic()
     while (found := client.status(cluster).backup).url:
         now_s = time.monotonic()
-        if found.lsn and (found.lsn == vdl or (found.lsn > vdl and found.behind_s < now_s - began_s)):
+        has_commits = found.lsn == vdl or (found.lsn > vdl and found.behind_s < now_s - began_s)
+        if found.lsn and has_commits and not found.lacks_options:
             return
         if not found.held_by:
             moved_s = now_s

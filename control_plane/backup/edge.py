@@ -39,11 +39,13 @@ class BackupEdge:
             await uninterrupted(self.backups.turn_on(cluster, access, request.bytes_per_s, request.keep_s))
 
     async def status_of(self, cluster: str) -> pb.BackupStatus | None:
-        backup = backup_of(await self.backups.parts.metadata.state(), cluster)
+        backup = backup_of(state := await self.backups.parts.metadata.state(), cluster)
         if backup is None or not backup.on:
             return None
         status = self._describe(cluster)
         status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
+        if (uploader := self.backups.uploaders.get(cluster)) and uploader.index.spans:
+            status.lacks_options = uploader.index.spans[-1].facts.options != state.profile(cluster).options
         if self.backups.sealing:
             status.master_key = self.backups.sealing.master_ids.get(backup.url, "")
         return status

@@ -21,7 +21,7 @@ def test_a_restore_into_a_new_folder_keeps_master_user_parameters_and_tokens(clu
         cluster.must("backup", backup, "--cluster", own.name, "--wait")
         own.choose(work_mem="9MB", **{"rds.force_ssl": "1"})
         own.modify(EnableIAMDatabaseAuthentication=True)
-        cluster.must("backup", "--cluster", own.name, "--wait")
+        cluster.must("backup", "--cluster", own.name, "--wait")  # no commit tells of these changes
     try:
         elsewhere.must("restore", "--from", backup, "again", "--base-port", str(elsewhere.port))
         again = OwnCluster(elsewhere, client_of(elsewhere, "rds"), "main", ["db1"])
