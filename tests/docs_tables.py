@@ -134,6 +134,10 @@ def _metrics_in(file: Path) -> Iterator[tuple[str, str, str]]:
                     yield name, kind, meaning
             case ast.Tuple([ast.Constant(str(name)), ast.Constant(str(meaning)), ast.Attribute()]):
                 yield name, "counter", meaning  # a storage node lists its counters as tuples
+            case ast.AnnAssign(
+                ast.Name("_GAUGES"), _, table
+            ):  # the control plane's: meaning and label by name
+                yield from ((name, "gauge", each[0]) for name, each in ast.literal_eval(table).items())
 
 
 def _size(size_bytes: int) -> str:
