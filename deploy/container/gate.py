@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from container.settings import INNER_PORT
+from endpoints.sockets import keep_alive
 from runtime import lifecycle
 from runtime.pipe import PipeEnd
 
@@ -33,7 +34,7 @@ class _Client(PipeEnd):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        keep_alive(transport)
         self._joining = asyncio.create_task(self._join_writer())
 
     async def _join_writer(self) -> None:
