@@ -57,12 +57,13 @@ class Lookout:
         return replace(found, sight=Sight.LOST if testimony is Testimony.MISSED else Sight.UNKNOWN)
 
     def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
+        """A new writer does not serve while its last report is that of a reader."""
         return [
             Target(
                 each.id,
                 each.sql,
                 each.id == writer,
-                self._serves(each.id),
+                self.writes(each.id, term) if each.id == writer else self._serves(each.id),
                 each.cluster,
                 term,
                 each.address,

@@ -41,11 +41,13 @@ class FakeInstance:
     term: int = 0
     role: str = ""
     alone: bool = False
+    obeys: bool = True
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def attend(self, request: instance_pb2.AttendRequest) -> instance_pb2.StatusReply:
-        self.term, self.alone = request.term, request.alone
-        self.role = "writer" if request.writer == self.id else "reader"
+        if self.obeys:
+            self.term, self.alone = request.term, request.alone
+            self.role = "writer" if request.writer == self.id else "reader"
         if request.known_version:
             try:
                 async with asyncio.timeout(request.wait_ms / 1000):
@@ -125,8 +127,8 @@ class Cluster:
 
     def _new_failover(self) -> Failover:
         agents, clock = Agents(self.network), RealClock()
-        observer, directory = Observer(agents, self.metadata, clock), AddressBook(self.metadata)
-        return Failover(agents, self.metadata, observer, self._local, clock, directory)
+        observer, self.directory = Observer(agents, self.metadata, clock), AddressBook(self.metadata)
+        return Failover(agents, self.metadata, observer, self._local, clock, self.directory)
 
     async def add(self, id: str, tier: int = 1) -> FakeInstance:
         self.network.instances[id] = FakeInstance(id)
@@ -183,6 +185,19 @@ async def test_a_reader_takes_over_and_the_old_writer_comes_back_as_a_reader(clu
     await cluster.until(lambda: old.role == "reader" and cluster.network.instances["db2"].alone)
     newest, first = await cluster.metadata.appointments(MAIN_VOLUME)
     assert (first.writer, newest.writer, newest.reason) == ("db1", "db2", "db1: it cannot be reached")
+
+
+async def test_the_next_writer_gets_no_clients_while_it_still_serves_as_a_reader(cluster: Cluster) -> None:
+    def serving(*, writes: bool) -> dict[str, bool]:
+        return {each.id: each.serves for each in cluster.directory.targets() if each.writes == writes}
+
+    await cluster.until(lambda: serving(writes=False) == {"db2": True, "db3": True})
+    cluster.network.instances["db2"].obeys = False
+    cluster.network.instances["db1"].die()
+    await cluster.until(lambda: "db2" in serving(writes=True))
+    assert serving(writes=True) == {"db2": False}
+    cluster.network.instances["db2"].obeys = True
+    await cluster.until(lambda: serving(writes=True) == {"db2": True})
 
 
 async def _add_storage(cluster: Cluster) -> None:
