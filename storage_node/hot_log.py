@@ -141,7 +141,10 @@ class HotLog:
     def _has_head(self, name: str, data: bytes) -> bool:
         """False if the head is damaged. Raises UnknownFormat; CorruptRecord if the file is another node's."""
         magic, version, _, crc = _HEAD.unpack_from(data)
-        wrong = int.from_bytes(self._head_of(name)) ^ int.from_bytes(data[: _HEAD.size])
+        own, found = self._head_of(name), data[: _HEAD.size]
+        wrong = int.from_bytes(own) ^ int.from_bytes(found)
+        if wrong and own.startswith(found.rstrip(b"\0")):
+            return False  # a crash has torn the head, and zeros follow its beginning
         if magic != HOT_LOG_MAGIC or (
             wrong.bit_count() == 1 and _next_frame(data, _HEAD.size - 1) == _HEAD.size
         ):

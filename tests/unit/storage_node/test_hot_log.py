@@ -185,6 +185,15 @@ def test_a_file_that_a_crash_left_without_its_head_is_no_log(size: int) -> None:
     assert not disk.exists("hot/00000007.log")
 
 
+@pytest.mark.parametrize("written", range(_HEAD_BYTES))
+def test_a_head_that_a_crash_has_torn_does_not_keep_the_node_from_starting(written: int) -> None:
+    frames = _frames(2)
+    disk = _written(frames)
+    head = disk.read_all("hot/00000001.log")[:written]
+    disk.open("hot/00000002.log", create=True).append(head.ljust(1000, b"\0"))
+    assert _replayed(disk) == frames
+
+
 @pytest.mark.parametrize(
     ("why", "at", "value", "refused"),
     [
