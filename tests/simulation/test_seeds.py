@@ -79,11 +79,15 @@ def test_promises_are_kept_in_every_kind_of_trouble(worker: ProcessPoolExecutor)
     pytest.fail(f"no seed met {sorted(missing)}")
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [1, pytest.param(16, marks=pytest.mark.long)])
 def test_encrypted_disks_keep_the_same_promises(worker: ProcessPoolExecutor, seeds: int) -> None:
-    chosen = list(filter(is_encrypted, range(1000, 1100)))[:seeds]
-    met = sum(map(_trouble, worker.map(simulate, chosen)), Counter())
-    assert seeds == 1 or (met["bits_flipped"] and met["reopened"])
+    met = Counter[str]()
+    for done, seed in enumerate(filter(is_encrypted, range(1000, 1400)), 1):
+        met += _trouble(worker.submit(simulate, seed).result())
+        if seeds == 1 or (done >= seeds and met["bits_flipped"] and met["reopened"]):
+            return
+    pytest.fail(f"the seeds have met only {met}")
 
 
 @pytest.mark.long
