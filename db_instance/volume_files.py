@@ -143,6 +143,8 @@ class VolumeFiles:
         self._hurry = asyncio.Event()
         """Set while programs wait for the background flush."""
         self._room = asyncio.Event()
+        self._refusal: Exception | None = None
+        """Why a commit has failed. Its pages no longer count as changed, so a later sync would find nothing to wait for."""
 
     async def open(self, uid: int, gid: int) -> None:
         """Make an empty tree on a new volume. On an existing one, delete the files that were open but had no name."""
@@ -284,6 +286,8 @@ class VolumeFiles:
 
     def _commit_next(self, waiting: deque[Sync]) -> bool:
         """Commit about 1 MiB, from one or more syncs. False if nothing is left."""
+        if self._refusal is not None:
+            raise self._refusal.with_traceback(None)
         pages: dict[PageNumber, bytes] = {}
         taken = []
         while waiting and len(pages) < _SMALL_COMMIT_PAGES:
@@ -293,7 +297,11 @@ class VolumeFiles:
                 taken.append(sync)
         if not taken:
             return False
-        lsn = self.volume.commit(pages)
+        try:
+            lsn = self.volume.commit(pages)
+        except Exception as error:
+            self._refusal = error
+            raise
         for sync in taken:
             sync.committed(lsn)
         waiting.extend(taken)  # a large file has more

@@ -13,6 +13,7 @@ from db_instance.volume_files import LocalPages, VolumeFiles
 from tests.simulation.sim_clock import SimClock
 from tests.unit.db_instance.test_private_layer import ViewInMemory
 from tests.unit.volume_client.volume_world import World, in_world, page
+from volume.errors import StaleEpoch
 from volume.ids import Lsn
 from volume_client.view import View
 
@@ -68,5 +69,24 @@ def test_a_read_that_waits_for_storage_sees_a_write_that_overtakes_it(
             await files.sync(ino)
         assert await reading == files.read_now(ino, 0, 4 * len(old)) == 2 * new + 2 * old
         layer.close()
+
+    in_world(scene)
+
+
+def test_no_sync_succeeds_after_a_refused_commit_has_taken_its_data(tmp_path: Path) -> None:
+    async def scene(world: World) -> None:
+        volume = await world.open("old")
+        files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        await files.open(0, 0)
+        ino = await files.call(files.tree.names.create, ROOT, b"file", stat.S_IFREG | 0o600, 0, 0)
+        await files.call(files.tree.write, ino, 0, 2 * page("never committed"))
+        await world.open("new")
+        await volume.fenced
+        with pytest.raises(StaleEpoch):
+            await files.sync(ino)
+        with pytest.raises(StaleEpoch):
+            await files.sync(ino)
+        with pytest.raises(StaleEpoch):  # as the mount syncs
+            files.commit_small(files.tree.sync(ino, own=True))
 
     in_world(scene)
