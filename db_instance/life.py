@@ -95,7 +95,9 @@ class Life(ABC):
             self._phase = phase
             self.around.on_change()
 
-    def mounted(self, store: PageStore) -> AbstractAsyncContextManager[ServedFiles]:
+    def mounted(
+        self, store: PageStore, *, write_back: bool = False
+    ) -> AbstractAsyncContextManager[ServedFiles]:
         around, config = self.around, self.around.config
         return served_files(
             store,
@@ -105,6 +107,7 @@ class Life(ABC):
             around.kind.files,
             around.new_mount,
             sealed=config.encryption is not None,
+            write_back=write_back,
         )
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:

@@ -39,6 +39,11 @@ class _DoesNotFollow(Exception):
     """The reader's answers would be old."""
 
 
+async def _kill_after(event: asyncio.Event, engine: Engine) -> None:
+    await event.wait()
+    engine.kill()
+
+
 class Reader(Life):
     role = Role.READER
 
@@ -115,11 +120,12 @@ class Reader(Life):
             self._layer = layer = PrivateLayer(view, config.dir, sealed=config.encryption is not None)
             stack.callback(layer.close)
             stack.push_async_callback(self.until_engine_ended)
-            served = await stack.enter_async_context(self.mounted(layer))
+            served = await stack.enter_async_context(self.mounted(layer, write_back=True))
             self.around.lease.until_s = clock.monotonic() + READER_LEASE_S
             renewing = start(stack, self._renew(view))
             engine = self.new_engine(served, (config.sql,))
             stack.callback(engine.kill)  # a reader's own changes are not needed any more
+            start(stack, _kill_after(served.mount.write_back_failed, engine))
             await self.around.tuning.prepare(engine)
             await engine.start_reader(self._upstream, config.id)
             following = start(stack, self._follow(engine))

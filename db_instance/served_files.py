@@ -14,7 +14,7 @@ from db_instance.scratch import SCRATCH_NAMES, MemoryStore
 from db_instance.volume_files import LocalPages, PageStore, VolumeFiles
 from runtime.clock import Clock
 
-NewMount = Callable[[Path, VolumeFiles, Clock, int], Mount]
+NewMount = Callable[[Path, VolumeFiles, Clock, int, bool], Mount]
 
 
 class ServedFiles(NamedTuple):
@@ -37,16 +37,25 @@ async def served_files(
     new_mount: NewMount,
     *,
     sealed: bool = False,
+    write_back: bool = False,
 ) -> AsyncIterator[ServedFiles]:
-    """Mount the store's files below this folder. Every program that uses them must have ended before the exit."""
+    """Mount the store's files below this folder. Every program that uses them must have ended before the exit.
+
+    `write_back`: see Mount.
+    """
+    if write_back:
+        # The kernel's writes end anywhere, so a commit must not wait for the rest of a block.
+        file_names = file_names._replace(ends_whole=lambda offset, data: True)
 
     @asynccontextmanager
-    async def mounted(store: PageStore, names: FileNames, at: str, user: Owner) -> AsyncIterator[ServedFiles]:
+    async def mounted(
+        store: PageStore, names: FileNames, at: str, user: Owner, *, write_back: bool = False
+    ) -> AsyncIterator[ServedFiles]:
         with closing(LocalPages(folder, sealed=sealed)) as local:
             files = VolumeFiles(store, clock, local, names)
             await files.open(*user)
             root = await files.call(files.tree.attributes, ROOT)
-            mount = new_mount(folder / at, files, clock, cache_bytes)
+            mount = new_mount(folder / at, files, clock, cache_bytes, write_back)
             flushing = asyncio.create_task(files.run())
             try:
                 yield ServedFiles(mount, files, flushing, engine_user(Owner(root.uid, root.gid)))
@@ -55,7 +64,7 @@ async def served_files(
                 flushing.cancel()
                 await asyncio.gather(flushing, return_exceptions=True)
 
-    async with mounted(store, file_names, "volume", engine_user()) as served:
+    async with mounted(store, file_names, "volume", engine_user(), write_back=write_back) as served:
         if not sealed:
             yield served
             return

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -356,3 +357,47 @@ def test_local_pages_need_no_unnamed_files_of_the_file_system(mounted: MountedVo
     assert local.get(3) == b"page" * 1024
     assert os.listdir(mounted.folder) == []
     local.close()
+
+
+WRITE_AND_WAIT: Final = """
+import os, signal, sys
+file = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)
+for _ in range(100):
+    os.write(file, b'x' * 100)
+print('written')
+signal.pause()
+"""
+
+
+@pytest.fixture
+def write_back(tmp_path: Path) -> Iterator[MountedVolume]:
+    with MountedVolume(tmp_path, write_back=True) as volume:
+        yield volume
+
+
+def test_cached_writes_are_visible_at_once_and_stored_at_close(write_back: MountedVolume) -> None:
+    path = write_back.folder / "postmaster.pid"
+    with path.open("wb", buffering=0) as file:
+        file.write(b"starting")
+        assert path.stat().st_size == 8
+        assert write_back.run(write_back.files.read_file(path.name)) == b""
+        file.truncate(5)
+    assert write_back.run(write_back.files.read_file(path.name)) == b"start"
+
+
+def test_a_mount_with_dirty_pages_closes(write_back: MountedVolume) -> None:
+    with program(WRITE_AND_WAIT, write_back.folder / "wal") as writer:
+        assert writer.stdout is not None
+        assert writer.stdout.readline() == "written\n"
+        write_back.run(write_back.mount.close())
+        writer.kill()
+        assert writer.wait(20) < 0
+    write_back.crash()
+
+
+def test_a_cached_write_that_cannot_be_stored_aborts_the_mount(write_back: MountedVolume) -> None:
+    os.rmdir(write_back.local_folder)  # temporary tables are stored there
+    with suppress(OSError):
+        (write_back.folder / "t3_16384").write_bytes(b"x" * BLOCK)
+    until(write_back.mount.write_back_failed.is_set)
+    write_back.crash()

@@ -54,14 +54,17 @@ signal when the thread that started this program ends, and that is the server's.
 class MountedVolume:
     """Do not map its files into the memory of the test's process: a page fault would hold the GIL that the server needs."""
 
-    def __init__(self, folder: Path, cache_bytes: int = 64 * MIB) -> None:
+    def __init__(self, folder: Path, cache_bytes: int = 64 * MIB, *, write_back: bool = False) -> None:
         self.folder = folder / "mounted"
         self.storage = SmallStorage()
         self.volume: Volume
         self.files: VolumeFiles
         self.mount: Mount
         self._cache_bytes = cache_bytes
-        self._local = LocalPages(folder)
+        self._write_back = write_back
+        self.local_folder = folder / "local"
+        self.local_folder.mkdir(parents=True, exist_ok=True)
+        self._local = LocalPages(self.local_folder)
         self._flushing: asyncio.Task[None]
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
@@ -110,7 +113,7 @@ class MountedVolume:
         self.files = VolumeFiles(self.volume, self.storage.clock, self._local, FILE_NAMES)
         await self.files.open(os.getuid(), os.getgid())
         self._flushing = asyncio.ensure_future(self.files.run())
-        self.mount = Mount(self.folder, self.files, self.storage.clock, self._cache_bytes)
+        self.mount = Mount(self.folder, self.files, self.storage.clock, self._cache_bytes, self._write_back)
 
     async def close(self) -> None:
         self._flushing.cancel()

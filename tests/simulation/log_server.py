@@ -52,6 +52,7 @@ class SimulatedMount:
     files: VolumeFiles
     device: int = -1
     refuses_growth: bool = False
+    write_back_failed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def abort(self) -> None: ...
     async def close(self) -> None: ...
@@ -70,7 +71,9 @@ class Site:
     servers: dict[int, "LogServer"] = field(default_factory=dict)
     """Those that let clients in, by port."""
 
-    def mount(self, folder: Path, files: VolumeFiles, _clock: Clock, _cache_bytes: int) -> SimulatedMount:
+    def mount(
+        self, folder: Path, files: VolumeFiles, _clock: Clock, _cache_bytes: int, _write_back: bool
+    ) -> SimulatedMount:
         self.mounts[folder] = SimulatedMount(folder, files.volume, files)
         return self.mounts[folder]
 
