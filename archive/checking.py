@@ -54,7 +54,7 @@ class ArchiveCheck:
     async def _read_base(self, entry: BaseEntry) -> None:
         base = await self._archive.base(entry)
         if base.mark.lsn != entry.lsn:
-            raise ArchiveDamaged(f"read {entry.name}: it has the content of another base")
+            raise ArchiveDamaged(f"read {entry.name}: it has the content of another base backup")
         self._marks[entry] = base.mark
         self.found.bases += 1
         for layer in (each for layers in base.layers for each in layers if each.name not in self._layers):
@@ -69,7 +69,7 @@ class ArchiveCheck:
             crc = extend_checksum(crc, data)
             self.found.size_bytes += len(data)
         if crc != layer.crc:
-            raise ArchiveDamaged(f"read {layer.name}: it is damaged, its checksum differs")
+            raise ArchiveDamaged(f"read {layer.name}: it is corrupt (checksum mismatch)")
         self.found.layers += 1
 
     async def _read_log(self, span: Span, mark: Mark, ahead: list[Mark]) -> None:

@@ -29,7 +29,7 @@ def wrap(value: object, format: int = ARCHIVE_FORMAT) -> bytes:
 def wrapped_size(data: bytes, name: str) -> int:
     """The size of the envelope with which the data begins. Raises ArchiveDamaged, UnknownFormat."""
     if len(data) < _HEADER.size or not data.startswith(_MAGIC):
-        raise ArchiveDamaged(f"read {name}: it is damaged, or no part of a backup of Sixfold")
+        raise ArchiveDamaged(f"read {name}: it is corrupt, or not part of a Sixfold backup")
     _, format, cipher, size, _ = _HEADER.unpack_from(data)
     if format not in (ARCHIVE_FORMAT, INDEX_FORMAT) or cipher:
         raise UnknownFormat(f"read {name}: format {format} with cipher {cipher} needs a later release")
@@ -41,7 +41,7 @@ def unwrap(kind: type[T], data: bytes, name: str) -> T:
     size = wrapped_size(data, name)
     body = data[_HEADER.size : size]
     if len(data) < size or checksum(body) != _HEADER.unpack_from(data)[-1]:
-        raise ArchiveDamaged(f"read {name}: it is damaged, its checksum differs")
+        raise ArchiveDamaged(f"read {name}: it is corrupt (checksum mismatch)")
     try:
         return cast(T, typed(kind, json.loads(body)))
     except (*MALFORMED, AssertionError):

@@ -69,7 +69,7 @@ async def join(archive: Archive, index: ArchiveIndex, span: Span, run: list[Lsn]
         for group, section in piece.sections.items():
             frames[group].append(data[section.offset : section.offset + section.size])
             if checksum(frames[group][-1]) != section.crc:
-                raise ArchiveDamaged(f"read {piece.name}: its log is damaged, the checksum differs")
+                raise ArchiveDamaged(f"read {piece.name}: its log is corrupt (checksum mismatch)")
     commit_lsn = max(piece.head.commit_lsn for piece in pieces)
     data = encode_piece(run[0], pieces[-1].head.end, commit_lsn, [b"".join(each) for each in frames])
     name = replace(span, joined=((run[0], run[-1]),)).piece_name(run[0])

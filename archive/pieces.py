@@ -39,7 +39,7 @@ class Section:
     def records(self, data: bytes) -> Iterator[tuple[PageNumber, bytes]]:
         """Check the section's bytes, and yield each record's page and bytes. Raises ArchiveDamaged."""
         if len(data) != self.size or checksum(data) != self.crc:
-            raise ArchiveDamaged(f"read {self.name}: its log is damaged, the checksum differs")
+            raise ArchiveDamaged(f"read {self.name}: its log is corrupt (checksum mismatch)")
         for _, frame in split_frames(data):
             yield from split_records(frame, HEADER_SIZE)
 
@@ -75,5 +75,5 @@ def decode_piece(name: str, data: bytes) -> Piece:
     """`data`: at least the head. Raises ArchiveDamaged, UnknownFormat."""
     head = unwrap(PieceHead, data, name)
     if not name.endswith(f"/{head.after:016x}") or head.end.lsn <= head.after:
-        raise ArchiveDamaged(f"read {name}: it has the log of another place")
+        raise ArchiveDamaged(f"read {name}: it contains another part of the log")
     return Piece(name, head, wrapped_size(data, name))

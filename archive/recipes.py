@@ -77,7 +77,7 @@ def snapshot_called(archive: Archive, index: ArchiveIndex, name: str) -> KeptSna
         if snapshot.name == name:
             return snapshot
     kept = ", ".join(each.name for each in index.snapshots) or "none"
-    raise NotRestorable(f"{archive.url} keeps no snapshot called {name!r}; it keeps: {kept}")
+    raise NotRestorable(f"{archive.url} has no snapshot named {name!r}; it has: {kept}")
 
 
 async def recipe_at(
@@ -90,7 +90,7 @@ async def recipe_at(
     usable = [span for span in index.spans if span.bases]
     if not usable:
         raise NotRestorable(
-            f"the backup at {archive.url} is not restorable yet: its first copy is not complete"
+            f"the backup at {archive.url} is not restorable yet: its first base backup is not complete"
         )
     span, until_us = (
         (usable[-1], _END_US) if time_us is None else await _locate(archive, index, time_us, now_us)
@@ -133,8 +133,10 @@ async def _locate(archive: Archive, index: ArchiveIndex, time_us: int, now_us: i
                     return span, stamp
         until_us = min(now_us, span.since_us)
     later = [earliest_us(span) for span in index.spans if span.bases and earliest_us(span) > time_us]
-    advice = f"the next time that it has is {_text(later[0] + 999_999)}" if later else "it ends before"
-    raise NotRestorable(f"the backup at {archive.url} does not have {_text(time_us)}; {advice}")
+    advice = (
+        f"the next restorable time is {_text(later[0] + 999999)}" if later else "it ends before that time"
+    )
+    raise NotRestorable(f"the backup at {archive.url} does not cover {_text(time_us)}; {advice}")
 
 
 async def _stamp_in(archive: Archive, span: Span, time_us: int, until_us: int) -> int:

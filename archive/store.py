@@ -96,7 +96,9 @@ class Archive:
         with suppress(NotRestorable):
             return await self.own_index(identity)
         if any((await self.objects.sizes()).values()):
-            raise InvalidRequest(f"{self.url} is not empty, and is no whole backup; choose an empty place")
+            raise InvalidRequest(
+                f"{self.url} is not empty, and is not a complete backup: choose an empty location"
+            )
         try:
             for _ in range(2):  # the store must refuse the second write
                 await self.create(index_name(1), wrap(ArchiveIndex(identity, cluster), INDEX_FORMAT))
@@ -104,14 +106,16 @@ class Archive:
             return await self.own_index(identity)
         await self.objects.delete([index_name(1)])
         raise InvalidRequest(
-            f"{self.url} overwrites objects; a backup needs a store that obeys If-None-Match"
+            f"{self.url} overwrites objects; a backup needs an object store that supports If-None-Match"
         )
 
     async def own_index(self, identity: str) -> ArchiveIndex:
         """Raises InvalidRequest if the archive is another cluster's."""
         index = await self.index()
         if index.identity != identity:
-            raise InvalidRequest(f"{self.url} holds the backup of another cluster; choose an empty place")
+            raise InvalidRequest(
+                f"{self.url} contains the backup of another cluster: choose an empty location"
+            )
         return index
 
     async def change(self, identity: str, rule: Callable[[ArchiveIndex], ArchiveIndex]) -> ArchiveIndex:
@@ -127,7 +131,7 @@ class Archive:
                 if await self._has_index(old.number):
                     return new
                 await self._drop_index(new.number)
-        raise VolumeBusy(f"change the index of {self.url}: others change it all the time")
+        raise VolumeBusy(f"cannot update the index of {self.url}: other processes keep changing it")
 
     async def base(self, entry: BaseEntry) -> Base:
         return unwrap(Base, await self._needed(entry.name), f"{self.url}/{entry.name}")
@@ -159,7 +163,9 @@ class Archive:
             wanted = min(end - offset, PART_BYTES - within)
             found.append(await self._needed(layer.parts[number], within, wanted))
             if len(found[-1]) != wanted:
-                raise ArchiveDamaged(f"the backup at {self.url} is damaged: {layer.parts[number]} is cut off")
+                raise ArchiveDamaged(
+                    f"the backup at {self.url} is damaged: {layer.parts[number]} is truncated"
+                )
             offset += wanted
         return b"".join(found)
 

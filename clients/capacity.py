@@ -35,7 +35,7 @@ def scaling_message(scaling: Scaling) -> pb.Scaling:
 def scaling_from(told: pb.Scaling) -> Scaling:
     """Raises InvalidRequest."""
     if told.load not in list(Load):
-        raise InvalidRequest(f"readers cannot follow {told.load[:40]!r}: choose {' or '.join(Load)}")
+        raise InvalidRequest(f"cannot scale readers on {told.load[:40]!r}: choose {' or '.join(Load)}")
     cooldowns = told.out_cooldown_s, told.in_cooldown_s
     return Scaling(told.min_readers, told.max_readers, Load(told.load), told.target, *cooldowns)
 

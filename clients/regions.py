@@ -31,7 +31,9 @@ async def meet(
 
 def region_from(told: pb.Region) -> Region:
     if not _NAME.fullmatch(told.name):
-        raise InvalidRequest("the name of a region has up to 40 small letters, digits and '-', as in eu-west")
+        raise InvalidRequest(
+            "a region's name must have up to 40 lowercase letters, digits and '-', such as eu-west"
+        )
     try:
         host_and_port(told.sql)
         host_and_port(told.control)
@@ -44,7 +46,7 @@ def charter_from(told: pb.Charter) -> Charter:
     regions = tuple(map(region_from, told.regions))
     reigns = tuple(Reign(**json_object(each)) for each in told.reigns)
     if not reigns or all(each.name != reigns[-1].primary for each in regions):
-        raise InvalidRequest("the charter of a global database names no primary")
+        raise InvalidRequest("the topology of the global database has no primary")
     return Charter(told.id, regions, reigns, told.user, told.revision, told.max_lag_s)
 
 

@@ -296,4 +296,4 @@ def _state_of(told: pb.SegmentStatus.State.ValueType) -> SegmentState:
     try:
         return SegmentState[pb.SegmentStatus.State.Name(told)]
     except (ValueError, KeyError):
-        raise InvalidRequest(f"a segment's state is {told}: this release does not know it") from None
+        raise InvalidRequest(f"unknown segment state {told}: it may come from a later release") from None

@@ -51,7 +51,7 @@ class Audit:
 
     def collect(self) -> Iterator[Metric]:
         metric = CounterMetricFamily(
-            "sixfold_refusals", "Requests that were refused; `sixfold audit` has them", labels=["of"]
+            "sixfold_refusals", "Denied requests; `sixfold audit` lists them", labels=["of"]
         )
         for of, count in self._refusals.items():
             metric.add_metric([of], count)

@@ -62,7 +62,7 @@ class CapacityEdge:
         }
         self._gateways.note(request.gateway, counts)
         for name in used:
-            self._pauses.note_use(name, "clients use it")
+            self._pauses.note_use(name, "clients are using it")
 
     def add_to(self, status: ClusterStatus, state: State, name: str) -> None:
         profile, sessions = state.profile(name), self._gateways.sum_of(name)
@@ -92,14 +92,16 @@ class CapacityEdge:
         """For Prometheus."""
         by = ["cluster"]
         families: tuple[GaugeMetricFamily | CounterMetricFamily, ...] = (
-            GaugeMetricFamily("sixfold_cluster_paused", "1 while it is paused", labels=by),
-            CounterMetricFamily("sixfold_cluster_wakes", "Ends of a pause", labels=by),
+            GaugeMetricFamily("sixfold_cluster_paused", "1 while the cluster is auto-paused", labels=by),
+            CounterMetricFamily("sixfold_cluster_wakes", "Resumes after an auto-pause", labels=by),
             GaugeMetricFamily("sixfold_gateway_sessions", "Sessions at all gateways", labels=by),
-            GaugeMetricFamily("sixfold_gateway_pinned", "Sessions that cannot move", labels=by),
-            CounterMetricFamily(
-                "sixfold_gateway_moved", "Sessions that went on with another writer", labels=by
+            GaugeMetricFamily(
+                "sixfold_gateway_pinned", "Pinned sessions, which cannot move to a new writer", labels=by
             ),
-            CounterMetricFamily("sixfold_gateway_ended", "Sessions that ended with their writer", labels=by),
+            CounterMetricFamily("sixfold_gateway_moved", "Sessions that moved to a new writer", labels=by),
+            CounterMetricFamily(
+                "sixfold_gateway_ended", "Sessions that were closed with their writer", labels=by
+            ),
         )
         state = self._metadata.known
         for name in filter(state.is_cluster, state.named()):

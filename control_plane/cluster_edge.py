@@ -55,7 +55,7 @@ class ClusterEdge:
 
     async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
         name, source, state = request.name, request.source, await self._metadata.state()
-        rules.check_name(name, f"copy {source}" if source else "create")
+        rules.check_name(name, f"cannot copy {source}" if source else "cannot create a cluster")
         profiles.check_ttl(request.ttl_s)
         check_capacity(capacity := capacity_from(request.capacity))
         engine = _engine_for(state, request)
@@ -84,7 +84,7 @@ class ClusterEdge:
 
     async def make_snapshot(self, request: pb.MakeSnapshotRequest) -> pb.MakeClusterReply:
         source = request.source or MAIN_VOLUME
-        rules.check_name(request.name, f"copy {source}")
+        rules.check_name(request.name, f"cannot copy {source}")
         landing = await uninterrupted(
             self._clusters.snapshot(source, request.name, lambda state: with_records(state, request.record))
         )
@@ -118,9 +118,7 @@ class ClusterEdge:
     def _check_stoppable(self, state: State, name: str) -> None:
         for each in state.instances_of(name):
             if not (each.machine or self._machines.has("instance", each.id)):
-                raise InvalidRequest(
-                    f"{each.id} is configured elsewhere: stop and start its container instead"
-                )
+                raise InvalidRequest(f"{each.id} is managed externally: stop and start its container instead")
 
     def _with_port(self, state: State, name: str, port: int) -> State:
         wanted = port or self._machines.first_port
@@ -185,12 +183,14 @@ def with_records(state: State, records: Iterable[pb.Record]) -> State:
 def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
     if not request.source:
         if bound_of(request.at):
-            raise InvalidRequest(f"create {request.name}: only a copy begins at a moment")
+            raise InvalidRequest(
+                f"cannot create {request.name}: a point in time applies only to a clone or a restore"
+            )
         return engine_called(request.engine)
     engine = state.volume(request.source).engine
     if request.engine and engine_called(request.engine) is not engine:
         raise InvalidRequest(
-            f"copy {request.source}: a copy has the engine of its source, here {engine.label}"
+            f"cannot copy {request.source}: a copy must have the engine of its source, which is {engine.label}"
         )
     return engine
 
@@ -213,7 +213,7 @@ def _changed_options(engine: EngineName, options: Options, request: pb.ChangeClu
         user, database = (options.admin.user, options.admin.database) if options.admin else (request.user, "")
         if not user:
             raise InvalidRequest(
-                f"{request.name} has no admin account; `ALTER USER` sets the passwords of its users"
+                f"{request.name} has no master user; set the passwords of its users with `ALTER USER`"
             )
         admin = new_admin(engine, user, database, request.password, os.urandom(SALT_BYTES))
         options = replace(options, admin=admin)

@@ -38,8 +38,8 @@ events = get_logger("control.clusters")
 
 _LOOK_S: Final = 1.0
 _SEVERAL: Final = (
-    f"{MAIN_VOLUME} has several writers, so it has neither readers nor a failover."
-    " `sixfold up --writers N` adds writers, and `sixfold clone NEW` makes a cluster with one writer"
+    f"{MAIN_VOLUME} is a multi-writer cluster, so it has neither readers nor failover. Add writers with"
+    " `sixfold up --writers N`, or create a single-writer copy with `sixfold clone NEW`"
 )
 
 
@@ -148,7 +148,7 @@ class Clusters:
         self, source: str, name: str, bound: Bound | None, start: Beginning = WITH_WRITER
     ) -> tuple[Landing, str]:
         """Make a cluster that begins as the source is, or was. Also returns the name of its instance."""
-        async with self._making(name, f"copy {source}") as fork:
+        async with self._making(name, f"cannot copy {source}") as fork:
             landing = await self.forks.fork(source, fork, bound)
             return landing, await start_cluster(self._metadata, self._machines, name, fork, start)
 
@@ -160,7 +160,7 @@ class Clusters:
 
     async def snapshot(self, source: str, name: str, finish: Rule) -> Landing:
         """`finish` is applied in the step in which the snapshot gets its name."""
-        async with self._making(name, f"copy {source}") as fork:
+        async with self._making(name, f"cannot copy {source}") as fork:
             landing = await self.forks.fork(source, fork)
             await self._metadata.change(lambda state: finish(rename(state, fork, name)))
             return landing
@@ -202,14 +202,14 @@ class Clusters:
             await self._metadata.delete_volume(name + RESTORING)
             return
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
-            raise InvalidRequest("the first cluster stays; `sixfold down` stops it")
+            raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
         async with self.turn(name):
             await self.delete_in_turn(name)
 
     async def delete_in_turn(self, name: str) -> None:
         """As `delete`, for a caller that holds the cluster's turn."""
         if not (await self._metadata.state()).has_volume(name):
-            raise InvalidRequest(f"no cluster or snapshot is called {name!r}; `sixfold clusters` lists them")
+            raise InvalidRequest(f"no cluster or snapshot is named {name!r}; `sixfold clusters` lists them")
         await self._refuse_if_being_copied(name)
         # From here on it gets no Failover, which would replace each instance that is removed.
         await self._metadata.change(lambda state: begin_deletion(state, name))
@@ -223,7 +223,7 @@ class Clusters:
         sources = [volume for volume in volumes if volume.name in (*past, name)]
         for copy in volumes:
             if any(is_pending(copy, source) for source in sources):
-                raise InvalidRequest(f"delete {name}: {copy.name} is being made of it")
+                raise InvalidRequest(f"cannot delete {name}: {copy.name} is still being created from it")
 
     async def _delete(self, name: str) -> None:
         instances = [each.id for each in await self._metadata.instances() if each.cluster == name]
@@ -244,9 +244,9 @@ class Clusters:
         keeper = self._keeper_of(name)
         history = await self._metadata.appointments(name)
         if not history:
-            raise InvalidRequest(f"backtrack {name}: it has had no writer yet")
+            raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
         if time_us > 1e6 * self._clock.now():
-            raise InvalidRequest(f"backtrack {name}: that time has not come yet")
+            raise InvalidRequest(f"cannot backtrack {name}: that time is in the future")
         if isinstance(keeper, GroupKeeper):
             return await keeper.backtrack(Bound(ANY_LSN, time_us))
         until_s = math.ceil(self._clock.now())

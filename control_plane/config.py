@@ -46,7 +46,7 @@ class Config:
 def parse(words: Sequence[str] | None = None) -> Config:
     parser = argparse.ArgumentParser(prog="control_plane", description=__doc__)
     parser.add_argument("--id", default="control")
-    parser.add_argument("--dir", type=Path, required=True, help="folder of the metadata")
+    parser.add_argument("--dir", type=Path, required=True, help="directory of the metadata")
     parser.add_argument("--listen", default="127.0.0.1:5450", type=address_argument, metavar="HOST:PORT")
     parser.add_argument("--metrics", default="127.0.0.1:5470", type=address_argument, metavar="HOST:PORT")
     parser.add_argument(
@@ -69,7 +69,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
         type=EngineName,
         choices=list(EngineName),
         default=EngineName.POSTGRES,
-        help="of the first cluster, when its volume is made (default %(default)s)",
+        help="of the cluster `main`, when its volume is created (default %(default)s)",
     )
     parser.add_argument("--segment-size", type=int, default=SEGMENT_SIZE_BYTES, metavar="BYTES")
     parser.add_argument(
@@ -78,25 +78,29 @@ def parse(words: Sequence[str] | None = None) -> Config:
         type=float,
         default=Patience().unreachable_s,
         metavar="SECONDS",
-        help="a storage node that is silent for this long counts as gone, and its segments are made anew elsewhere"
-        " (default %(default)s)",
+        help="a storage node that is unreachable for this long counts as lost, and its segments are"
+        " rebuilt elsewhere (default %(default)s)",
     )
     parser.add_argument(
         "--reader-endpoint",
         type=address_argument,
         metavar="HOST:PORT",
-        help="where the endpoints' process listens for clients that read",
+        help="listen address of the reader endpoint",
     )
     parser.add_argument(
-        AWAITS_RESTORE, action="store_true", help="make no empty first cluster: a restore makes it"
+        AWAITS_RESTORE,
+        action="store_true",
+        help="do not create an empty cluster `main`: a restore creates it",
     )
-    parser.add_argument("--machine", type=Path, metavar="DIR", help="the folder of the machine that runs it")
+    parser.add_argument(
+        "--machine", type=Path, metavar="DIR", help="the data directory of the machine that runs it"
+    )
     parser.add_argument(
         "--first-machine",
         type=lambda text: _parts(text, "NAME,AZ"),
         default=(),
         metavar="NAME,AZ",
-        help="while the cluster has no machines: take over the processes of that folder's cluster.json",
+        help="while the deployment has no machines: adopt the processes in that directory's cluster.json",
     )
     add_tls_option(parser)
     add_deployment_option(parser)

@@ -41,7 +41,7 @@ async def record_processes(config: Config, metadata: Metadata) -> FirstCluster:
 async def _record_first_machine(config: Config, folder: ClusterFolder, metadata: Metadata) -> None:
     """cluster.json still has the processes as on loopback. From now on it only repeats the metadata."""
     if not config.first_machine:
-        raise InvalidRequest("the metadata names no machine, and this is not the cluster's first one")
+        raise InvalidRequest("the metadata lists no machine, and this is not the deployment's first machine")
     (name, az), spec = config.first_machine, folder.load()
     await _record_processes(config, folder, metadata)
     machine = Machine(name, az, host_and_port(config.listen)[0], spec.base_port, runs_control=True)

@@ -99,9 +99,9 @@ class CouncilKeeper:
     async def take_seat(self, request: pb.TakeSeatRequest) -> pb.TakeSeatReply:
         state, name = await self._metadata.state(), caller().name
         if not name:
-            raise NotAllowed("take a seat: only a machine may, with its certificate")
+            raise NotAllowed("cannot join etcd: only a machine with its certificate may")
         if (seat := state.council.seat_of(name)) is None:
-            raise VolumeBusy(f"take a seat: {name} has none")
+            raise VolumeBusy(f"cannot join etcd: {name} is not a member")
         others = []
         if (etcd := self._leadership.etcd) is not None:
             members = {each.url: each for each in await etcd.client.members()}
@@ -110,9 +110,11 @@ class CouncilKeeper:
                 await etcd.client.remove(
                     own.id
                 )  # it has forgotten its votes, so it must join as a new member
-                raise VolumeBusy(f"take a seat: {name} has lost etcd's data, and gets a new seat")
+                raise VolumeBusy(
+                    f"cannot join etcd: {name} has lost its etcd data, and is being added as a new member"
+                )
             if own is None or seat.number not in (0, own.id):
-                raise VolumeBusy(f"take a seat: that of {name} is being replaced")
+                raise VolumeBusy(f"cannot join etcd: the member {name} is being replaced")
             others = list(members)
         reply = _certified(state, name, request.certificate_request, self._clock.now())
         reply.MergeFrom(

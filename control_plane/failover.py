@@ -114,7 +114,7 @@ class Failover:
                 history = (await self.appoint(decision, history), *history)
                 self.trouble = ""
             case AddInstance(why):
-                self.trouble = f"no instance can write; {why}"
+                self.trouble = f"no instance can be promoted to writer; {why}"
                 added = await start_instance(self._metadata, self._machines, self._cluster)
                 events.info("instance.added", id=added.id, az=added.az, reason=self.trouble)
             case Stay(why):
@@ -193,7 +193,7 @@ class Failover:
         successor = await self._successor(writer, to)  # the first choice may have died during the checkpoint
         if files and (problem := await self._agents.try_start(successor.address, files, _STEP_S)):
             raise InvalidRequest(
-                f"{writer} stays the writer, because {successor.id} could not take over. {problem}"
+                f"{writer} remains the writer, because {successor.id} could not be promoted. {problem}"
             )
         async with self.holding():
             if files:
@@ -209,14 +209,18 @@ class Failover:
         others = [each for each in self._lookout.candidates(instances) if each.id != writer]
         able = promotion_order(each for each in others if to in ("", each.id))
         if to == writer and to:
-            raise InvalidRequest(f"fail over to {to}: it is the writer")
+            raise InvalidRequest(f"cannot fail over to {to}: it is already the writer")
         if to and all(each.id != to for each in others):
-            raise InvalidRequest(f"fail over to {to}: there is no instance of that name")
+            raise InvalidRequest(f"cannot fail over to {to}: there is no instance of that name")
         if not others:
-            raise VolumeBusy("fail over: there is no other instance; `sixfold add-reader` starts one")
+            raise VolumeBusy(
+                "cannot fail over: there is no other instance; add one with `sixfold add-reader`"
+            )
         if not able:
             raise VolumeBusy(
-                f"fail over: {to} does not answer" if to else "fail over: no other instance answers"
+                f"cannot fail over: {to} is not responding"
+                if to
+                else "cannot fail over: no other instance is responding"
             )
         return next(each for each in instances if each.id == able[0].id)
 
@@ -236,7 +240,7 @@ class Failover:
         """Remove an instance from the cluster. Raises InvalidRequest for the writer."""
         history = await self._metadata.appointments(self._cluster)
         if history and history[0].writer == id:
-            raise InvalidRequest(f"remove {id}: it is the writer; `sixfold failover` makes another one that")
+            raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
         await self._metadata.remove_instance(id)
         self._news.set()
 

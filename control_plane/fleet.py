@@ -120,7 +120,7 @@ class Fleet:
     async def report_machine(
         self, request: control_pb2.ReportMachineRequest
     ) -> control_pb2.ReportMachineReply:
-        raise InvalidRequest("machines enter this cluster with `sixfold join`")
+        raise InvalidRequest("add machines to this deployment with `sixfold join`")
 
     # Answers
 
@@ -156,7 +156,7 @@ class Fleet:
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
         if cluster == MAIN_VOLUME:
-            raise InvalidRequest("the first cluster keeps the base port")
+            raise InvalidRequest("the port of main is the base port, and cannot be changed")
         if port and port not in PORTS:
             raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}")
         return places.endpoints_for(self._metadata.known, cluster, port)
@@ -178,7 +178,7 @@ class Fleet:
     async def stop(self, ids: Sequence[str]) -> None:
         """The metadata says so already. A silent machine ends the processes when it is back."""
         if not await self._until(lambda: not self._running(ids), END_S_MAX + SETTLE_S_MAX):
-            raise VolumeBusy(f"end {', '.join(ids)}: a process has not ended yet; ask again")
+            raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
 
     async def remove(self, id: str) -> None:
         """The machine deletes the folder once the metadata has the process no more."""
@@ -186,13 +186,13 @@ class Fleet:
 
     async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
         if self.ending:
-            raise VolumeBusy(f"{target}: the cluster is being stopped")
+            raise VolumeBusy(f"{target}: the deployment is stopping")
         machines = targets_of(await self._metadata.state(), target)
         if wanted is not Wanted.RUNNING and self.heard().isdisjoint(machines.values()):
-            raise VolumeBusy(f"{target}: the machine {min(machines.values())} does not answer")
+            raise VolumeBusy(f"{target}: the machine {min(machines.values())} is unreachable")
         ids = set(machines)
         if wanted is Wanted.PAUSED and not (ids := {it.id for it in self.facts() if it.id in ids and it.pid}):
-            raise InvalidRequest(f"pause {target}: it is not running")
+            raise InvalidRequest(f"cannot pause {target}: it is not running")
         await self._metadata.change(lambda state: hold(state, ids, wanted))
         await self._until(lambda: not plan_processes(it for it in self.facts() if it.id in ids), SETTLE_S_MAX)
         return sorted(ids)

@@ -124,7 +124,8 @@ class Forks:
                 await self._agents.catch_up(addresses[member.id], volume.id, _CATCH_UP_S)
                 return await self._metadata.volume(member.volume)
         raise VolumeBusy(
-            "no writer is known to have every commit now; `sixfold status` says why. --at copies an earlier time"
+            "no writer is known to have every commit now: see `sixfold status`, or use --at to copy an"
+            " earlier point in time"
         )
 
     async def _pin(self, volume: PlacedVolume, holder: str, landing: Landing) -> None:
@@ -141,12 +142,13 @@ class Forks:
         for group in volume.groups:
             if sum((voter.node, group.id) in pinned for voter in group.voters) < WRITE_QUORUM:
                 raise LsnCollected(
-                    f"fork {volume.name} at lsn {lsn}: fewer than four of pg{group.id} can read it"
+                    f"cannot copy {volume.name} at lsn {lsn}: fewer than four segments of pg{group.id}"
+                    " can read it"
                 )
 
     async def _make(self, forked: PlacedVolume) -> None:
         """Make the fork's segments, and return once it can be opened. Delete it if that takes too long."""
-        reason = QuorumLost(f"make {forked.name}: its segments were not made in time")
+        reason = QuorumLost(f"cannot create {forked.name}: creating its segments timed out")
         try:
             async with asyncio.timeout(_MAKING_S):
                 while True:

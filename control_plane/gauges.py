@@ -22,7 +22,7 @@ _GAUGES: Final = {
         "1 while another deployment has a machine's address, or its member claims ours",
         "host",
     ),
-    "process_crashes": ("Crashes in a row of a local process", "process"),
+    "process_crashes": ("Consecutive crashes of a local process", "process"),
     "etcd_running": ("1 while the machine runs its member of etcd", "machine"),
 }
 """Each with its meaning and its label."""

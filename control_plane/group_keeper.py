@@ -82,7 +82,7 @@ class GroupKeeper:
             state = await self._metadata.state()
             if away := [each.member.id for each in self._heard(state) if each.state is MemberState.UNKNOWN]:
                 raise VolumeBusy(
-                    f"backtrack: all writers must answer, but {away[0]} does not; {_start(away)}"
+                    f"cannot backtrack: all writers must be available, but {away[0]} is not; {_start(away)}"
                 )
             forks = [(each, each.volume + UNFINISHED) for each in state.seated()]
             try:
@@ -245,11 +245,14 @@ class GroupKeeper:
             each.id for each in members if self._candidate(state, each).sight in (Sight.LOST, Sight.SILENT)
         ]
         if needed := [id for id in lost if id in awaited]:
-            return f"the writers wait for {' and '.join(needed)}, which may have the last commits; {_start(needed)}"
+            return (
+                f"the writers are waiting for {' and '.join(needed)}, which may have the latest"
+                f" commits; {_start(needed)}"
+            )
         if len(members) - len(lost) < (majority := majority_of(len(members))):
             return f"{majority} of {len(members)} writers are needed; {_start(lost)}"
         return ""
 
 
 def _start(ids: list[str]) -> str:
-    return f"`sixfold start {ids[0]}` brings {ids[0]} back"
+    return f"start {ids[0]} with `sixfold start {ids[0]}`"

@@ -56,7 +56,7 @@ class Guard(Doorkeeper):
 
     async def act_for(self, request: pb.ActForRequest) -> pb.ActForReply:
         if request.method not in self._handlers:
-            raise InvalidRequest(f"no method is called {request.method!r}")
+            raise InvalidRequest(f"unknown method {request.method!r}")
         attempt = await self._attempt_of(request.behalf)
         return pb.ActForReply(reply=await self._carry_out(attempt, request.method, request.request))
 

@@ -13,7 +13,9 @@ from runtime.addresses import host_and_port
 from runtime.callers import Caller
 from volume.rights import Right, Who
 
-_SHOW_TOKEN: Final = "set SIXFOLD_TOKEN to a token that an administrator has made with `sixfold token make`"
+_SHOW_TOKEN: Final = (
+    "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold token make`"
+)
 
 
 def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
@@ -32,7 +34,7 @@ def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: f
     if caller.name:
         if any(each.name == caller.name and each.removed for each in state.machines):
             return Who(
-                f"machine {caller.name}", problem=f"the machine {caller.name} was removed from the cluster"
+                f"machine {caller.name}", problem=f"the machine {caller.name} was removed from the deployment"
             )
         if state.trust is not None and caller.name in state.trust.revoked:
             return Who(f"machine {caller.name}", problem=f"the certificate {caller.name} was revoked")
@@ -41,7 +43,7 @@ def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: f
         name = _user_name(caller.user_id)
         if caller.user_id in owners:
             return _own(name)
-        return Who(name, problem=f"the cluster belongs to another user: {_SHOW_TOKEN}")
+        return Who(name, problem=f"the deployment belongs to another user: {_SHOW_TOKEN}")
     if not caller.is_encrypted and (state.trust is None or state.trust.accepts_plain):
         return _own("anybody without TLS")  # until `sixfold secure`
     return Who("", problem=f"the request has neither a certificate nor a token: {_SHOW_TOKEN}")

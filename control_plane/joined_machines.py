@@ -22,7 +22,10 @@ _SILENT_S: Final = 3.0
 _FIRST_PORT: Final = 5500
 """Of a machine's instances. Each takes three ports: for SQL, for the cluster and for metrics."""
 
-_NOT_LOCAL: Final = "this is not a local cluster: stop and start its containers or machines instead"
+_NOT_LOCAL: Final = (
+    "the processes of this deployment are managed externally: stop and start its containers or"
+    " machines instead"
+)
 
 
 class JoinedMachines:
@@ -38,7 +41,7 @@ class JoinedMachines:
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
         if port:
-            raise InvalidRequest("on several machines, each instance gets a free port: choose none")
+            raise InvalidRequest("on several machines, ports are assigned automatically: omit the port")
         for first in endpoints:
             if (first.cluster, first.name) == (MAIN_VOLUME, READER_ENDPOINT):
                 host, port = host_and_port(first.address)
@@ -49,7 +52,7 @@ class JoinedMachines:
     def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
         if not (able := [each for each, _ in self._heard() if wish.az in ("", each.az)]):
             raise VolumeBusy(
-                f"no machine answers in {wish.az or 'any zone'}: `python -m launcher` starts one"
+                f"no machine is reachable in {wish.az or 'any zone'}: start one with `python -m launcher`"
             )
         zones = [each.az for each in instances if each.cluster == wish.cluster]
         chosen = min(able, key=lambda each: (zones.count(each.az), len(self._on(each.machine)), each.machine))
@@ -72,7 +75,7 @@ class JoinedMachines:
         give_up_s = self._clock.monotonic() + _SILENT_S
         while left := [each.id for report, _ in self._heard() for each in report.process if each.id in ids]:
             if self._clock.monotonic() > give_up_s:
-                raise VolumeBusy(f"end {left[0]}: its process has not ended yet; ask again")
+                raise VolumeBusy(f"cannot stop {left[0]}: its process has not exited yet; try again")
             await self._clock.sleep(_WAIT_S / 20)
 
     async def remove(self, id: str) -> None:

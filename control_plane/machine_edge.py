@@ -30,7 +30,8 @@ from volume.typed_json import as_json
 _WAIT_S: Final = 1.0
 _PROCESS_FIELDS: Final = tuple(pb.Process.DESCRIPTOR.fields_by_name)
 _ALONE: Final = (
-    "no machine can join this cluster: `sixfold down`, then `sixfold up --listen ADDRESS` in its folder"
+    "this deployment accepts no other machines: run `sixfold down`, then `sixfold up --listen ADDRESS`"
+    " with its data directory"
 )
 
 
@@ -93,7 +94,9 @@ class MachineEdge:
     def _token(self, state: State, request: pb.JoinRequest) -> JoinToken:
         if token := joining.token_of(state, request.secret, self._clock.now()):
             return token
-        raise NotTrusted("the token is wrong, used, or older than an hour; `sixfold invite` makes a new one")
+        raise NotTrusted(
+            "the join token is invalid, already used, or expired; create a new one with `sixfold invite`"
+        )
 
     async def report(self, request: pb.ReportRequest) -> pb.ReportReply:
         (fleet, _), name = self._fleet_and_folder(), request.machine
@@ -123,11 +126,11 @@ class MachineEdge:
         lost = request.lost and machine.arrived and not machine.removed
         if lost and not await fleet.proves_gone(name):
             raise InvalidRequest(
-                f"{name} still answers, so it is not lost. Without --lost it is drained first"
+                f"{name} is still responding, so it is not lost. Omit --lost to drain and remove it"
             )
         if machine.stays and not lost and name not in fleet.heard() and await fleet.proves_gone(name):
             raise InvalidRequest(
-                f"{name} does not answer. Start it first; if it is lost for good, add --lost"
+                f"{name} is unreachable. Start it first, or add --lost if it is permanently lost"
             )
         async with fleet.placing:
             state = await self._metadata.change(
@@ -186,12 +189,13 @@ def _wrapped_key(key: ClusterKey | None, master_id: str, *other_ids: str) -> byt
     """For a machine with the master key of one of these ids. Raises InvalidRequest if that key could not open it."""
     if key is None:
         if master_id:
-            raise InvalidRequest("this cluster is not encrypted: join without a master key")
+            raise InvalidRequest("this deployment is not encrypted: join without a master key")
         return b""
     if (wrapped := key.wrapped()).master_id not in (master_id, *other_ids):
         raise InvalidRequest(
-            f"{'wrong master key' if master_id else 'this cluster is encrypted'}: name the key with the id"
-            f" {wrapped.master_id} in --master-key-file or --master-key-command. The token still works"
+            f"{'wrong master key' if master_id else 'this deployment is encrypted'}: pass the key with"
+            f" the id {wrapped.master_id} in --master-key-file or --master-key-command. The join token"
+            " is still valid"
         )
     return as_json(wrapped)
 
@@ -202,5 +206,5 @@ def _secrets_in(folder: Path) -> tuple[str, bytes]:
         return read_password(folder / "password"), (folder / "api" / KEY_FILE).read_bytes()
     except OSError as error:
         raise VolumeError(
-            f"read {error.filename} on the control plane's machine: {error.strerror}"
+            f"cannot read {error.filename} on the control plane's machine: {error.strerror}"
         ) from error

@@ -126,7 +126,7 @@ class Mover:
 
     def _check_heard(self, machine: str) -> None:
         if machine not in self._fleet.heard():
-            raise VolumeBusy(f"the machine {machine} does not answer")
+            raise VolumeBusy(f"the machine {machine} is unreachable")
 
     def _complain(self, instance: str, error: VolumeError) -> None:
         if self._complaints.get(instance) != str(error):

@@ -44,7 +44,7 @@ class OwnMachine(LocalProcesses):
 
     def _check_port(self, cluster: str, port: int, addresses: set[str]) -> None:
         if cluster == MAIN_VOLUME:
-            raise InvalidRequest("only `sixfold up --base-port` changes the port of the first cluster")
+            raise InvalidRequest("only `sixfold up --base-port` can change the port of main")
         if port not in PORTS or port - self.first_port in OWN_PORTS:
             kept = " and ".join(str(self.first_port + each) for each in OWN_PORTS)
             raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}, other than {kept}")
@@ -60,7 +60,7 @@ class OwnMachine(LocalProcesses):
         spec = self.spec()
         check_zone(spec, wish.az or None)
         if wish.id and (spec.matching(wish.id) or self._folder.data_dir(wish.id).exists()):
-            raise InvalidRequest(f"{self._folder.data_dir(wish.id)} exists already; choose another name")
+            raise InvalidRequest(f"{self._folder.data_dir(wish.id)} already exists; choose another name")
         faulty = {each.az for each in spec.processes if each.wanted in (Wanted.KILLED, Wanted.PAUSED)}
         own = (it.address for it in endpoints if (it.cluster, it.name) == (wish.cluster, WRITER_ENDPOINT))
         az = wish.az or emptiest_zone(spec, "instance", faulty)
@@ -83,7 +83,7 @@ class OwnMachine(LocalProcesses):
         return ""
 
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
-        raise InvalidRequest("this cluster listens on loopback, so no other machine can join it")
+        raise InvalidRequest("this deployment listens only on loopback, so no other machine can join it")
 
 
 def _with_instance(spec: ClusterSpec, instance: Instance, profile: Profile) -> ClusterSpec:

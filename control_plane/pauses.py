@@ -103,7 +103,7 @@ class Pauses:
         if self._operations[name]:
             return "an operator changes it"
         if not self._gateways.heard():
-            return "no gateway answers"
+            return "no gateway is responding"
         return pausing.why_awake(state, name, reports, self._gateways.sum_of(name))
 
     async def _try_to_pause(self, name: str) -> None:
@@ -137,7 +137,7 @@ class Pauses:
             if not (why := self._why_awake(state, name, await self._fresh_reports(state, name))):
                 break
         if why or self._used_s.get(name) != used_s:
-            return why or self.awake_because.get(name, "clients use it")
+            return why or self.awake_because.get(name, "clients are using it")
         await self._metadata.change(lambda now: pausing.pause(now, name, self._clock.now()))
         await self._clusters.end(name)
         self._gateways.release(name)
@@ -153,7 +153,7 @@ class Pauses:
     async def wake(self, name: str, who: str) -> None:
         """Return once the writer serves, or has had some time for that. Calls off a pause that is not recorded yet."""
         if (await self._metadata.state()).profile(name).capacity.pauses:
-            self.note_use(name, "clients use it")
+            self.note_use(name, "clients are using it")
             await uninterrupted(self._resume(name, who))
 
     async def _resume(self, name: str, who: str) -> None:
@@ -163,7 +163,7 @@ class Pauses:
             state = await self._metadata.change(lambda now: pausing.resume(now, name, who, self._clock.now()))
             self.wakes[name] += 1
             self._woken.set()
-            self.note_use(name, "clients use it")
+            self.note_use(name, "clients are using it")
             try:
                 await self._start_writer(state, name)
             finally:

@@ -74,7 +74,7 @@ class Points:
                         reason = error
                     await asyncio.sleep(_LOOK_AGAIN_S)
         except TimeoutError:
-            raise type(reason)(f"look at {volume.name}: {reason}") from None
+            raise type(reason)(f"cannot read {volume.name}: {reason}") from None
 
     async def _land(
         self,
@@ -108,7 +108,7 @@ class Points:
         if point is None:
             return None
         if not commit.lsn or not is_retained(found):
-            raise LsnCollected(f"look back in {volume.name}: its history does not go back so far")
+            raise LsnCollected(f"the history of {volume.name} does not go back that far")
         return Landing(point, commit.time_us)
 
     async def _until_durable(

@@ -56,14 +56,14 @@ class RegionEdge:
         try:
             first = standing_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
         except DecodeError as error:
-            raise UnknownFormat(f"{file} is damaged: run `sixfold follow` with an empty --dir") from error
+            raise UnknownFormat(f"{file} is corrupt: run `sixfold follow` with an empty --dir") from error
         await self._regions.start(first)
         file.unlink(missing_ok=True)
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
         regions, told = self._regions, charter_from(request.charter)
         if request.region != regions.standing.own:
-            raise InvalidRequest(f"another cluster answers at the address of {request.region}")
+            raise InvalidRequest(f"another deployment is responding at the address of {request.region}")
         await regions.change(lambda own: rules.heard(own, told))
         progress = (
             await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
@@ -78,21 +78,21 @@ class RegionEdge:
         regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
         if (await self._metadata.state()).writer_group:
             raise InvalidRequest(
-                "no region can follow a cluster with several writers. `sixfold restore --from` makes a cluster with"
-                " one writer of its backup, and regions can follow that one"
+                "a multi-writer cluster cannot have secondary regions. Create a single-writer cluster"
+                " from its backup with `sixfold restore --from`, and use that as the primary"
             )
         if (await self._metadata.state()).profile(MAIN_VOLUME).capacity.has_gateway:
             raise InvalidRequest(
-                "no region can follow a cluster that has a gateway or pauses:"
-                " run `sixfold capacity --no-gateway --min 0.5` there first"
+                "a cluster with the gateway or auto-pause cannot have secondary regions: run `sixfold"
+                " capacity --no-gateway --min 0.5` there first"
             )
         writer, volume = await regions.writer(), await self._metadata.volume(MAIN_VOLUME)
         news = await ask_writer(self._transport, writer.address, volume.id)
         if news.refuses_readers:
-            raise InvalidRequest(f"no region can follow a primary with {news.refuses_readers}")
+            raise InvalidRequest(f"a primary with {news.refuses_readers} cannot have secondary regions")
         first = rules.founded(replace(own, name=own.name or "region1"), news.login.user, *self._stamp())
         standing = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
-        await self._until(regions.survey, lambda it: it.serves, "the primary does not keep its log yet")
+        await self._until(regions.survey, lambda it: it.serves, "the primary does not retain its log yet")
         return standing_message(Standing(standing.others[-1].name, standing.charter))
 
     async def switchover(self, request: pb.SwitchoverRequest) -> pb.Standing | None:
@@ -104,8 +104,8 @@ class RegionEdge:
 
     async def _hand_over(self, to: Region) -> Standing:
         regions = self._regions
-        stays = f"{regions.standing.own} stays the primary"
-        behind = f"{stays}, because {to.name} does not catch up"
+        stays = f"{regions.standing.own} remains the primary"
+        behind = f"{stays}, because {to.name} is not catching up"
         await Agents(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
         own = await self._until(regions.survey, lambda it: it.serves, stays)
         await self._until(
@@ -115,7 +115,7 @@ class RegionEdge:
         try:
             end = (await self._until(regions.survey, lambda it: it.paused, stays)).position
             if not end:
-                raise VolumeBusy(f"{stays}, because its writer did not end cleanly; try again")
+                raise VolumeBusy(f"{stays}, because its writer did not shut down cleanly; try again")
             await self._until(partial(regions.meet, to, end), lambda it: it.reached, behind)
             return await regions.change(lambda now: rules.handed_over(now, pause, to.name, *self._stamp()))
         finally:
@@ -127,18 +127,19 @@ class RegionEdge:
         may_live = regions.standing.follows and not request.force and primary.name not in regions.silent
         if may_live and (await regions.meet(primary)).serves:
             raise InvalidRequest(
-                f"the primary {primary.name} answers: `sixfold switchover` loses nothing. --force promotes all the same"
+                f"the primary {primary.name} is reachable: use `sixfold switchover`, which loses no"
+                " data, or add --force to promote anyway"
             )
         own = await self._until(
             regions.survey,
             lambda it: it.serves or charter.reign.is_undecided,
-            "this region cannot take over now",
+            "this region cannot become the primary now",
         )
         surveyed = regions.standing
 
         def rule(now: Standing) -> Standing:
             if now.course != surveyed.course:
-                raise VolumeBusy("the primary has just changed; `sixfold regions` shows it")
+                raise VolumeBusy("the primary has just changed: see `sixfold regions`")
             return rules.promoted(now, own, *self._stamp())
 
         return standing_message(await regions.change(rule))
@@ -175,7 +176,9 @@ class RegionEdge:
         own = replace(charter.primary, name=standing.own)  # its first follower will correct the addresses
         await regions.change(lambda _: rules.founded(own, charter.user, *self._stamp()))
         await self._until(
-            regions.survey, lambda it: it.serves, f"{own.name} has left, but does not answer yet"
+            regions.survey,
+            lambda it: it.serves,
+            f"{own.name} was detached, but is not accepting connections yet",
         )
         return standing_message(last)
 
@@ -188,7 +191,7 @@ class RegionEdge:
         """Refuses a request that a region has passed on, unless this is its primary."""
         standing = self._regions.standing
         if database and (database != rules.charter_of(standing).id or standing.follows):
-            raise InvalidRequest("the primary has changed; `sixfold regions` shows it")
+            raise InvalidRequest("the primary has changed: see `sixfold regions`")
         return standing
 
     async def _pass_on(
@@ -202,7 +205,7 @@ class RegionEdge:
             )
         except (PeerUnavailable, DeadlineExceeded) as error:
             raise VolumeBusy(
-                f"the primary {charter.primary.name} does not answer; if it is lost, `sixfold promote` takes over"
+                f"the primary {charter.primary.name} is unreachable; if it is lost, run `sixfold promote`"
             ) from error
         return standing_message(
             await self._regions.change(lambda now: rules.heard(now, charter_from(reply.charter)))

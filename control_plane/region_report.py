@@ -53,13 +53,13 @@ class RegionMetrics:
 
     def collect(self) -> Iterator[Metric]:
         by = ["region"]
-        lag = GaugeMetricFamily("sixfold_region_lag_seconds", "Age of a following region's data", labels=by)
+        lag = GaugeMetricFamily("sixfold_region_lag_seconds", "Replica lag of a secondary region", labels=by)
         well = GaugeMetricFamily(
-            "sixfold_region_ok", "1 while the region answers and, as a follower, receives", labels=by
+            "sixfold_region_ok", "1 while the region responds and, as a secondary, replicates", labels=by
         )
         primary = GaugeMetricFamily("sixfold_region_primary", "1 for the primary region", labels=by)
         holds = GaugeMetricFamily(
-            "sixfold_region_commits_wait", "1 while no follower is near enough", labels=by
+            "sixfold_region_commits_wait", "1 while no secondary region is within the lag limit", labels=by
         )
         found = global_status(self._regions, (), self._clock.now())
         for each in found.members if found else ():

@@ -180,7 +180,7 @@ class Regions:
         writer = await self.writer()
         seen = self._clusters.failover_of(MAIN_VOLUME).attendance.seen.get(writer.id)
         if seen is None or seen.report is None or not seen.report.serves:
-            raise VolumeBusy(f"{writer.id} does not answer clients yet; try again")
+            raise VolumeBusy(f"{writer.id} is not accepting connections yet; try again")
         return login_from(seen.report.login).user
 
     async def _act(self) -> float | None:
@@ -203,7 +203,7 @@ class Regions:
     async def _go_back(self, term: int) -> None:
         """Keep the volume as a snapshot, and go on from a moment before the histories parted."""
         if (time_s := rules.way_back_s(self.standing, self._tries)) <= 0:
-            self.stuck = "its data does not lead to the primary's"
+            self.stuck = "its data has diverged from the primary's"
             return
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
             await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")

@@ -131,13 +131,15 @@ class ControlServer:
 
     async def _add_running_node(self, request: pb.AddNodeRequest) -> Node:
         if not (request.node and request.az and request.address):
-            raise InvalidRequest("add a storage node: it needs a name, a zone and an address")
+            raise InvalidRequest("cannot add a storage node without a name, a zone and an address")
         added = Node(NodeId(request.node), request.az, request.address)
         for node in await self._metadata.nodes():
             if node.id == added.id and (node.az, node.address) != (added.az, added.address):
-                raise InvalidRequest(f"add {added.id}: it is there already, in {node.az} at {node.address}")
+                raise InvalidRequest(
+                    f"cannot add {added.id}: it already exists, in {node.az} at {node.address}"
+                )
             if node.id != added.id and node.address == added.address:
-                raise InvalidRequest(f"add {added.id}: {node.address} is the address of {node.id}")
+                raise InvalidRequest(f"cannot add {added.id}: {node.address} is the address of {node.id}")
             if node.id == added.id and node.machine:
                 return node
         if not self._machines.has("storage", added.id):
@@ -148,7 +150,9 @@ class ControlServer:
     async def _check_identity(self, added: Node) -> None:
         id, az = await self._agents.who_is(added.address)
         if (id, az) != (added.id, added.az):
-            raise InvalidRequest(f"add {added.id} in {added.az}: {id} in {az} answers at {added.address}")
+            raise InvalidRequest(
+                f"cannot add {added.id} in {added.az}: {id} in {az} is listening at {added.address}"
+            )
 
     async def add_instance(self, request: pb.AddInstanceRequest) -> pb.AddInstanceReply:
         added = Instance(
@@ -161,7 +165,7 @@ class ControlServer:
             engine=(await self._metadata.state()).engine_of(request.cluster or MAIN_VOLUME),
         )
         if added.tier > TIER_LAST:
-            raise InvalidRequest(f"add {added.id} in tier {added.tier}: the last one is {TIER_LAST}")
+            raise InvalidRequest(f"cannot add {added.id} in tier {added.tier}: the highest is {TIER_LAST}")
         self._clusters.refuse_group(await self._metadata.state(), added.cluster)
         if not (added.id or added.address or added.sql):
             async with self._clusters.awake(added.cluster, "a new instance"):
@@ -171,7 +175,7 @@ class ControlServer:
         elif added.id and added.az and added.address and added.sql:
             await self._metadata.put_nodes([], [added])
         else:
-            raise InvalidRequest("add an instance: it needs a name, a zone and two addresses")
+            raise InvalidRequest("cannot add an instance without a name, a zone and two addresses")
         self._clusters.wake()
         return pb.AddInstanceReply(instance=added.id, az=added.az, sql=added.sql)
 
@@ -184,7 +188,7 @@ class ControlServer:
             async with self._clusters.awake(found.cluster, f"the removal of {id}"):
                 await self._clusters.failover_of(found.cluster).forget(id)
         elif not self._machines.has("instance", id):
-            raise InvalidRequest(f"remove {id}: there is no instance of that name")
+            raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
         await self._machines.remove(id)
 
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
@@ -243,9 +247,7 @@ class ControlServer:
             return
         known = {each.id for each in await self._metadata.instances()}
         if unknown := {*wanted.only, *wanted.besides} - known:
-            raise InvalidRequest(
-                f"endpoint {wanted.name}: no instance is called {', '.join(sorted(unknown))}"
-            )
+            raise InvalidRequest(f"endpoint {wanted.name}: no instance is named {', '.join(sorted(unknown))}")
         members = tuple(wanted.only), tuple(wanted.besides)
         await directory.put(
             Endpoint(wanted.name, wanted.address, *members, spread=spread_called(wanted.spread))
@@ -266,7 +268,9 @@ class ControlServer:
     async def scrub(self, request: pb.ScrubRequest) -> pb.ScrubReply:
         nodes = [node for node in await self._metadata.nodes() if not request.node or node.id in request.node]
         if unknown := set(request.node) - {node.id for node in nodes}:
-            raise InvalidRequest(f"scrub {', '.join(sorted(unknown))}: there is no storage node of that name")
+            raise InvalidRequest(
+                f"cannot scrub {', '.join(sorted(unknown))}: there is no storage node of that name"
+            )
         found = await asyncio.gather(*(self._scrub_of(node, request.start) for node in nodes))
         plain = {id: {"error": each.error} if each.error else json_object(each.report) for id, each in found}
         return pb.ScrubReply(node=dict(found), json=json.dumps(plain))
@@ -336,7 +340,7 @@ class ControlServer:
 
     async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:
         if request.wanted not in (Wanted.RUNNING, Wanted.PAUSED, Wanted.KILLED):
-            raise InvalidRequest(f"set what is wanted of {request.target}: {request.wanted!r} is unknown")
+            raise InvalidRequest(f"unknown desired state {request.wanted!r} for {request.target}")
         changed = await self._machines.set_wanted(request.target, Wanted(request.wanted))
         return pb.SetWantedReply(process=changed)
 

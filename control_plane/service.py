@@ -85,7 +85,7 @@ async def _take_over_machines(
     if config.machine:
         machines = Fleet(metadata, clock, config.listen)
     elif state.machines:
-        raise InvalidRequest("this cluster runs on machines that have joined it: start it with `sixfold up`")
+        raise InvalidRequest("this deployment runs on several machines: start it with `sixfold up`")
     elif config.local_cluster:
         machines = OwnMachine(ClusterFolder(config.local_cluster), clock, random.Random(), nursery=nursery)
     else:

@@ -24,13 +24,13 @@ async def adopt_authority(metadata: Metadata, tls: Tls | None) -> None:
     state = await metadata.state()
     if tls is None:
         if state.trust is not None and not state.trust.accepts_plain:
-            raise InvalidRequest("this cluster accepts only TLS: start its control plane with --tls")
+            raise InvalidRequest("this deployment requires TLS: start its control plane with --tls")
         return
     if (path := tls.folder / AUTHORITY_KEY_FILE).exists():
         trust = Trust(tls.authority, path.read_text(), tls.policy.accepts_plain)
         state = await metadata.change(lambda state: replace(state, trust=state.trust or trust))
     if state.trust is None or state.trust.authority != tls.authority:
-        raise InvalidRequest(f"the certificates in {tls.folder} are not of this cluster")
+        raise InvalidRequest(f"the certificates in {tls.folder} belong to another deployment")
     path.unlink(missing_ok=True)
     write_policy(tls.folder, policy_of(state))
     own = tls.folder / CERTIFICATE_FILE
@@ -47,7 +47,9 @@ def name_of(tls: Tls) -> str:
 
 def trust_of(state: State) -> Trust:
     if state.trust is None:
-        raise InvalidRequest("this cluster has no certificates: `sixfold up --listen ADDRESS` makes them")
+        raise InvalidRequest(
+            "this deployment has no certificates: `sixfold up --listen ADDRESS` creates them"
+        )
     return state.trust
 
 

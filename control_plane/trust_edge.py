@@ -40,12 +40,12 @@ class TrustEdge:
         if not _NAME.fullmatch(name):
             raise InvalidRequest("the name of a certificate has up to 63 letters, digits, '-', '_' and '.'")
         if name in policy_of(state).removed:
-            raise InvalidRequest(f"{name} was removed from the cluster for good: choose another name")
+            raise InvalidRequest(f"{name} was permanently removed from the deployment: choose another name")
         if state.machines:
             machine = next((each for each in state.machines if each.name == name), None)
             if machine is None:
                 raise InvalidRequest(
-                    f"no machine is called {name}: a new one gets its certificate by `sixfold join`"
+                    f"no machine is named {name}: a new machine gets its certificate through `sixfold join`"
                 )
             hosts.append(machine.host)
         reply = pb.CertifyReply(is_machine=bool(state.machines))
@@ -67,7 +67,7 @@ class TrustEdge:
             authority = make_authority("cluster", self._clock.now())
             trust = Trust(authority.certificate, authority.key, accepts_plain=True)
         if len(names := {*trust.names, name}) > _NAMES_MAX:
-            raise InvalidRequest(f"the cluster has certificates of {_NAMES_MAX} names already")
+            raise InvalidRequest(f"the deployment has reached the limit of {_NAMES_MAX} certificate names")
         return replace(state, trust=replace(trust, names=tuple(sorted(names))))
 
     async def revoke(self, request: pb.RevokeRequest) -> None:
@@ -75,7 +75,7 @@ class TrustEdge:
         state = await self._metadata.state()
         if name not in trust_of(state).names:
             known = ", ".join(trust_of(state).names) or "none; `sixfold leave NAME` removes a machine"
-            raise InvalidRequest(f"no certificate is called {name!r}. There are: {known}")
+            raise InvalidRequest(f"no certificate is named {name!r}. Certificates: {known}")
         if name == caller().name or (tls is not None and name == name_of(tls)):
             raise InvalidRequest(
                 f"the control plane or this command uses {name}: give it another certificate first"
@@ -89,7 +89,7 @@ class TrustEdge:
             if lacking := await self._without_certificate(state):
                 raise InvalidRequest(
                     f"nothing was changed, because these have no certificate: {'; '.join(lacking)}."
-                    " `sixfold certificate` makes one; then start the process with --tls"
+                    " Issue one with `sixfold certificate`, then start the process with --tls"
                 )
             state = await self._change(lambda trust: replace(trust, accepts_plain=False))
         names = {*trust_of(state).names, *(each.name for each in state.machines)}
@@ -103,7 +103,10 @@ class TrustEdge:
         asked += [(it.id, it.address) for it in state.instances if state.profile(it.cluster).runs]
         lacking = await asyncio.gather(*(self._probe(*each) for each in asked))
         if not caller().is_encrypted:
-            return [*filter(None, lacking), "this command (set SIXFOLD_TLS to a folder with a certificate)"]
+            return [
+                *filter(None, lacking),
+                "this command (set SIXFOLD_TLS to a directory with a certificate)",
+            ]
         return [
             *filter(None, lacking),
             *(f"a process at {host}" for host in tls.plain_callers(host_and_port(caller().called)[1])),
@@ -116,7 +119,7 @@ class TrustEdge:
             with suppress(VolumeError, TimeoutError):
                 async with asyncio.timeout(_PROBE_S):
                     return "" if await stream.receive() else id
-            return f"{id} (or it does not answer)"
+            return f"{id} (or it is not responding)"
         finally:
             stream.cancel()
 
@@ -129,7 +132,7 @@ class TrustEdge:
     def _refuse_local(self) -> None:
         if self._is_local:
             raise InvalidRequest(
-                "a cluster on loopback needs no certificates; `sixfold up --listen` makes them"
+                "a deployment on loopback needs no certificates; `sixfold up --listen` creates them"
             )
 
     async def set_region_token(self, request: pb.SetRegionTokenRequest) -> None:
@@ -140,7 +143,7 @@ class TrustEdge:
             region = next((each for each in state.standing.others if each.name == request.region), None)
             if region is None:
                 raise InvalidRequest(
-                    f"no other region is called {request.region!r}; `sixfold regions` lists them"
+                    f"no other region is named {request.region!r}; `sixfold regions` lists them"
                 )
             others = {each.control for each in state.standing.others} - {region.control}
             kept = [each for each in state.region_tokens if each.control in others]
@@ -150,7 +153,7 @@ class TrustEdge:
 
     async def renew(self, request: pb.RenewRequest) -> pb.RenewReply:
         if not (name := caller().name):
-            raise NotTrusted("a certificate is renewed only over a connection that has shown it")
+            raise NotTrusted("a certificate can be renewed only over a connection that presents it")
         state = await self._metadata.state()
         return pb.RenewReply(certificate=renewed(state, request.certificate, name, self._clock.now()))
 

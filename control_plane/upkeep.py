@@ -89,11 +89,13 @@ class Upkeep:
         self._clusters.refuse_group(state, name)
         if not (state.instance(id).machine or self._machines.has("instance", id)):
             raise InvalidRequest(
-                f"remove {id}: it is configured elsewhere; stop it there, then `sixfold remove-reader {id}`"
+                f"cannot remove {id}: it is managed externally; stop it there, then run `sixfold"
+                f" remove-reader {id}`"
             )
         if state.database(name).standing.others and len(state.instances_of(name)) == 1:
             raise InvalidRequest(
-                f"remove {id}: a region of a global database needs an instance; `sixfold leave` first"
+                f"cannot remove {id}: a region of a global database needs an instance; run `sixfold"
+                " leave` first"
             )
 
     async def _hand_over(self, state: State, name: str) -> None:

@@ -39,7 +39,9 @@ class VolumeEdge:
             return pb.CreateClusterReply(instance=instance)
         source, name, bound = _checked(fork)
         if engine not in (None, found := (await self._metadata.volume(source)).engine):
-            raise InvalidRequest(f"copy {source}: a copy has the engine of its source, here {found.label}")
+            raise InvalidRequest(
+                f"cannot copy {source}: a copy must have the engine of its source, which is {found.label}"
+            )
         landing, instance = await uninterrupted(self._clusters.create(source, name, bound))
         return pb.CreateClusterReply(landed=moment_of(landing), instance=instance)
 
@@ -88,7 +90,7 @@ class VolumeEdge:
 def _checked(request: pb.ForkVolumeRequest) -> tuple[str, str, Bound | None]:
     """Source, name and moment of a fork."""
     source = request.volume or MAIN_VOLUME
-    check_name(request.name, f"copy {source}")
+    check_name(request.name, f"cannot copy {source}")
     return source, request.name, bound_of(request.at)
 
 

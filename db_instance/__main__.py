@@ -35,7 +35,9 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
     status = 0
     try:
         if engine_lock.is_held(config.dir):
-            log.info("instance.waits", reason="the engine of a killed predecessor is still ending")
+            log.info(
+                "instance.waits", reason="the engine of the killed previous instance is still shutting down"
+            )
         while engine_lock.is_held(config.dir) and not stopping.is_set():
             await asyncio.sleep(_LOOK_S)
         cache_files: CacheFiles = CacheFolder(config.dir / "cache")

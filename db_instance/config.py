@@ -71,7 +71,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--id", required=True, help="name of this instance in the cluster")
     parser.add_argument("--az", required=True, help="availability zone; its storage nodes are read first")
     parser.add_argument(
-        "--dir", required=True, type=Path, help="folder for logs, sockets and temporary files"
+        "--dir", required=True, type=Path, help="directory for logs, sockets and temporary files"
     )
     parser.add_argument(
         "--control", required=True, type=control_argument, metavar="HOST:PORT", help="the control plane"
@@ -97,10 +97,13 @@ def _parser() -> argparse.ArgumentParser:
         help="(default %(default)s)",
     )
     parser.add_argument(
-        "--mysql", type=Path, metavar="BINDIR", help="folder of MySQL's programs, version 8.4 or newer"
+        "--mysql", type=Path, metavar="BINDIR", help="directory of the MySQL binaries, version 8.4 or newer"
     )
     parser.add_argument(
-        "--postgres", type=Path, metavar="BINDIR", help="folder of PostgreSQL's programs, version 15 or newer"
+        "--postgres",
+        type=Path,
+        metavar="BINDIR",
+        help="directory of the PostgreSQL binaries, version 15 or newer",
     )
     parser.add_argument(
         "--set",
@@ -111,7 +114,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="NAME=VALUE",
         help="a setting of the engine; may be repeated",
     )
-    parser.add_argument("--locale", default="", help="how a new database sorts text: an ICU locale, or C")
+    parser.add_argument("--locale", default="", help="collation of a new database: an ICU locale, or C")
     parser.add_argument(
         "--cache-mib",
         type=int,
@@ -138,7 +141,7 @@ def _parser() -> argparse.ArgumentParser:
         action="store_true",
         help="a writer gives that password to the user at each start, also in a database that had none or another one",
     )
-    parser.add_argument("--key-file", type=Path, metavar="FILE", help="the key pair that signs IAM tokens")
+    parser.add_argument("--key-file", type=Path, metavar="FILE", help="the access key that signs IAM tokens")
     add_tls_option(parser)
     add_deployment_option(parser)
     add_encryption_option(parser)

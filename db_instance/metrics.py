@@ -22,7 +22,7 @@ class _InstanceCollector:
         yield from memory_metrics()
         yield from _cache_metrics(self._instance.local_cache)
         if (governor := self._instance.governor).acus:
-            yield GaugeMetricFamily("sixfold_acus", "Present capacity, with `--max-acu`", value=governor.acus)
+            yield GaugeMetricFamily("sixfold_acus", "Current capacity, with `--max-acu`", value=governor.acus)
             yield GaugeMetricFamily(
                 "sixfold_acus_limit", "1 while a cgroup enforces the capacity", value=bool(governor.limited)
             )
@@ -33,7 +33,7 @@ class _InstanceCollector:
         yield GaugeMetricFamily(
             "sixfold_wal_bytes", "WAL since the last checkpoint", value=activity.redo_bytes
         )
-        yield GaugeMetricFamily("sixfold_serves", "1 while endpoints lead clients here", value=life.serves)
+        yield GaugeMetricFamily("sixfold_serves", "1 while endpoints route clients here", value=life.serves)
         yield CounterMetricFamily(
             "sixfold_conflict_disconnects",
             "Sessions of MySQL that were disconnected because they held up replication",
@@ -42,11 +42,13 @@ class _InstanceCollector:
         if isinstance(life, Reader):
             yield CounterMetricFamily(
                 "sixfold_fell_behind",
-                "Times that the reader did not follow and began again",
+                "Restarts of the reader after its replication stalled",
                 value=life.times_behind,
             )
-            yield GaugeMetricFamily("sixfold_lag_bytes", "WAL still to be repeated", value=activity.lag_bytes)
-            yield GaugeMetricFamily("sixfold_private_bytes", "Own changes", value=life.private_bytes)
+            yield GaugeMetricFamily("sixfold_lag_bytes", "WAL still to be replayed", value=activity.lag_bytes)
+            yield GaugeMetricFamily(
+                "sixfold_private_bytes", "Size of the reader's local overlay", value=life.private_bytes
+            )
         if isinstance(life, MemberWriter):
             yield from _group_metrics(life.view)
         if isinstance(life, Writer) and (volume := life.volume) is not None:
@@ -64,23 +66,21 @@ class _InstanceCollector:
 def _group_metrics(view: GroupView) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "sixfold_writers_reachable",
-        "Of several writers: those that this one reaches, itself included",
+        "Multi-writer: the writers that this one reaches, itself included",
         value=view.reachable,
     )
     yield GaugeMetricFamily(
         "sixfold_writers_queued", "Transactions of other writers still to be applied", value=view.queued
     )
     yield CounterMetricFamily(
-        "sixfold_writers_conflicts", "Commits that have lost against another writer", value=view.conflicts
+        "sixfold_writers_conflicts", "Commits that lost a conflict with another writer", value=view.conflicts
     )
 
 
 def _cache_metrics(cache: LocalCache) -> Iterator[Metric]:
     yield GaugeMetricFamily("sixfold_local_cache_bytes", "Pages in the local cache", value=cache.size_bytes)
     yield CounterMetricFamily("sixfold_local_cache_hits", "Pages read from the local cache", value=cache.hits)
-    yield CounterMetricFamily(
-        "sixfold_local_cache_misses", "Pages that the local cache lacked", value=cache.misses
-    )
+    yield CounterMetricFamily("sixfold_local_cache_misses", "Misses of the local cache", value=cache.misses)
     yield GaugeMetricFamily(
         "sixfold_local_cache_paused",
         "1 while the local cache's disk is full or fails",

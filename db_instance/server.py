@@ -47,12 +47,14 @@ class InstanceService:
         life = self._instance.life
         asks = request.fresh and life is not None and life.serves
         if asks and life and life.engine and not await life.refresh_activity(life.engine):
-            raise VolumeBusy(f"the engine of {self._instance.config.id} does not answer")
+            raise VolumeBusy(f"the engine of {self._instance.config.id} is not responding")
         return self._report()
 
     async def attend(self, request: pb.AttendRequest) -> pb.StatusReply:
         if request.instance != self._instance.config.id:
-            raise InvalidRequest(f"orders for {request.instance!r} came to {self._instance.config.id}")
+            raise InvalidRequest(
+                f"an assignment for {request.instance!r} was sent to {self._instance.config.id}"
+            )
         told = request.database
         database = Database(
             VolumeId(told.volume),
@@ -86,7 +88,7 @@ class InstanceService:
     async def get_read_point(self, request: pb.GetReadPointRequest) -> pb.ReadPoint:
         life = self._instance.life
         if not isinstance(life, Writer) or life.volume is None or not life.serves:
-            raise VolumeBusy(f"{self._instance.config.id} does not write the volume now")
+            raise VolumeBusy(f"{self._instance.config.id} is not the writer now")
         point = life.volume.read_point()
         return pb.ReadPoint(
             lsn=point.lsn,
@@ -104,7 +106,7 @@ class InstanceService:
     async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:
         life, meant = self._instance.life, (request.volume, request.serial)
         if not isinstance(life, Writer) or (life.database.volume, life.region.standing.serial) != meant:
-            raise VolumeBusy(f"{self._instance.config.id} takes new orders")
+            raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
         progress = life.region.halted or Progress(problem=life.state)
         if self._instance.serves and life.engine is not None:
             try:
@@ -116,7 +118,7 @@ class InstanceService:
     async def catch_up(self, request: pb.CatchUpRequest) -> None:
         life = self._instance.life
         if not isinstance(life, MemberWriter) or life.database.volume != request.volume:
-            raise VolumeBusy(f"{self._instance.config.id} takes new orders")
+            raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
         await life.catch_up()
 
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
@@ -144,7 +146,7 @@ class InstanceService:
     async def get_login(self, request: pb.GetLoginRequest) -> pb.GetLoginReply:
         life = self._instance.life
         if life is None or not life.serves or not isinstance(life.engine, AdmitsGateways):
-            raise VolumeBusy(f"{self._instance.config.id} does not serve clients now")
+            raise VolumeBusy(f"{self._instance.config.id} is not accepting connections now")
         try:
             return pb.GetLoginReply(**(await life.engine.login_rules(request.user))._asdict())
         except EngineError as error:

@@ -74,7 +74,7 @@ class Tuning:
             if self._kills < _KILLS_MAX or self._starting == self._last_good:
                 return False
         events.warning("options.left_out", reason=str(error))
-        self._failed[self._starting] = f"it runs with earlier settings, because {error}"
+        self._failed[self._starting] = f"it is running with its previous settings, because {error}"
         return True
 
     def note_ready(self) -> None:
@@ -133,7 +133,7 @@ def sort_out(check: Check, settings: Settings, good: Settings = ()) -> tuple[Set
         check(dict(good + settings))
     except EngineError as error:
         if len(settings) == 1:
-            return good, [f"{settings[0][0]} is left out: {str(error).partition(': ')[2]}"]
+            return good, [f"{settings[0][0]} is ignored: {str(error).partition(': ')[2]}"]
         half = len(settings) // 2
         good, first = sort_out(check, settings[:half], good)
         good, second = sort_out(check, settings[half:], good)

@@ -225,7 +225,7 @@ async def serve(
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m endpoints", description="A Sixfold cluster's endpoints.")
     parser.add_argument("--id", required=True)
-    parser.add_argument("--dir", required=True, type=Path, help="folder of its log")
+    parser.add_argument("--dir", required=True, type=Path, help="directory of its log")
     parser.add_argument(
         "--control", required=True, type=control_argument, metavar="HOST:PORT", help="the control plane"
     )

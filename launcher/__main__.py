@@ -98,7 +98,7 @@ def main() -> int:
     parser.add_argument("--id", required=True, help="name of this machine")
     parser.add_argument("--az", required=True, help="its availability zone")
     parser.add_argument("--host", required=True, help="the IP address at which its instances listen")
-    parser.add_argument("--dir", required=True, type=Path, help="a folder of its own")
+    parser.add_argument("--dir", required=True, type=Path, help="its own data directory")
     parser.add_argument("--control", required=True, type=control_argument, metavar="HOST:PORT")
     parser.add_argument(
         "--engine",
@@ -107,12 +107,14 @@ def main() -> int:
         default=EngineName.POSTGRES,
         help="only instances of this engine get --set and --locale (default %(default)s)",
     )
-    parser.add_argument("options", nargs="*", help="after --: more words for each instance, such as --set")
+    parser.add_argument(
+        "options", nargs="*", help="after --: extra arguments for each instance, such as --set"
+    )
     add_tls_option(parser)
     given = parser.parse_args()
     given.options += ["--tls", str(given.tls.folder)] if given.tls else []
     if (folder := ClusterFolder(given.dir)).exists() and folder.load().of_role("storage"):
-        parser.error(f"{given.dir} holds a whole cluster: choose another --dir")
+        parser.error(f"{given.dir} contains a whole deployment: choose another --dir")
     events.configure(given.dir / "log" / f"{given.id}.log")
     return lifecycle.run(with_upkeep(lambda stopping: _serve(given, stopping), given.tls))
 

@@ -174,7 +174,9 @@ async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m launcher.etcd", description=__doc__)
     parser.add_argument("--id", required=True)
-    parser.add_argument("--dir", required=True, type=Path, help="the folder `etcd` in the machine's folder")
+    parser.add_argument(
+        "--dir", required=True, type=Path, help="the directory `etcd` in the machine's data directory"
+    )
     parser.add_argument("--control", required=True, type=control_argument, metavar="HOST:PORT,...")
     parser.add_argument("--tls", required=True, type=Path, metavar="DIR", help="the machine's certificate")
     given = parser.parse_args()

@@ -76,7 +76,7 @@ class EtcdFolder:
         except FileNotFoundError:
             return None
         except ValueError:
-            raise UnknownFormat(f"read {self._minor}: it is damaged; delete it") from None
+            raise UnknownFormat(f"cannot read {self._minor}: it is corrupt; delete it") from None
 
     def note_cluster_minor(self, minor: int) -> None:
         if minor != self.cluster_minor():
@@ -102,7 +102,9 @@ class EtcdFolder:
         except FileNotFoundError:
             return None
         except MALFORMED as error:
-            raise UnknownFormat(f"read {self._seat}: damaged, or of a later release") from error
+            raise UnknownFormat(
+                f"cannot read {self._seat}: it is corrupt, or from a later release"
+            ) from error
         return seat
 
     def save(self, seat: OwnSeat) -> None:

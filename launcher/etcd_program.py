@@ -66,8 +66,8 @@ async def find_etcd_programs(folder: EtcdFolder | None = None) -> list[EtcdProgr
     if not found:
         raise InvalidRequest(
             "; ".join(problems)
-            or f"no etcd is in the PATH, and conda-forge gave none for {platform.machine()}:"
-            f" install {_SUPPORTED} on this machine, such as the package etcd-server of Debian or Ubuntu"
+            or f"etcd is not in PATH, and conda-forge has none for {platform.machine()}: install {_SUPPORTED}"
+            " on this machine, such as the package etcd-server of Debian or Ubuntu"
         )
     return found
 
@@ -105,7 +105,9 @@ def choose_program(found: Sequence[EtcdProgram], cluster_minor: int | None, link
         if cluster_minor is None or each.minor in (cluster_minor, cluster_minor + 1):
             return each
     assert cluster_minor is not None
-    why = "etcd cannot go back" if found[0].minor < cluster_minor else "an upgrade cannot skip a version"
+    why = (
+        "etcd cannot be downgraded" if found[0].minor < cluster_minor else "an upgrade cannot skip a version"
+    )
     raise InvalidRequest(
         f"{found[0].path} is etcd 3.{found[0].minor}, but the etcd cluster has version 3.{cluster_minor}, and {why}."
         f" Install etcd 3.{cluster_minor} or 3.{cluster_minor + 1}, and make {link} a link to it"

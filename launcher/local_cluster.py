@@ -222,7 +222,8 @@ class ClusterSpec:
         for each in self.instances:
             if each.id == target and each.wanted is Wanted.STOPPED:
                 raise LocalClusterError(
-                    f"{target} belongs to {each.cluster}, which is stopped or paused; `sixfold start-cluster {each.cluster}` starts it"
+                    f"{target} belongs to {each.cluster}, which is stopped or paused; start it with"
+                    f" `sixfold start-cluster {each.cluster}`"
                 )
         return tuple(each for each in self.matching(target) if each.wanted is not Wanted.STOPPED)
 
@@ -245,8 +246,8 @@ class ClusterSpec:
             found = json.loads(text)
             if found["format"] not in (2, 3, 4, 5, FORMAT):
                 raise LocalClusterError(
-                    f"this cluster was made by another release (format {found['format']}, known is {FORMAT}):"
-                    " choose another folder with --dir"
+                    f"this deployment was created by another release (format {found['format']}; this"
+                    f" release supports {FORMAT}): choose another data directory with --dir"
                 )
             processes = tuple(_process_from(each) for each in found["processes"])
             machine = found.get("machine")
@@ -268,12 +269,12 @@ class ClusterSpec:
                 MachineSpec(**{**machine, "stage": Stage(machine["stage"])}) if machine else None,
             )
         except (KeyError, TypeError, ValueError) as error:
-            raise LocalClusterError(f"cluster.json is damaged: {type(error).__name__}: {error}") from error
+            raise LocalClusterError(f"cluster.json is corrupt: {type(error).__name__}: {error}") from error
 
 
 def _process_from(found: dict[str, Any]) -> ProcessSpec:
     if found["role"] not in MODULES:
-        raise ValueError(f"{found['role']!r} is no role of a process")
+        raise ValueError(f"unknown process role {found['role']!r}")
     wanted, options = Wanted(found["wanted"]), tuple(str(option) for option in found["options"])
     if "endpoint" not in found and found.get("cluster", MAIN_VOLUME) != MAIN_VOLUME:  # format 2
         found["endpoint"] = re.sub(r"\d+:", "1:", found["sql"])
@@ -349,11 +350,11 @@ class ClusterFolder:
         try:
             text = self.spec_file.read_text(encoding="utf-8")
         except (FileNotFoundError, NotADirectoryError) as error:
-            raise LocalClusterError(f"no cluster in {self.path} (start one with `sixfold up`)") from error
+            raise LocalClusterError(f"no deployment in {self.path} (start one with `sixfold up`)") from error
         except OSError as error:
-            raise LocalClusterError(f"read {self.spec_file}: {error.strerror}") from error
+            raise LocalClusterError(f"cannot read {self.spec_file}: {error.strerror}") from error
         except UnicodeDecodeError as error:
-            raise LocalClusterError(f"cluster.json is damaged: {error}") from error
+            raise LocalClusterError(f"cluster.json is corrupt: {error}") from error
         return ClusterSpec.from_json(text)
 
     def save(self, spec: ClusterSpec) -> None:

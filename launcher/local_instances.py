@@ -62,7 +62,7 @@ def instance_at(
 def check_room(instances: int) -> None:
     """Raises LocalClusterError if a cluster with so many instances is full."""
     if instances >= INSTANCES_MAX:
-        raise LocalClusterError(f"a cluster has up to {INSTANCES_MAX} instances: a writer and its readers")
+        raise LocalClusterError(f"a cluster can have at most {INSTANCES_MAX} instances, including the writer")
 
 
 def next_name(cluster: str, taken: Collection[str]) -> str:
@@ -76,7 +76,9 @@ def free_endpoint(spec: ClusterSpec, endpoints: Iterable[str]) -> str:
     for number in range(1, CLONES_MAX + 1):
         if f"127.0.{number}" not in taken:
             return f"127.0.{number}.1:{spec.base_port}"
-    raise LocalClusterError(f"one machine has addresses for {CLONES_MAX} clones; delete one first")
+    raise LocalClusterError(
+        f"a deployment on one machine can have at most {CLONES_MAX} clones; delete one first"
+    )
 
 
 def _network(address: str) -> str:
@@ -92,4 +94,4 @@ def emptiest_zone(spec: ClusterSpec, role: str, avoided: Collection[str] = ()) -
 def check_zone(spec: ClusterSpec, az: str | None) -> None:
     """Raises LocalClusterError if an operator has chosen a zone that does not exist."""
     if az is not None and az not in spec.zones:
-        raise LocalClusterError(f"no zone is called {az!r}; there are {', '.join(spec.zones)}")
+        raise LocalClusterError(f"unknown zone {az!r}; choose one of {', '.join(spec.zones)}")

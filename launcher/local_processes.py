@@ -147,23 +147,23 @@ class LocalProcesses:
         Raises VolumeBusy while the cluster is being stopped.
         """
         if self.ending:
-            raise VolumeBusy(f"{target}: the cluster is being stopped")
+            raise VolumeBusy(f"{target}: the deployment is stopping")
         try:
             ids = {process.id for process in self.spec().for_faults(target) if process.role != "control"}
         except LocalClusterError as error:
             raise InvalidRequest(str(error)) from error
         if not ids:
-            raise InvalidRequest(f"no process or AZ of this cluster is called {target!r}")
+            raise InvalidRequest(f"no process or zone of this deployment is named {target!r}")
         if wanted is Wanted.PAUSED:
             ids = {facts.id for facts in self._facts_of(ids) if facts.pid is not None}
             if not ids:
-                raise InvalidRequest(f"pause {target}: it is not running")
+                raise InvalidRequest(f"cannot pause {target}: it is not running")
         await self._want(ids, wanted)
         return sorted(ids)
 
     async def _want(self, ids: set[str], wanted: Wanted) -> None:
         if self.ending:
-            raise VolumeBusy(f"{', '.join(sorted(ids))}: the cluster is being stopped")
+            raise VolumeBusy(f"{', '.join(sorted(ids))}: the deployment is stopping")
         self._change(lambda spec: spec.with_wanted(ids, wanted))
         for id in ids:
             self._forget_crashes(id)
@@ -181,7 +181,7 @@ class LocalProcesses:
             self._change(lambda spec: spec.with_wanted(set(ids), Wanted.STOPPED))
         await self._end(ours)
         if not self._all_dead(list(ids)):
-            raise VolumeBusy(f"stop {', '.join(ids)}: a process has not ended yet; ask again")
+            raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
         for process in ours:
             self._watched[process.id] = _Watched()  # at its next start, it is not a lost one
 
@@ -201,7 +201,7 @@ class LocalProcesses:
             return
         await self._want({id}, Wanted.KILLED)
         if not self._all_dead([id]):
-            raise VolumeBusy(f"remove {id}: its process has not ended yet; ask again")
+            raise VolumeBusy(f"cannot remove {id}: its process has not exited yet; try again")
         try:
             await asyncio.to_thread(shutil.rmtree, self._folder.data_dir(id))
         except OSError as error:
@@ -222,7 +222,7 @@ class LocalProcesses:
         try:
             edited = self._folder.change(edit)
         except (OSError, LocalClusterError) as error:
-            raise VolumeBusy(f"write down what is wanted: {error}") from error
+            raise VolumeBusy(f"cannot save the desired state: {error}") from error
         self.wake()
         return edited
 
@@ -328,7 +328,7 @@ class LocalProcesses:
             return
         for facts in self._facts_of(ids):
             if facts.pid is not None:
-                events.warning("process.killed", id=facts.id, pid=facts.pid, reason="did not end in time")
+                events.warning("process.killed", id=facts.id, pid=facts.pid, reason="did not exit in time")
                 pids.send(facts.pid, SIGKILL)
         await self._until(lambda: self._all_dead(ids), SETTLE_S_MAX)
 
@@ -348,5 +348,5 @@ def _exit_of(child: pids.Child | None) -> str:
     if child is None or child.returncode is None:
         return "ended"
     if child.returncode < 0:
-        return f"ended by signal {-child.returncode}"
-    return f"ended with status {child.returncode}"
+        return f"killed by signal {-child.returncode}"
+    return f"exited with status {child.returncode}"

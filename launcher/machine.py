@@ -167,7 +167,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m launcher.machine", description=__doc__)
     parser.add_argument("--id", required=True)
     parser.add_argument(
-        "--dir", required=True, type=Path, help="folder of its log, inside the cluster's folder"
+        "--dir", required=True, type=Path, help="directory of its log, inside the data directory"
     )
     given = parser.parse_args()
     events.configure(given.dir / "log" / f"{given.id}.log")

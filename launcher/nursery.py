@@ -96,7 +96,7 @@ class Nursery:
         self._newest = None
         while self._newest is None:
             if not self.hear(None):
-                raise ChildProcessError("the process that starts others has ended")
+                raise ChildProcessError("the fork server has exited")
         return self._newest
 
     def knows(self, born: Born) -> bool:

@@ -60,11 +60,11 @@ def check_capacity(capacity: Capacity) -> None:
     if capacity.min_acu > ACU_STEP and not capacity.is_limited:
         raise InvalidRequest(f"a minimum of {capacity.min_acu:g} ACUs needs a maximum, too")
     if not 1 <= capacity.pause_after_s <= PAUSE_AFTER_S_MAX:
-        raise InvalidRequest("a cluster pauses after at least one second, and at most one day")
+        raise InvalidRequest("the idle time before auto-pause must be between one second and one day")
     names = capacity.quiet_clients
     if len(names) > QUIET_CLIENTS_MAX or not all(0 < len(it.encode()) <= NAME_BYTES_MAX for it in names):
         raise InvalidRequest(
-            f"a cluster has up to {QUIET_CLIENTS_MAX} quiet clients, with names of 1 to {NAME_BYTES_MAX} bytes"
+            f"a cluster can have at most {QUIET_CLIENTS_MAX} quiet clients, with names of 1 to {NAME_BYTES_MAX} bytes"
         )
 
 

@@ -24,7 +24,7 @@ class EngineName(StrEnum):
 def engine_called(name: str) -> EngineName:
     """The engine in a message. Older releases name none, and mean PostgreSQL. Raises InvalidRequest."""
     if name and name not in list(EngineName):
-        raise InvalidRequest(f"no engine is called {name!r}; there are {' and '.join(EngineName)}")
+        raise InvalidRequest(f"unknown engine {name!r}; the engines are {' and '.join(EngineName)}")
     return EngineName(name or EngineName.POSTGRES)
 
 

@@ -1,8 +1,9 @@
 """The errors that a caller may handle. An AssertionError is different: it is a bug of ours, and the process stops.
 
 The message says what was being done, then what was found: "read page 17 at lsn 4096: segment pg3/b
-is complete only to 4090". No "failed to", no "error": the class says that. Services send each other the
-name of the class, so a new name for a class changes the protocol.
+is complete only to 4090". No "failed to", no "error": the class says that. A refusal that the user reads
+begins with "cannot", and says what to do. Services send each other the name of the class, so a new name for
+a class changes the protocol.
 """
 
 
@@ -140,4 +141,4 @@ def error_from_text(text: str) -> VolumeError:
 
 def no_such_cluster(name: str) -> str:
     """The message of every command and service for a name that is no cluster."""
-    return f"no cluster is called {name!r}; `sixfold clusters` lists them"
+    return f"no cluster is named {name!r}; `sixfold clusters` lists them"

@@ -77,7 +77,7 @@ def checked_settings(engine: EngineName, settings: Mapping[str, str]) -> tuple[t
     found = {normal(name.strip()): value for name, value in settings.items()}
     for name, value in found.items():
         if reason := _refusal(engine, name, value):
-            raise InvalidRequest(f"the setting {name[:80]!r} cannot be chosen: {reason}")
+            raise InvalidRequest(f"the setting {name[:80]!r} cannot be changed: {reason}")
     return tuple(sorted(found.items()))
 
 
@@ -108,12 +108,13 @@ def new_admin(engine: EngineName, user: str, database: str, password: str, salt:
     if _RESERVED_DATABASES.fullmatch(database.lower()):
         raise InvalidRequest(f"the database name {database!r} is reserved: choose another one")
     if not (8 <= len(password) <= 128 and is_one_line(password)):
-        raise InvalidRequest("a password has 8 to 128 printable characters")
+        raise InvalidRequest("a password must have 8 to 128 printable characters")
     return Admin(user, database, verifier_of(engine, password, salt))
 
 
 def _check_name(what: str, name: str, length_max: int) -> None:
     if len(name) > length_max or not _NAME.fullmatch(name):
         raise InvalidRequest(
-            f"the name of a {what} begins with a letter, and has at most {length_max} letters, digits and underscores"
+            f"the name of a {what} must begin with a letter, and have at most {length_max} letters,"
+            " digits and underscores"
         )

@@ -78,8 +78,8 @@ def why_not(who: Who, action: Act, what: str) -> str:
     if who.right is None:
         return who.problem
     if action is Act.SERVE:
-        return f"{what} is only for the cluster's own processes"
-    return f"{what} needs the right to {_NEEDS[action]}, and {who.name} may only {who.right}"
+        return f"{what} is reserved for the deployment's own processes"
+    return f"{what} requires the role {_NEEDS[action]}, but {who.name} has the role {who.right}"
 
 
 def right_called(text: str) -> Right:
@@ -87,7 +87,7 @@ def right_called(text: str) -> Right:
     for right in Right:
         if name in (right, {"look": "read", "operate": "operator", "administer": "admin"}[right]):
             return right
-    raise InvalidRequest(f"{text[:40]!r} is no right: choose look, operate or administer")
+    raise InvalidRequest(f"unknown role {text[:40]!r}: choose look, operate or administer")
 
 
 _BY_ACTION: Final = {

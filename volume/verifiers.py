@@ -48,7 +48,7 @@ def verifier_of(engine: EngineName, password: str, salt: bytes) -> str:
     if engine is EngineName.MYSQL:
         if len(password.encode()) > _MYSQL_BYTES_MAX:
             raise InvalidRequest(
-                f"a password of MySQL has at most {_MYSQL_BYTES_MAX} bytes: choose a shorter one"
+                f"a MySQL password can have at most {_MYSQL_BYTES_MAX} bytes: choose a shorter one"
             )
         return f"$A$005${_base64(salt)}{_crypt_text(_sha256_crypt(password.encode(), b64encode(salt)))}"
     return _scram(password, salt, _SCRAM_ROUNDS)

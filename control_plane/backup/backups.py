@@ -88,7 +88,7 @@ class Backups:
                 async with asyncio.timeout(_CLAIM_S):
                     await self._claim(objects, old.identity, cluster)
             except TimeoutError:
-                raise StoreUnavailable(f"{access.url} does not answer") from None
+                raise StoreUnavailable(f"{access.url} is not responding") from None
             self._keyring.remember(access)
             new = replace(old, url=access.url, on=True, bytes_per_s=bytes_per_s or old.bytes_per_s)
             new = replace(new, keep_s=keep_s or old.keep_s)
@@ -107,7 +107,7 @@ class Backups:
             if await stored_key(objects) is None:
                 raise
             raise InvalidRequest(
-                f"{objects.url} holds the backup of another cluster; choose an empty place"
+                f"{objects.url} contains the backup of another cluster: choose an empty location"
             ) from error
 
     async def turn_off(self, cluster: str) -> None:

@@ -152,7 +152,9 @@ class BaseCopier:
             )
             began_s = self._clock.monotonic()
         if crc != layer.crc:
-            raise CorruptPage(f"copy {layer.name}: the node's file is damaged; `sixfold scrub` mends it")
+            raise CorruptPage(
+                f"cannot copy {layer.name}: the storage node's file is corrupt; repair it with `sixfold scrub`"
+            )
         for name, part in differing.items():
             await self._archive.objects.put(name, part, replace=True)
         with suppress(ObjectExists):

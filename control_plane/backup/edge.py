@@ -32,7 +32,7 @@ class BackupEdge:
         if not (await self.backups.parts.metadata.state()).is_cluster(cluster):
             raise InvalidRequest(no_such_cluster(cluster))
         if 0 < request.bytes_per_s < MIB:
-            raise InvalidRequest("choose a rate of at least 1MiB a second")
+            raise InvalidRequest("the rate must be at least 1MiB per second")
         if request.off:
             await uninterrupted(self.backups.turn_off(cluster))
         else:
@@ -56,7 +56,7 @@ class BackupEdge:
             status = _status_of(uploader, now_s := self.backups.parts.clock.now())
             if absence := self._absence_of(cluster):
                 status.held_by = (
-                    f"it copies the volume of {absence.writer}, which is not among the writers now"
+                    f"it copies the volume of {absence.writer}, which is not an active writer now"
                 )
                 status.behind_s = max(status.behind_s, now_s - absence.lost_at_s)
             return status
@@ -66,11 +66,11 @@ class BackupEdge:
         def gauge(name: str, meaning: str) -> GaugeMetricFamily:
             return GaugeMetricFamily(f"sixfold_{name}", meaning, labels=["cluster"])
 
-        restorable = gauge("backup_restorable", "1 once the first copy is complete")
+        restorable = gauge("backup_restorable", "1 once the first base backup is complete")
         behind = gauge(
             "backup_behind_seconds", "Older commits are in the backup; infinite if that is not known"
         )
-        held = gauge("backup_held", "1 while an error holds the backup up")
+        held = gauge("backup_held", "1 while an error stalls the backup")
         size = gauge("backup_bytes", "Size of the backup")
         for cluster in (*self.backups.uploaders, *self.backups.unopened):
             status = self._describe(cluster)

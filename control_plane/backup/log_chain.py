@@ -83,7 +83,7 @@ class LogChain:
             changed = await self._archive.change(self._backup.identity, rule)
         except NotRestorable as error:
             self.is_gone = True
-            raise NotRestorable(f"{error} any more; bring it back, or name an empty place") from None
+            raise NotRestorable(f"{error} any more; put it back, or choose an empty location") from None
         self.is_gone = False
         self.index = max(self.index, changed, key=lambda each: each.number)
         self._index_s = self._parts.clock.monotonic()
@@ -178,8 +178,8 @@ class LogChain:
 
     def _not_ours(self) -> InvalidRequest:
         return InvalidRequest(
-            f"{self._archive.url} has commits that {self._backup.cluster} does not have. "
-            "Is this cluster a copy of another's folder? Back it up to an empty place"
+            f"{self._archive.url} has commits that {self._backup.cluster} does not have. If this data"
+            " directory is a copy of another one, back it up to an empty location"
         )
 
     async def _finish(self, span: Span, end: ChainEnd, until_s: float, following: VolumeId) -> None:

@@ -61,7 +61,7 @@ async def _fetch_more(nodes: BackupNodes, draft: PieceDraft, group: int, supplie
         try:
             if draft.add(group, await nodes.frames_after(each, lsn)):
                 return
-            errors.append(CorruptRecord(f"the log of pg{group} does not go on after lsn {lsn}"))
+            errors.append(CorruptRecord(f"the log of pg{group} does not continue after lsn {lsn}"))
         except VolumeError as error:
             errors.append(error)
         suppliers.remove(each)

@@ -66,7 +66,9 @@ class BackupNodes:
                 found[each.group].append(each)
         for group, suppliers in enumerate(found):
             if len(suppliers) < READ_QUORUM:
-                raise QuorumLost(f"{len(suppliers)} segments of pg{group} answer, {READ_QUORUM} are needed")
+                raise QuorumLost(
+                    f"only {len(suppliers)} segments of pg{group} are responding; {READ_QUORUM} are needed"
+                )
         return found
 
     async def _ask(self, volume: VolumeId, groups: list[GroupId], node: str, address: str) -> list[Supplier]:

@@ -33,7 +33,7 @@ class BackupSealing:
             if found is not None and found.key_id == self._key.id:
                 raise
             raise InvalidRequest(
-                f"{objects.url} holds the backup of another cluster; choose an empty place"
+                f"{objects.url} contains the backup of another cluster: choose an empty location"
             ) from error
         await self._renew(objects, self._key.wrapped())
 

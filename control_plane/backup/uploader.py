@@ -84,7 +84,7 @@ class Uploader:
                 if await self.log.advance(exactly=exactly):
                     self.current_at_s, self._round_bytes = began_s, self.log.written_bytes - before
                     return
-            raise VolumeBusy(f"another control plane writes to {self.archive.url}, too")
+            raise VolumeBusy(f"another control plane is also writing to {self.archive.url}")
 
     async def _make_bases(self) -> None:
         while True:
@@ -137,7 +137,7 @@ class Uploader:
 
         def rule(index: ArchiveIndex) -> ArchiveIndex:
             if index.generation != began.generation:  # its layers may be deleted
-                raise VolumeBusy("somebody has tidied the backup meanwhile, so the copy begins again")
+                raise VolumeBusy("another process pruned the backup, so the base backup restarts")
             return enter(index, entry)
 
         async with self.copying:

@@ -52,7 +52,9 @@ def check_place(state: State, cluster: str, url: str) -> None:
     """Raises InvalidRequest if one backup would lie within another."""
     for other in state.backups:
         if other.on and other.cluster != cluster and url.startswith(f"{other.url}/"):
-            raise InvalidRequest(f"{url} lies within the backup of {other.cluster}; choose a place beside it")
+            raise InvalidRequest(
+                f"{url} is inside the backup of {other.cluster}: choose a location outside it"
+            )
 
 
 def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:

@@ -104,9 +104,7 @@ def decide(
     why = f"{writer.id}: {writer.why}"
     failures = failures_in_a_row(history, now_s - writer.lost_s)
     if (left_s := pause_s(failures) - writer.lost_s) > 0:
-        return Stay(
-            f"{failures} writers in a row have failed, the last was {why}; next try in {left_s:.0f} s"
-        )
+        return Stay(f"{failures} writers failed in a row, most recently {why}; retrying in {left_s:.0f} s")
     others = [each for each in instances if each.id != writer.id]
     if able := promotion_order(others):
         return Appoint(able[0].id, why, writer.lost_s)
@@ -116,7 +114,7 @@ def decide(
         return AddInstance(why)
     if newest.served_at_s is not None:
         return Appoint(writer.id, why, writer.lost_s)
-    return Stay(f"no instance can write; {why}")
+    return Stay(f"no instance can be promoted to writer; {why}")
 
 
 def failures_in_a_row(history: Sequence[Appointment], lost_at_s: float) -> int:

@@ -10,20 +10,20 @@ from control_plane.decisions.state import State
 from volume.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest
 
-_TOO_MANY: Final = f"a cluster can have up to {CUSTOM_ENDPOINTS_MAX} more endpoints"
+_TOO_MANY: Final = f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints"
 _FIRST_HOST: Final = 200
 """The last number of the first custom endpoint's host: 127.0.n.200."""
 
 
 def check_custom(name: str) -> None:
     if name in BUILT_IN_ENDPOINTS:
-        raise InvalidRequest(f"the endpoint {name} belongs to its cluster; choose another name")
+        raise InvalidRequest(f"the endpoint {name} is built in: choose another name")
 
 
 def put_custom(state: State, wish: Endpoint) -> State:
     """Add an endpoint, or change one. It keeps its address."""
     check_custom(wish.name)
-    check_name(wish.name, "add an endpoint")
+    check_name(wish.name, "cannot add an endpoint")
     addresses = {each.name: each.address for each in state.endpoints if each.cluster == wish.cluster}
     known = {each.id for each in state.instances_of(wish.cluster)}
     for each in state.endpoints:
@@ -48,7 +48,7 @@ def _free_port(state: State, names: Collection[str]) -> str:
 def _free_address(addresses: dict[str, str]) -> str:
     """`addresses`: those of the cluster's endpoints, by name."""
     if SAME_PORT_READER_ENDPOINT not in addresses:
-        raise InvalidRequest("only a cluster on one machine has addresses for custom endpoints")
+        raise InvalidRequest("custom endpoints are available only in a deployment on one machine")
     host, _, port = addresses[SAME_PORT_READER_ENDPOINT].rpartition(":")
     for number in range(_FIRST_HOST, _FIRST_HOST + CUSTOM_ENDPOINTS_MAX):
         if (address := f"{host.rpartition('.')[0]}.{number}:{port}") not in addresses.values():

@@ -121,7 +121,9 @@ def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[Found]]) -> Read
     ends: dict[GroupId, Lsn] = {}
     for group, answers in found.items():
         if len({each.slot for each in answers}) < READ_QUORUM:
-            raise QuorumLost(f"{len(answers)} segments of pg{group} answer, {READ_QUORUM} are needed")
+            raise QuorumLost(
+                f"only {len(answers)} segments of pg{group} are responding; {READ_QUORUM} are needed"
+            )
         last = ends[group] = max([end.group_ends.get(group, LSN_ZERO), *(each.end for each in answers)])
         if last and len(complete(answers, last, end.timeline.epoch)) < WRITE_QUORUM:
             return None
@@ -151,9 +153,11 @@ def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> Nei
     for group, answers in found.items():
         whole = complete(answers, point.group_ends[group], point.timeline_epoch)
         if not whole and point.group_ends[group]:
-            raise QuorumLost(f"no segment of pg{group} that has all of its log answers")
+            raise QuorumLost(f"no segment of pg{group} with a complete log is responding")
         if whole and all(each.next_stamp is None for each in whole):
-            raise InvalidRequest("find that time: a clock has jumped; upgrade the storage nodes first")
+            raise InvalidRequest(
+                "cannot find that time, because a clock has jumped: upgrade the storage nodes first"
+            )
         later += (each.next_stamp for each in whole if each.next_stamp)
     return Neighbors(last_commit(point, found).time_us, min(later, default=0))
 

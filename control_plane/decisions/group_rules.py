@@ -21,11 +21,11 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
     """Make the first cluster a group of these instances, or add some. Its volume stays with the instance that wrote it."""
     if state.standing.others:
         raise InvalidRequest(
-            "a region of a global database has only one writer: `sixfold up`, then `sixfold leave`"
+            "a region of a global database cannot be multi-writer: run `sixfold up`, then `sixfold leave`"
         )
     if state.profile(MAIN_VOLUME).capacity.has_gateway:
         raise InvalidRequest(
-            "several writers cannot have a gateway: `sixfold up --no-gateway --min-acu 0.5` first"
+            "a multi-writer cluster cannot have a gateway: run `sixfold up --no-gateway --min-acu 0.5` first"
         )
     if (group := state.writer_group) is None:
         past = state.appointments(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else ()

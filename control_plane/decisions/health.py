@@ -72,7 +72,7 @@ def process_state(facts: ProcessFacts, answered_ago_s: float | None) -> str:
 def process_detail(facts: ProcessFacts, own_state: str) -> str:
     """Why the process is in its state, for a human."""
     if facts.pid is None and facts.wanted is Wanted.RUNNING and facts.crashes:
-        return f"{facts.last_exit}, again in {facts.restart_in_s:.1f} s"
+        return f"{facts.last_exit}, restarting in {facts.restart_in_s:.1f} s"
     return own_state
 
 
@@ -166,7 +166,7 @@ def node_health(facts: Mapping[NodeId, NodeFacts], gone_after_s: float) -> dict[
 
 
 def _silence_of(facts: NodeFacts, gone_after_s: float) -> NodeHealth:
-    why = f"no answer for {facts.silent_s:.0f} s"
+    why = f"no response for {facts.silent_s:.0f} s"
     if facts.silent_s >= gone_after_s:
         return NodeHealth(Health.GONE, why)
     if facts.silent_s > SUSPECT_AFTER_S:
@@ -179,9 +179,7 @@ def _health_of(node: NodeId, answering: Mapping[NodeId, NodeFacts]) -> NodeHealt
     if facts.disk_failure:
         return NodeHealth(Health.FAILED_DISK, facts.disk_failure)
     if facts.lost_log:
-        return NodeHealth(
-            Health.FAILED_DISK, "it does not keep what it syncs: log that was acknowledged is lost"
-        )
+        return NodeHealth(Health.FAILED_DISK, "its disk loses synced data: acknowledged log is missing")
     if facts.draining:
         left = f"{facts.segments} segment{'' if facts.segments == 1 else 's'} left"
         return NodeHealth(Health.DRAINING, left) if facts.segments else NodeHealth(Health.DRAINED)

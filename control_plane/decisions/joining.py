@@ -32,9 +32,7 @@ _NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 def found(state: State, machine: Machine, shared: SharedSettings) -> State:
     """Make a cluster on loopback one of this machine: every process and endpoint gets a new address."""
     if state.writer_group:
-        raise InvalidRequest(
-            "a cluster with several writers runs only on loopback: start it without --listen"
-        )
+        raise InvalidRequest("a multi-writer cluster runs only on loopback: start it without --listen")
     _check_zone(machine.az)
     before = state
     state = replace(state, machines=(machine,), shared=shared, instances=(), endpoints=())
@@ -89,27 +87,29 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State
     _check_zone(az)
     host = _checked_host(host)
     if token.machine and state.machine(token.machine).host != host:
-        raise InvalidRequest("another machine has used this token; `sixfold invite` makes a new one")
+        raise InvalidRequest(
+            "another machine has already used this join token; create a new one with `sixfold invite`"
+        )
     earlier = next((each for each in state.present_machines() if each.host == host), None)
     if earlier and earlier.arrived:
         raise InvalidRequest(
-            f"{host} is the machine {earlier.name} already. `sixfold up` in its folder starts it;"
-            f" if that folder is gone, `sixfold leave {earlier.name} --lost` first"
+            f"{host} is already the machine {earlier.name}. Start it with `sixfold up` in its data"
+            f" directory; if that directory is lost, run `sixfold leave {earlier.name} --lost` first"
         )
     if earlier:
         state = _forget(state, earlier, name or earlier.name)
         name = name or earlier.name
     if len(state.machines) >= MACHINES_MAX:
         raise InvalidRequest(
-            f"{MACHINES_MAX} machines have joined this deployment, with the removed ones, and it takes no more."
+            f"this deployment has reached the limit of {MACHINES_MAX} machines, including removed ones."
             " Restore its backup into a new deployment"
         )
     taken = {each.name for each in state.machines} | {each.id for each in state.instances}
     name = name or next(it for number in count(2) if (it := f"m{number}") not in taken)
     if not _NAME.fullmatch(name):
-        raise InvalidRequest(f"{name[:80]!r} is no name for a machine; use up to 32 of a-z, 0-9 and `-`")
+        raise InvalidRequest(f"invalid machine name {name[:80]!r}: use up to 32 of a-z, 0-9 and `-`")
     if name in taken or KEPT_NAMES.fullmatch(name):
-        raise InvalidRequest(f"the name {name} is or was in use in this cluster; choose another one")
+        raise InvalidRequest(f"the name {name} is or was in use in this deployment: choose another one")
     tokens = (each for each in state.join_tokens if each != token)
     return replace(
         state,
@@ -128,7 +128,7 @@ def _forget(state: State, machine: Machine, next_name: str) -> State:
 
 def _check_zone(az: str) -> None:
     if az not in ZONE_NAMES:
-        raise InvalidRequest(f"no zone is called {az[:80]!r}; there are {', '.join(ZONE_NAMES)}")
+        raise InvalidRequest(f"unknown zone {az[:80]!r}; choose one of {', '.join(ZONE_NAMES)}")
 
 
 def _checked_host(host: str) -> str:
@@ -138,10 +138,13 @@ def _checked_host(host: str) -> str:
         address = ip_address(host)
     except ValueError:
         raise InvalidRequest(
-            f"{host[:80]!r} is no IP address or full name; --listen takes 10.0.0.2 or db2.example.com"
+            f"{host[:80]!r} is not an IP address or a fully qualified name; use a form such as --listen"
+            " 10.0.0.2 or db2.example.com"
         ) from None
     if address.is_unspecified or address.is_multicast:
-        raise InvalidRequest(f"other machines cannot reach {host}; give --listen this machine's own address")
+        raise InvalidRequest(
+            f"other machines cannot reach {host}: set --listen to this machine's own address"
+        )
     return str(address)
 
 
@@ -184,17 +187,20 @@ def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = Fals
 def _check_dispensable(state: State, machine: Machine, stand_ins: bool) -> None:
     others = [each for each in state.machines if each.stays and each != machine]
     if not others:
-        raise InvalidRequest(f"{machine.name} is the last machine of the cluster; `sixfold down` stops it")
+        raise InvalidRequest(
+            f"cannot remove {machine.name}: it is the last machine of the deployment; stop it with"
+            " `sixfold down`"
+        )
     if machine.runs_control and not any(each.runs_control for each in others):
         raise InvalidRequest(
-            f"{machine.name} runs the only control plane. With three machines, each of them has one:"
-            " let more machines join first"
+            f"cannot remove {machine.name}: it runs the only control plane. Join more machines first:"
+            " with three, each runs one"
         )
     if not stand_ins and all(each.az != machine.az for each in others):
         raise InvalidRequest(
-            f"{machine.name} is the last machine of {machine.az}, so two of the six copies would have no place."
-            f" Let another machine join {machine.az} first, or add --stand-ins: then the other machines keep these"
-            " copies, and the loss of one of them costs more"
+            f"{machine.name} is the last machine of {machine.az}, which holds two of the six copies."
+            f" Join another machine to {machine.az} first, or add --stand-ins: other machines then hold"
+            " these copies on temporary storage nodes, which reduces fault tolerance"
         )
 
 

@@ -70,7 +70,7 @@ def is_misplaced(state: State, process: Node | Instance) -> bool:
 
 def check_zone(state: State, az: str) -> None:
     if az not in (zones := sorted({each.az for each in state.nodes})):
-        raise InvalidRequest(f"no zone is called {az[:80]!r}; there are {', '.join(zones)}")
+        raise InvalidRequest(f"unknown zone {az[:80]!r}; choose one of {', '.join(zones)}")
 
 
 # Storage nodes
@@ -110,7 +110,7 @@ def instance_on(state: State, instance: Instance, machine: Machine) -> Instance:
 def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine:
     """The machine that answers and has the fewest instances of the cluster: first in its zone, then on itself."""
     if not (able := [each for each in homes_of(state, wish.az) if each.name in heard]):
-        raise VolumeBusy(f"no machine answers in {wish.az or 'any zone'}; `sixfold status` lists them")
+        raise VolumeBusy(f"no machine is reachable in {wish.az or 'any zone'}; `sixfold status` lists them")
     held = {each.process for each in state.holds}
     faulty = {each.machine for each in state.instances if each.id in held}
     others = [each for each in state.instances if each.id != wish.id]
@@ -153,7 +153,7 @@ def endpoint_at(state: State, endpoint: Endpoint, port: int, replaced: Collectio
     others = {port_of(each.address) for each in state.endpoints if (each.cluster, each.name) not in own}
     if port in others | ports_of_processes(state):
         raise InvalidRequest(
-            f"port {port} is taken: on several machines each endpoint needs a port of its own."
-            f" {free_ports(state, 2)} and the next one are free"
+            f"port {port} is in use: on several machines each endpoint needs its own port. {free_ports(state, 2)}"
+            " and the next port are free"
         )
     return replace(endpoint, address=front_of(state).at_port(port))

@@ -71,12 +71,13 @@ def targets_of(state: State, target: str) -> dict[str, str]:
             if each.wanted is Wanted.STOPPED:
                 if id == target:
                     raise InvalidRequest(
-                        f"{id} is stopped: it is moving or being removed, or `sixfold start-cluster {each.cluster}` starts it"
+                        f"{id} is stopped: it is being moved or removed, or its cluster is stopped"
+                        f" (`sixfold start-cluster {each.cluster}`)"
                     )
             elif target and target in (id, each.id, each.az, machine.name) and each.role in _WITH_FAULTS:
                 found[id] = machine.name
     if not found:
-        raise InvalidRequest(f"no process, machine or AZ of this cluster is called {target[:80]!r}")
+        raise InvalidRequest(f"no process, machine or zone of this deployment is named {target[:80]!r}")
     return found
 
 

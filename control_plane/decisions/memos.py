@@ -27,10 +27,11 @@ def put_memos(state: State, wishes: Iterable[Memo]) -> State:
             _check(state, wish)
             memos[wish.key] = replace(wish, version=found + 1)
     if len(memos) > MEMOS_MAX:
-        raise InvalidRequest(f"there is room for {MEMOS_MAX} records; delete something first")
+        raise InvalidRequest(f"the limit of {MEMOS_MAX} API records is reached: delete a resource first")
     if (length := _length(memos.values())) > TOTAL_LENGTH_MAX and length > _length(state.memos.values()):
         raise InvalidRequest(
-            f"there is room for {TOTAL_LENGTH_MAX} characters in all records together; delete something first"
+            f"the limit of {TOTAL_LENGTH_MAX} characters for all API records is reached: delete a"
+            " resource first"
         )
     return replace(state, memos=memos)
 
@@ -45,6 +46,6 @@ def _check(state: State, memo: Memo) -> None:
             f"a record has a key of 1 to {KEY_LENGTH_MAX} characters, and at most {JSON_LENGTH_MAX} of JSON"
         )
     if memo.cluster not in ("", MAIN_VOLUME) and not state.has_volume(memo.cluster):
-        raise InvalidRequest(f"keep {memo.key}: no cluster or snapshot is called {memo.cluster!r}")
+        raise InvalidRequest(f"cannot store {memo.key}: no cluster or snapshot is named {memo.cluster!r}")
     if memo.instance:
         state.instance(memo.instance)

@@ -24,7 +24,7 @@ def set_capacity(
     check_capacity(capacity)
     before = state.profile(name).capacity
     if capacity.has_gateway and (why := why_no_gateway(state, name)):
-        raise InvalidRequest(f"{name} can neither have a gateway nor pause: {why}")
+        raise InvalidRequest(f"{name} supports neither the gateway nor auto-pause: {why}")
     resized = (
         restart and capacity.is_limited and (not before.is_limited or capacity.min_acu != before.min_acu)
     )
@@ -44,17 +44,22 @@ def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
     if not profile.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
         return state
     if why := why_no_gateway(state, name):
-        raise InvalidRequest(f"with MySQL, IAM tokens need a gateway, and {name} can have none: {why}")
+        raise InvalidRequest(
+            f"with MySQL, IAM authentication needs the gateway, which {name} does not support: {why}"
+        )
     return set_capacity(state, name, replace(profile.capacity, gateway=True), now_s)
 
 
 def why_no_gateway(state: State, name: str) -> str:
     if state.has_group(name):
-        return "it has several writers. `sixfold clone NEW` makes a cluster with one"
+        return "it is a multi-writer cluster. `sixfold clone NEW` creates a single-writer copy"
     if name == MAIN_VOLUME and (state.standing.others or state.standing.follows):
-        return "it is a region of a global database. `sixfold leave` ends that"
+        return "it is a region of a global database. `sixfold leave` detaches it"
     if all((each.cluster, each.name) != (name, WRITER_ENDPOINT) for each in state.endpoints):
-        return "its clients find the writer by name. That needs a cluster that `sixfold up` has started"
+        return (
+            "its clients find the writer through DNS. These features need a deployment that `sixfold"
+            " up` started"
+        )
     return ""
 
 
@@ -73,27 +78,27 @@ def resume(state: State, name: str, who: str, now_s: float) -> State:
 def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], gateways: GatewayCounts) -> str:
     """What a pause would disturb now; empty if nothing. `reports`: of the instances that answer."""
     if gateways.in_use:
-        return "clients use it"
+        return "clients are using it"
     if not (instances := state.instances_of(name)):
         return "it has no instance"
     for each in instances:
         report = reports.get(each.id)
         if report is None or not (report.serves or report.stands_by):
-            return f"{each.id} does not answer clients"
+            return f"{each.id} is not accepting connections"
         if report.busy_with:
             return f"{each.id} is busy with {report.busy_with}"
         applies = report.options_version < state.profile(name).options.version and not report.options_problem
         if report.serves and (applies or report.restarts < each.restarts):
-            return f"{each.id} is being changed"
+            return f"{each.id} is being modified"
     if sum(reports[each.id].connections for each in instances) > gateways.connected:
-        return "a session does not go through the gateway"
+        return "a session bypasses the gateway"
     return ""
 
 
 def why_called_off(gateways: GatewayCounts, *, is_held: bool) -> str:
     """Why the gateways are against a pause, after a hold; empty if they are not."""
     if gateways.in_use:
-        return "clients use it"
+        return "clients are using it"
     if gateways.pinned or gateways.connected:
-        return "a session cannot move"
-    return "" if is_held else "a gateway does not answer"
+        return "a session is pinned"
+    return "" if is_held else "a gateway is not responding"

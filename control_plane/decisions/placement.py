@@ -31,7 +31,8 @@ def place(
     chosen = {az: _pair(found, fit) for az, found in by_az.items() if len(found) >= COPIES_PER_ZONE}
     if len(chosen) < ZONES:
         raise QuorumLost(
-            f"place a group: {len(chosen)} AZs have {COPIES_PER_ZONE} storage nodes, {ZONES} are needed"
+            f"cannot place a protection group: {len(chosen)} zones have {COPIES_PER_ZONE} storage nodes,"
+            f" but {ZONES} are needed"
         )
 
     def cost_of_az(az: str) -> tuple[bool, int, str]:

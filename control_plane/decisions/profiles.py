@@ -47,15 +47,17 @@ def why_idle(state: State, name: str) -> str:
     if not state.is_cluster(name):
         return ""
     if state.profile(name).stopped:
-        return f"{name} is stopped; `sixfold start-cluster {name}` starts it"
+        return f"{name} is stopped; start it with `sixfold start-cluster {name}`"
     if not state.instances_of(name):
-        return f"{name} has no instance; `sixfold add-reader --cluster {name}` gives it a writer"
+        return f"{name} has no instance; add a writer with `sixfold add-reader --cluster {name}`"
     return ""
 
 
 def set_stopped(state: State, name: str, stopped: bool) -> State:
     if stopped and name == MAIN_VOLUME and state.standing.others:
-        raise InvalidRequest(f"stop {name}: it is a region of a global database; `sixfold leave` first")
+        raise InvalidRequest(
+            f"cannot stop {name}: it is a region of a global database; run `sixfold leave` first"
+        )
     if stopped == state.profile(name).stopped:
         return state
     return change_profile(
@@ -65,7 +67,7 @@ def set_stopped(state: State, name: str, stopped: bool) -> State:
 
 def check_ttl(ttl_s: int) -> None:
     if ttl_s > TTL_S_MAX:
-        raise InvalidRequest("a time to live is at most ten years")
+        raise InvalidRequest("the time to live must be at most ten years")
 
 
 def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
@@ -74,7 +76,7 @@ def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
     if not ttl_s:
         return change_profile(state, name, expires_s=0.0)
     if name == MAIN_VOLUME:
-        raise InvalidRequest("the first cluster stays, so it has no time to live")
+        raise InvalidRequest("main cannot be deleted, so it cannot have a time to live")
     end_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
     # A protected source outlives its end. That end must not delete a new copy at once.
     return _end_at(state, name, min(end_s, source_s) if source_s > now_s else end_s)
@@ -126,18 +128,20 @@ def move_to_port(state: State, name: str, port: int) -> State:
 def check_instance_name(state: State, id: str) -> None:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", id):
         raise InvalidRequest(
-            f"{id[:80]!r} is no name for an instance; use a letter, then up to 62 letters, digits and hyphens"
+            f"invalid instance name {id[:80]!r}: use a letter, then up to 62 letters, digits and hyphens"
         )
     if any(each.id == id for each in state.instances):
         raise InvalidRequest(f"{id!r} is already the name of an instance")
     of_machines = any(id in (each.name, *_KEPT_ON_MACHINES) for each in state.machines)
     if of_machines or KEPT_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
-        raise InvalidRequest(f"the name {id!r} is kept for Sixfold's processes and zones; choose another one")
+        raise InvalidRequest(
+            f"the name {id!r} is reserved for Sixfold's processes and zones: choose another one"
+        )
 
 
 def check_tier(tier: int) -> None:
     if tier > TIER_LAST:
-        raise InvalidRequest(f"there is no tier {tier}: the last one is {TIER_LAST}")
+        raise InvalidRequest(f"invalid tier {tier}: the highest is {TIER_LAST}")
 
 
 def change_instance(state: State, id: str, **fields: Any) -> State:

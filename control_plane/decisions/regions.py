@@ -33,7 +33,7 @@ def with_standing(state: State, standing: Standing) -> State:
 
 def charter_of(standing: Standing) -> Charter:
     if standing.charter is None or not standing.others:
-        raise InvalidRequest("this cluster has no other regions; `sixfold follow` starts one")
+        raise InvalidRequest("this cluster has no other regions; create one with `sixfold follow`")
     return standing.charter
 
 
@@ -47,7 +47,7 @@ def revised(standing: Standing, **changes: Any) -> Standing:
     assert charter is not None
     if standing.follows:
         raise InvalidRequest(
-            f"{standing.own} is not the primary: ask {charter.primary.name} at {charter.primary.sql}"
+            f"{standing.own} is not the primary region: run this on {charter.primary.name}, at {charter.primary.sql}"
         )
     return replace(standing, charter=replace(charter, revision=charter.revision + 1, **changes))
 
@@ -63,7 +63,7 @@ def joined(standing: Standing, new: Region, primary: Region) -> Standing:
         )
     names = {each.name for each in kept}
     if new.name in names:
-        raise InvalidRequest(f"a region is called {new.name} already: choose another --name")
+        raise InvalidRequest(f"a region named {new.name} already exists: choose another --name")
     name = new.name or next(name for number in count(2) if (name := f"region{number}") not in names)
     return revised(standing, regions=(*kept, replace(new, name=name)))
 
@@ -74,7 +74,7 @@ def follower(standing: Standing, name: str) -> Region:
     found = [each for each in standing.others if name in ("", each.name)]
     if len(found) != 1:
         names = ", ".join(each.name for each in standing.others)
-        raise InvalidRequest(f"{standing.own} is the primary: name one of its followers ({names})")
+        raise InvalidRequest(f"{standing.own} is the primary: specify one of its secondary regions ({names})")
     return found[0]
 
 
@@ -87,13 +87,13 @@ def without(standing: Standing, name: str) -> Standing:
 def limited(standing: Standing, max_lag_s: float) -> Standing:
     charter_of(standing)
     if max_lag_s and not MAX_LAG_S[0] <= max_lag_s <= MAX_LAG_S[1]:
-        raise InvalidRequest("choose a limit of the lag from 1 second to 1 day, or off")
+        raise InvalidRequest("the lag limit must be between 1 second and 1 day, or off")
     return revised(standing, max_lag_s=max_lag_s)
 
 
 def paused(standing: Standing) -> Standing:
     if standing.follows or standing.pause or not charter_of(standing).reign.begun:
-        raise InvalidRequest("the primary is changing already; `sixfold regions` shows it")
+        raise InvalidRequest("a change of primary is already in progress: see `sixfold regions`")
     return replace(standing, pause=standing.serial + 1)
 
 
@@ -105,7 +105,7 @@ def handed_over(standing: Standing, pause: int, to: str, id: str, now_s: float) 
     """`pause`: the one in which the follower was found to have the whole log."""
     charter = charter_of(standing)
     if standing.pause != pause:
-        raise InvalidRequest(f"{charter.reign.primary} has become the primary meanwhile")
+        raise InvalidRequest(f"{charter.reign.primary} became the primary in the meantime")
     reign = Reign(charter.reign.term + 1, id, follower(standing, to).name, now_s)
     return resumed(revised(standing, reigns=(*charter.reigns, reign)[-REIGNS_KEPT:]))
 
@@ -114,15 +114,17 @@ def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standi
     """With two regions the limit of the lag ends: no follower is left, so every commit would wait."""
     charter = charter_of(standing)
     if not standing.follows:
-        raise InvalidRequest(f"{standing.own} is the primary already")
+        raise InvalidRequest(f"{standing.own} is already the primary")
     if charter.region(standing.own) is None:
-        raise InvalidRequest(f"{standing.own} was removed; `sixfold leave` lets it accept writes")
+        raise InvalidRequest(
+            f"{standing.own} was removed from the global database; run `sixfold leave` to let it accept writes"
+        )
     if charter.reign.is_undecided:  # this region has nothing of that reign
         before, cut_s = charter.reigns[:-1], charter.reign.cut_s
     elif own.serves and own.complete_s:
         before, cut_s = charter.reigns, own.complete_s
     else:
-        raise InvalidRequest(f"{standing.own} cannot take over now: {own.problem}")
+        raise InvalidRequest(f"{standing.own} cannot become the primary now: {own.problem}")
     reigns = (*before, Reign(charter.reign.term + 1, id, standing.own, now_s, cut_s))[-REIGNS_KEPT:]
     max_lag_s = charter.max_lag_s if len(standing.others) > 1 else 0.0
     return replace(standing, charter=replace(charter, reigns=reigns, max_lag_s=max_lag_s))
@@ -165,6 +167,6 @@ def way_back_s(standing: Standing, tries: int) -> float:
 def refuse_backtrack(standing: Standing, cluster: str) -> None:
     if cluster == MAIN_VOLUME and standing.others:
         raise InvalidRequest(
-            f"backtrack {cluster}: its other regions cannot go back with it. Get the old data with"
-            " `sixfold clone NEW --at TIME`, or run `sixfold leave` in each follower first"
+            f"cannot backtrack {cluster}: its secondary regions cannot be rewound. Get the old data with"
+            " `sixfold clone NEW --at TIME`, or run `sixfold leave` in each secondary region first"
         )

@@ -35,12 +35,12 @@ def begin_restore(
 ) -> State:
     """Place the volume. An earlier attempt is deleted: the new one has a number that no node knows."""
     if state.has_volume(wish.name):
-        raise InvalidRequest(f"restore: {wish.name!r} is already the name of a cluster or snapshot")
+        raise InvalidRequest(f"cannot restore: {wish.name!r} is already the name of a cluster or snapshot")
     name, facts = wish.name + RESTORING, recipe.facts
     if any(each.cluster == wish.name and each.engine is not facts.engine for each in state.instances):
         raise InvalidRequest(
-            f"restore: the backup is of {facts.engine.label}, but the instances of {wish.name} run"
-            f" {state.engine_of(wish.name).label}; restore it under another name, or into an empty --dir"
+            f"cannot restore: the backup is of {facts.engine.label}, but the instances of {wish.name}"
+            f" run {state.engine_of(wish.name).label}; restore it under another name, or into an empty --dir"
         )
     if state.has_volume(name):
         state = delete_volume(state, name)
@@ -83,7 +83,7 @@ def is_begun(state: State, wish: RestoreWish) -> bool:
                 return True
             if volume.is_being_prepared:
                 raise InvalidRequest(
-                    f"another restore makes {wish.name}; `sixfold delete {wish.name}` ends it"
+                    f"another restore is creating {wish.name}; cancel it with `sixfold delete {wish.name}`"
                 )
     return False
 
@@ -119,7 +119,7 @@ def fail_restore(state: State, name: str, why: str) -> State:
 def give_name(state: State, name: str) -> State:
     """End the preparation of a cluster whose instances exist already."""
     if state.has_volume(name):
-        raise InvalidRequest(f"restore: {name!r} is already the name of a cluster or snapshot")
+        raise InvalidRequest(f"cannot restore: {name!r} is already the name of a cluster or snapshot")
     return _changed(state, state.volume(name + RESTORING).id, name=name)
 
 

@@ -58,26 +58,28 @@ def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]
 
 def set_draining(state: State, node: NodeId, draining: bool) -> State:
     if all(each.id != node for each in state.nodes):
-        raise InvalidRequest(f"drain {node}: there is no storage node of that name")
+        raise InvalidRequest(f"cannot drain {node}: there is no storage node of that name")
     nodes = (replace(each, draining=draining) if each.id == node else each for each in state.nodes)
     return replace(state, nodes=tuple(nodes))
 
 
 def remove_node(state: State, node: NodeId) -> State:
     if held := segments_by_node(state.volumes())[node]:
-        raise InvalidRequest(f"remove {node}: it holds segments, {held} of them; drain it first")
+        raise InvalidRequest(
+            f"cannot remove {node}: it still holds segments ({held}); run `sixfold drain {node}` first"
+        )
     left = tuple(each for each in state.nodes if each.id != node)
     if left == state.nodes:
-        raise InvalidRequest(f"remove {node}: there is no storage node of that name")
+        raise InvalidRequest(f"cannot remove {node}: there is no storage node of that name")
     if len(left) < COPIES:
-        raise InvalidRequest(f"remove {node}: a volume needs {COPIES} storage nodes")
+        raise InvalidRequest(f"cannot remove {node}: a volume needs {COPIES} storage nodes")
     return replace(state, nodes=left)
 
 
 def remove_instance(state: State, id: str) -> State:
     left = tuple(each for each in state.instances if each.id != id)
     if left == state.instances:
-        raise InvalidRequest(f"remove {id}: there is no instance of that name")
+        raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
     if state.has_volume(cluster := state.instance(id).cluster):
         state = change_profile(state, cluster, is_cluster=True)
     return replace(
@@ -97,7 +99,7 @@ def put_endpoints(state: State, rows: Sequence[Endpoint]) -> State:
 def remove_endpoint(state: State, name: str, cluster: str = MAIN_VOLUME) -> State:
     left = tuple(each for each in state.endpoints if (each.cluster, each.name) != (cluster, name))
     if left == state.endpoints:
-        raise InvalidRequest(f"remove endpoint {name}: there is none of that name")
+        raise InvalidRequest(f"cannot remove endpoint {name}: it does not exist")
     return replace(state, endpoints=left)
 
 
@@ -107,7 +109,9 @@ def remove_endpoint(state: State, name: str, cluster: str = MAIN_VOLUME) -> Stat
 def check_name(name: str, action: str) -> None:
     """May a user give this name to a cluster or a snapshot?"""
     if not NAME.fullmatch(name):
-        raise InvalidRequest(f"{action}: {name!r} is no name; use up to 63 letters, digits, `_`, `.` and `-`")
+        raise InvalidRequest(
+            f"{action}: {name!r} is not a valid name; use up to 63 letters, digits, `_`, `.` and `-`"
+        )
 
 
 def create_volume(
@@ -115,7 +119,7 @@ def create_volume(
 ) -> State:
     """A volume without groups, in epoch 0. An existing one stays as it is."""
     if segment_size <= 0:
-        raise InvalidRequest(f"create volume {name}: the segment size must be above 0")
+        raise InvalidRequest(f"cannot create volume {name}: the segment size must be above 0")
     volume = PlacedVolume(
         _next_id(state), name, segment_size, Epoch(0), "", (), None, WINDOW_S, engine=engine
     )
@@ -131,7 +135,7 @@ def create_fork(
     moment_s: float = 0.0,
 ) -> State:
     """A volume that begins as the source was. Its epoch is that of its first timeline."""
-    check_free(state, name, f"copy {source.name}")
+    check_free(state, name, f"cannot copy {source.name}")
     id, placed = _next_id(state), tuple(_checked(state, group) for group in groups)
     fork = PlacedVolume(
         id,
@@ -163,7 +167,7 @@ def begin_cluster(
 ) -> State:
     """Make a cluster of a fork: give it its name, its first instance and its endpoints."""
     origin = state.volume(fork).origin
-    check_free(state, name, f"copy {state.records[origin.source].volume.name}" if origin else "create")
+    check_free(state, name, f"cannot copy {state.records[origin.source].volume.name}" if origin else "create")
     state = change_profile(rename(state, fork, name), name, is_cluster=True)
     return put_endpoints(put_nodes(state, (), [instance] if instance else []), endpoints)
 
@@ -184,7 +188,7 @@ def delete_volume(state: State, name: str) -> State:
     old = state.record(name)
     for other in state.volumes():
         if is_pending(other, old.volume):
-            raise InvalidRequest(f"delete volume {name}: {other.name} is being made of it")
+            raise InvalidRequest(f"cannot delete volume {name}: {other.name} is still being created from it")
     groups = tuple(_next_membership(group, ()) for group in old.volume.groups)
     gone = replace(old.volume, name=f"~{old.volume.id}", groups=groups)  # no user can choose such a name
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
@@ -218,7 +222,7 @@ def check_free(state: State, name: str, action: str) -> None:
 
 
 def rename(state: State, old: str, new: str) -> State:
-    check_free(state, new, f"rename {old}")
+    check_free(state, new, f"cannot rename {old}")
     return _with_volume(state, replace(state.volume(old), name=new))
 
 
@@ -245,7 +249,8 @@ def appoint(state: State, name: str, appointment: Appointment) -> State:
     newest = record.appointments[0].term if record.appointments else 0
     if term != newest + 1:
         raise StaleEpoch(
-            f"make {appointment.writer} the writer of {name} in term {term}: term {newest} has begun already"
+            f"cannot promote {appointment.writer} to writer of {name} in term {term}: term {newest} has"
+            " already begun"
         )
     return add_appointment(state, name, appointment)
 

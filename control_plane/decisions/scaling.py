@@ -173,7 +173,7 @@ def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
     if scaling is None:
         return change_profile(state, name, scaling=None)
     if state.has_group(name):
-        raise InvalidRequest(f"{name} has several writers, so it has no readers that could follow the load")
+        raise InvalidRequest(f"{name} is a multi-writer cluster, so it has no readers to scale")
     if not 1 <= scaling.max_readers <= READERS_MAX:
         raise InvalidRequest(f"choose a maximum of 1 to {READERS_MAX} readers")
     if scaling.min_readers > scaling.max_readers:
@@ -184,5 +184,5 @@ def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
     if not 1 <= scaling.target <= most:
         raise InvalidRequest(f"choose a target from 1 to {most} for {scaling.load}")
     if not all(1 <= each <= COOLDOWN_S_MAX for each in (scaling.out_cooldown_s, scaling.in_cooldown_s)):
-        raise InvalidRequest("a cool-down lasts at least one second, and at most one day")
+        raise InvalidRequest("a cooldown must be between one second and one day")
     return change_profile(state, name, scaling=scaling)

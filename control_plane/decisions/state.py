@@ -98,7 +98,7 @@ class State:
         for each in self.machines:
             if each.name == name:
                 return each
-        raise InvalidRequest(f"no machine is called {name[:80]!r}; `sixfold status` lists them")
+        raise InvalidRequest(f"no machine is named {name[:80]!r}; `sixfold status` lists them")
 
     def present_machines(self) -> list[Machine]:
         return [each for each in self.machines if not each.removed]
@@ -110,7 +110,7 @@ class State:
         for each in self.records.values():
             if not each.deleted and each.volume.name == name:
                 return each
-        raise InvalidRequest(f"look for volume {name!r}: there is none of that name")
+        raise InvalidRequest(f"volume {name!r} does not exist")
 
     def has_volume(self, name: str) -> bool:
         return any(each.volume.name == name for each in self.records.values())
@@ -159,7 +159,7 @@ class State:
         for each in self.instances:
             if each.id == id:
                 return each
-        raise InvalidRequest(f"no instance is called {id!r}")
+        raise InvalidRequest(f"no instance is named {id!r}")
 
     def has_group(self, cluster: str) -> bool:
         return cluster == MAIN_VOLUME and self.writer_group is not None
@@ -184,7 +184,7 @@ class State:
     def live_record(self, id: VolumeId) -> VolumeRecord:
         """For work that may outlast its volume. Raises InvalidRequest once the volume is deleted."""
         if (found := self.records.get(id)) is None or found.deleted:
-            raise InvalidRequest(f"look for volume {id}: it was deleted")
+            raise InvalidRequest(f"volume {id} was deleted")
         return found
 
     def moments(self, name: str) -> tuple[Moment, ...]:

@@ -11,7 +11,7 @@ from volume.rights import TOKEN, Right, Who, aws_secret_of, digest_of, key_id_of
 TOKENS_MAX: Final = 500
 LIFETIME_S_MAX: Final = 366 * 24 * 3600
 _NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
-_ASK: Final = "an administrator makes a new one with `sixfold token make`"
+_ASK: Final = "ask an administrator for a new one (`sixfold token make`)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +35,11 @@ PersonTokens = tuple[PersonToken, ...]
 
 def new_token(secret: str, name: str, right: Right, lifetime_s: int, now_s: float) -> PersonToken:
     if not _NAME.fullmatch(name) or TOKEN.search(name):
-        raise InvalidRequest("a token's name has 1 to 64 letters, digits and _.@+-, as in jane@example.com")
+        raise InvalidRequest(
+            "a token's name must have 1 to 64 letters, digits and _.@+-, such as jane@example.com"
+        )
     if not 0 < lifetime_s <= LIFETIME_S_MAX:
-        raise InvalidRequest("a token lives for at least a second, and at most a year")
+        raise InvalidRequest("a token's lifetime must be between one second and one year")
     hashes = digest_of(secret), aws_secret_of(secret)
     return PersonToken(key_id_of(secret), name, right, now_s, now_s + lifetime_s, *hashes)
 
@@ -48,7 +50,7 @@ def with_token(tokens: PersonTokens, new: PersonToken) -> PersonTokens:
         return (*tokens, new)
     over = next((each for each in tokens if each.state(new.made_s) != "valid"), None)
     if over is None:
-        raise InvalidRequest(f"there is room for {TOKENS_MAX} valid tokens: revoke one first")
+        raise InvalidRequest(f"the limit of {TOKENS_MAX} valid tokens is reached: revoke one first")
     return (*(each for each in tokens if each is not over), new)
 
 
@@ -58,7 +60,7 @@ def tokens_called(tokens: PersonTokens, name_or_id: str) -> PersonTokens:
 
 def with_revoked(tokens: PersonTokens, name_or_id: str) -> PersonTokens:
     if not (found := tokens_called(tokens, name_or_id)):
-        raise InvalidRequest("no token has that name or id: `sixfold token list` shows them")
+        raise InvalidRequest("no token has that name or ID: `sixfold token list` shows them")
     return tuple(replace(each, revoked=True) if each in found else each for each in tokens)
 
 
@@ -74,8 +76,8 @@ def holder_of_key(tokens: PersonTokens, key_id: str, now_s: float) -> Who:
 
 def _holder(token: PersonToken | None, now_s: float) -> Who:
     if token is None:
-        return Who("", problem=f"the token is not one of this cluster: {_ASK}")
+        return Who("", problem=f"the token does not belong to this deployment: {_ASK}")
     if (state := token.state(now_s)) != "valid":
-        fate = "was revoked" if state == "revoked" else "has ended"
+        fate = "was revoked" if state == "revoked" else "has expired"
         return Who(token.name, key_id=token.id, problem=f"the token of {token.name} {fate}: {_ASK}")
     return Who(token.name, token.right, key_id=token.id)

@@ -75,4 +75,6 @@ def _well_formed() -> Iterator[None]:
     try:
         yield
     except MALFORMED as error:
-        raise UnknownFormat(f"read the metadata: damaged, or of a later release: {error!r}") from error
+        raise UnknownFormat(
+            f"cannot read the metadata: it is corrupt, or from a later release: {error!r}"
+        ) from error

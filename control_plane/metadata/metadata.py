@@ -74,7 +74,7 @@ class Metadata:
     def check_leading(self) -> None:
         """A process that was paused must not act on what it remembers. Raises PeerUnavailable."""
         if not self._store.leads():
-            raise PeerUnavailable("read the metadata: this control plane does not lead any more")
+            raise PeerUnavailable("cannot read the metadata: this control plane is no longer the leader")
 
     async def change(self, rule: Callable[[State], State], *, always_write: bool = False) -> State:
         """`always_write`: even if nothing changes. A write proves that no other control plane has taken over."""
@@ -90,7 +90,9 @@ class Metadata:
             except BaseException as error:
                 self._state = None  # only the store knows what it holds now
                 if isinstance(error, Conflict):
-                    raise VolumeBusy("write the metadata: it has changed meanwhile; try again") from error
+                    raise VolumeBusy(
+                        "cannot write the metadata: it was changed concurrently; try again"
+                    ) from error
                 raise
             self._state = self.known = state
             return state

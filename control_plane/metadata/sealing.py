@@ -34,7 +34,7 @@ class ValueSealing:
                 " or restore a backup"
             )
         if self._sealer is None:
-            raise InvalidRequest("the metadata is encrypted: put the cluster's encryption.json back")
+            raise InvalidRequest("the metadata is encrypted: put the deployment's encryption.json back")
         if (plain := self._sealer.open(value[1:], name.encode())) is None:
-            raise InvalidRequest("the metadata is damaged, or encryption.json belongs to another cluster")
+            raise InvalidRequest("the metadata is corrupt, or encryption.json belongs to another deployment")
         return plain

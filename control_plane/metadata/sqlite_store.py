@@ -60,7 +60,9 @@ class SqliteStore:
         with self._transaction():
             (found,) = self._db.execute("PRAGMA user_version").fetchone()
             if not 0 <= found <= FORMAT:
-                raise UnknownFormat(f"open the metadata: format {found}, this release knows {FORMAT}")
+                raise UnknownFormat(
+                    f"cannot open the metadata: it has format {found}, and this release supports {FORMAT}"
+                )
             if found < _FIRST_WITH_RECORDS:
                 state = take_old_tables(self._db) if found else State()
                 self._db.execute("CREATE TABLE record (key TEXT PRIMARY KEY, value BLOB NOT NULL)")
@@ -76,7 +78,7 @@ class SqliteStore:
                 yield
         except sqlite3.OperationalError as error:
             # Not PeerUnavailable: that would read as if there were no control plane.
-            raise VolumeBusy(f"write the metadata: {error}") from error
+            raise VolumeBusy(f"cannot write the metadata: {error}") from error
 
     def _put(self, changed: Mapping[str, bytes | None]) -> None:
         for key, value in changed.items():

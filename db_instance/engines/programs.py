@@ -88,7 +88,7 @@ def _fetch(package: Package, folder: Path) -> None:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            _say(f"waiting for another process that fetches {package.name}")
+            _say(f"waiting for another process that is downloading {package.name}")
             fcntl.flock(lock, fcntl.LOCK_EX)
         if package.is_in(folder):
             return
@@ -96,7 +96,7 @@ def _fetch(package: Package, folder: Path) -> None:
             raise FileExistsError(f"{folder} has files but no bin/{package.server}: move it away")
         unfinished = folder.with_name(f".{folder.name}.unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)
-        _say(f"fetching {package.name} {package.version} into {folder} (only once)")
+        _say(f"downloading {package.name} {package.version} into {folder} (only once)")
         try:
             asyncio.run(asyncio.wait_for(_download(package, unfinished, folder), _FETCH_S_MAX))
         except Exception as error:  # the library's errors have no common class
@@ -152,7 +152,7 @@ def main() -> int:
     arguments = parser.parse_args()
     package = PACKAGES.get(arguments.engine, ETCD)
     if package is not POSTGRES and arguments.folder is None:
-        parser.error(f"name a folder for {package.name}")
+        parser.error(f"specify a directory for {package.name}")
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the next run cleans up
     os.umask(0o022)  # the engine may run as a user of its own
     try:
@@ -161,7 +161,7 @@ def main() -> int:
         else:
             _fetch(package, arguments.folder)
     except (NotFetched, OSError) as error:
-        _say(f"cannot fetch {package.name}: {error}")
+        _say(f"cannot download {package.name}: {error}")
         return 1
     return 0
 

@@ -29,7 +29,7 @@ class TokenCheck:
         if self._key_file is None:
             return "this instance has no --key-file"
         if "/?" not in token:
-            return "the password is no token"
+            return "the password is not an IAM token"
         try:
             self._check(await asyncio.to_thread(read_key_pair, self._key_file), user, token)
         except (BadSignature, OSError, ValueError) as error:
@@ -51,5 +51,5 @@ class TokenCheck:
         address = check_token(keys, token, user, time.time())
         if address.replace("localhost:", "127.0.0.1:") not in self.reached_at:
             raise BadSignature(
-                "AccessDenied", f"the token is for {address}, which is no address of this cluster"
+                "AccessDenied", f"the token is for {address}, which is not an address of this cluster"
             )

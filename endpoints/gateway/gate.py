@@ -187,13 +187,11 @@ class Gate:
             if self.outlook.stopped:
                 raise NoWriter("the cluster is stopped or deleted")
             if self.has_left(volume):
-                raise VolumeReplaced(
-                    "the cluster was backtracked or replaced during this session: connect again"
-                )
+                raise VolumeReplaced("the cluster was backtracked or replaced during this session: reconnect")
             if who:
                 self.note_use()
             elif paused:
-                raise NoWriter("the cluster is paused, and this client does not wake it")
+                raise NoWriter("the cluster is paused, and this client is configured not to resume it")
             if writer is not None and writer.serves and not paused and not self.holds:
                 return writer
             now_s = asyncio.get_running_loop().time()

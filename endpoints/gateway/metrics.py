@@ -19,11 +19,9 @@ class _GatewayCollector(Collector):
         by = ["cluster"]
         sessions = GaugeMetricFamily("sixfold_gateway_sessions", "Sessions of clients", labels=[*by, "state"])
         holds = GaugeMetricFamily("sixfold_gateway_holds", "1 while new statements wait", labels=by)
-        moved = CounterMetricFamily(
-            "sixfold_gateway_moved", "Sessions that went on with a new writer", labels=by
-        )
+        moved = CounterMetricFamily("sixfold_gateway_moved", "Sessions that moved to a new writer", labels=by)
         ended = CounterMetricFamily(
-            "sixfold_gateway_ended", "Sessions that ended with their writer", labels=by
+            "sixfold_gateway_ended", "Sessions that were closed with their writer", labels=by
         )
         for name, gate in self._gateways.gates.items():
             for footing in Footing:

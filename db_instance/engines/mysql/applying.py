@@ -44,7 +44,7 @@ class MysqlOptions:
                     if error.number in _ONLY_AT_START:
                         waiting.append(name)
                     elif error.number not in _NO_ANSWER:
-                        problems.append(f"{name} is left out: {error}")
+                        problems.append(f"{name} is ignored: {error}")
                     else:
                         raise
             if options.admin and wishes.awaits_accounts:

@@ -67,7 +67,7 @@ class MysqlBinaries:
 def find_binaries(folder: Path | None) -> MysqlBinaries:
     """Check the folder with `mysqld`. None means the fetched programs."""
     if folder is None and not MYSQL.is_in(MYSQL.installed):
-        raise EngineError(f"MySQL is not in {MYSQL.installed}: `sixfold up --engine mysql` fetches it")
+        raise EngineError(f"MySQL is not in {MYSQL.installed}: download it with `sixfold up --engine mysql`")
     server = (folder or MYSQL.installed / "bin") / "mysqld"
     try:
         answer = subprocess.run(

@@ -113,5 +113,5 @@ class ForGateways:
     async def _token_password(self) -> str:
         """It follows from a secret on the volume, so all instances and copies agree."""
         if not (secret := await self._data.replica_password()):
-            raise NotYet("the volume has no database of MySQL")
+            raise NotYet("the volume has no MySQL database")
         return hmac.digest(secret.encode(), b"accounts that take tokens", "sha256").hex()

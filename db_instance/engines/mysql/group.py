@@ -154,7 +154,7 @@ class MysqlMember(Mysql):
         rows = await self._session.ask(_VIEW)
         own = next((row for row in rows if row["own"]), None)
         if own is None or own["state"] not in ("ONLINE", "RECOVERING"):
-            raise EngineError(f"it fell out of the group: {await self._first_error()}")
+            raise EngineError(f"it was expelled from the group: {await self._first_error()}")
         await self._pace(any(row["state"] == "RECOVERING" for row in rows))
         reachable = sum(row["state"] in ("ONLINE", "RECOVERING") for row in rows)
         state = MemberState.ONLINE if own["state"] == "ONLINE" else MemberState.JOINING

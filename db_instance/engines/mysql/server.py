@@ -183,7 +183,7 @@ class Mysql:
     async def _start_replica(self, source: Upstream, role: Mapping[str, str]) -> Replication:
         password = await self._data.replica_password()
         if not password:
-            raise NotYet("the volume has no database of MySQL")
+            raise NotYet("the volume has no MySQL database")
         await self._data.take_new_uuid()  # a source refuses a replica with its own UUID
         identity = self._place.identity if self._is_reader and "ssl_cert" not in self._settings else None
         authority = AUTHORITY if identity and identity.peers_have_one else ""
@@ -209,11 +209,11 @@ class Mysql:
             executed = await executed_by(server)
             await server.stop(_CHECKPOINT_S * 10)
         except SqlError as error:
-            raise EngineKilled(f"MySQL ended right after its start: {error}") from error
+            raise EngineKilled(f"MySQL exited right after it started: {error}") from error
         finally:
             server.kill()
         if (await server.ended).status != 0:
-            raise EngineKilled("MySQL did not end cleanly")  # the next start mounts the files anew
+            raise EngineKilled("MySQL did not shut down cleanly")  # the next start mounts the files anew
         return executed
 
     async def follow(self, writer: Upstream, name: str) -> None:
@@ -240,7 +240,7 @@ class Mysql:
             try:
                 state = await self._replication.state()
             except SqlError as error:
-                raise NotYet(f"MySQL does not answer its instance: {error}") from error
+                raise NotYet(f"MySQL is not responding to its instance: {error}") from error
             if state.has_stopped or state.silent_s > READER_SILENCE_S:
                 raise NotYet(f"it gets no binary log from the writer: {state.error}")
             if state.is_connected:

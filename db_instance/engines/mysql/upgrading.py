@@ -27,7 +27,7 @@ async def data_version(data: MysqlData, binaries: MysqlBinaries) -> MysqlVersion
     if version.series > binaries.version.series:
         raise EngineError(
             f"the volume holds a database of MySQL {version}, and {binaries.folder} is version {binaries.version}."
-            f" MySQL cannot downgrade its data: name version {version} or newer with --mysql BINDIR"
+            f" MySQL cannot downgrade its data: pass version {version} or newer with --mysql BINDIR"
         )
     return version
 

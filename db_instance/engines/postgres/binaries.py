@@ -39,7 +39,7 @@ class Binaries:
             for found in self.folder.parent.glob(f"{folder}/{name}.so"):
                 return found.resolve()
         raise EngineError(
-            f"--postgres {self.folder}: the library {name}.so is not in a folder `lib` beside it"
+            f"--postgres {self.folder}: the library {name}.so is not in a directory `lib` beside it"
         )
 
     def control_files(self, extensions: Iterable[str]) -> list[Path]:
@@ -55,7 +55,7 @@ def find_binaries(folder: Path | None) -> Binaries:
     """Check the folder with `postgres`, `initdb` and the other programs. None means the installed programs."""
     if folder is None and not POSTGRES.is_in(POSTGRES.installed):
         raise EngineError(
-            f"PostgreSQL is not in {POSTGRES.installed}: `sixfold up` fetches it when it starts a cluster"
+            f"PostgreSQL is not in {POSTGRES.installed}: `sixfold up` downloads it when it starts a cluster"
         )
     server = (folder or POSTGRES.installed / "bin") / "postgres"
     try:

@@ -45,8 +45,8 @@ class DataDirectory(DataFolder):
         major = await self.major()
         if major != binaries.major:
             raise EngineError(
-                f"the volume holds a database of PostgreSQL {major}, and {binaries.folder} is version {binaries.major}: "
-                f"name a folder of version {major} with --postgres BINDIR"
+                f"the volume holds a database of PostgreSQL {major}, and {binaries.folder} is version {binaries.major}:"
+                f" pass the binaries of version {major} with --postgres BINDIR"
             )
         text = await output_of(binaries.folder / "pg_controldata", "-D", self.path)
         if text is None:

@@ -105,7 +105,7 @@ class Monitor:
             received_bytes=row.position,
             trouble=""
             if row.in_recovery
-            else "a user has promoted it; only `sixfold failover` makes a writer",
+            else "a user promoted it manually; use `sixfold failover` to change the writer",
         )
 
     async def ask(self, query: str, values: tuple[object, ...] = ()) -> Any:

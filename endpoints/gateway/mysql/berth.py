@@ -226,7 +226,7 @@ class Berth:
                         return found
                     self._gate.place(self, Footing.PARKED)
                     await self._gate.news(_AGAIN_S)
-        raise refusal(SHUTTING_DOWN, "08S01", f"No writer has answered for {PATIENCE_S:.0f} s")
+        raise refusal(SHUTTING_DOWN, "08S01", f"No writer has been available for {PATIENCE_S:.0f} s")
 
     async def _serving_writer(self) -> Target:
         name = self._program or self.credentials.hello.user.decode(errors="replace")
@@ -235,7 +235,7 @@ class Berth:
             writer = await self._gate.writer(who, self._volume if self._writer else 0)
         except VolumeReplaced as error:
             self._gate.counts["ended"] += 1
-            raise refusal(1152, "08S01", f"The session has ended: {error}") from error
+            raise refusal(1152, "08S01", f"The session was closed: {error}") from error
         except NoWriter as error:
             raise refusal(3032, "HY000", f"No writer: {error}") from error
         self._volume = self._gate.outlook.volume or self._volume
@@ -287,7 +287,7 @@ class Berth:
             if isinstance(error, Refused) and error.number == SHUTTING_DOWN:
                 raise
             self._gate.counts["ended"] += 1
-            raise refusal(1152, "08S01", f"The session cannot go on with this writer: {error}") from error
+            raise refusal(1152, "08S01", f"The session cannot continue on the new writer: {error}") from error
 
     def _drop_link(self) -> None:
         link, self.link = self.link, None

@@ -77,7 +77,7 @@ class MySqlFront:
             link, accepted = await berth.attach()
             self._server = link.greeting.server
             if (greeting.server.status ^ self._server.status) & AUTOCOMMIT:  # drivers rely on the greeting
-                raise refusal(1043, "08S01", "The writer has another default of autocommit: connect again")
+                raise refusal(1043, "08S01", "The new writer has a different autocommit default: reconnect")
             dialogue.send(accepted)
             dialogue.end_login()
             self._sessions[greeting.connection_id] = session

@@ -120,13 +120,15 @@ async def log_in(server: Dialogue, nonce: bytes, credentials: Credentials, tls: 
         elif method in (SHA2, NATIVE):
             answer = await server.ask(handshake.scramble(method, password, nonce))
         else:
-            raise denied(hello, f"the gateway does not know {method.decode()}: use the instance's own port")
+            raise denied(
+                hello, f"the gateway does not support {method.decode()}: use the instance's own port"
+            )
     if answer == handshake.IS_CACHED:
         answer = await server.receive()
     elif answer == handshake.SEND_PASSWORD:
         answer = await _send_password(server, password, nonce, handshake.SEND_KEY)
     if _checked(answer)[0] != OK:
-        raise denied(hello, "the gateway knows only passwords: use the instance's own port")
+        raise denied(hello, "the gateway supports only passwords: use the instance's own port")
     return answer
 
 

@@ -15,14 +15,14 @@ async def redeem(transport: Transport, writer: Target, given: Credentials) -> Cr
     """Raises Refused."""
     hello = given.hello
     if not hello.flags & TLS:
-        raise denied(hello, "a token needs TLS")
+        raise denied(hello, "an IAM token requires TLS")
     user, token = (each.decode(errors="replace") for each in (hello.user, given.password))
     try:
         password = await admit_token(transport, writer.address, user, token)
     except VolumeError as error:
         raise ConnectionResetError(f"the writer has not checked the token: {error}") from error
     if not password:
-        raise denied(hello, "the token is refused, and the writer's log says why")
+        raise denied(hello, "the IAM token was rejected: see the writer's log")
     return Credentials(hello, password.encode())
 
 
@@ -33,5 +33,5 @@ async def marking_for_server(
     try:
         verifier = await token_verifier(transport, writer.address)
     except VolumeError as error:
-        raise ConnectionResetError(f"the writer does not answer: {error}") from error
+        raise ConnectionResetError(f"the writer is not responding: {error}") from error
     return texts.with_verifier(text, marking, verifier)

@@ -87,7 +87,7 @@ class Backend:
         except PermissionError as error:
             raise SessionRefused(fatal("28000", str(error))) from None
         except TimeoutError:
-            words = f"no writer has taken this session within {PATIENCE_S:.0f} s: see `sixfold status`"
+            words = f"no writer accepted this session within {PATIENCE_S:.0f} s: see `sixfold status`"
             raise SessionRefused(fatal("57P03" if is_first else "08006", words)) from None
 
     async def _keep_trying(self, who: str, is_first: bool) -> Welcome | None:
@@ -114,7 +114,7 @@ class Backend:
         async with self._commons.logins:
             rules = await self._commons.refresh() if is_first else self._commons.rules
             if rules is None or self._commons.gate.holds or self._commons.gate.outlook.writer != writer:
-                raise ConnectionRefusedError("the writer does not answer, or is about to change")
+                raise ConnectionRefusedError("the writer is not responding, or a failover is in progress")
             self._place(Footing.ATTACHED)
             self.writer, self.wire = writer, await wire_to(writer.sql, self._client.host)
             if self._commons.gate.outlook.writer != writer:

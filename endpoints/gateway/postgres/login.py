@@ -90,7 +90,9 @@ class ClientLogin:
                 continue
             if kind == b"R" and body != _OK:
                 if self._is_in or self._proof:
-                    raise SessionRefused(fatal("08006", "the writer wants another kind of login now"))
+                    raise SessionRefused(
+                        fatal("08006", "the writer now requires another authentication method")
+                    )
                 server.unread[:0] = said + whole
                 return None
             if kind != b"v" or not self._proof:
@@ -108,7 +110,7 @@ class ClientLogin:
         if whole[:1] != b"E":
             return whole
         if field(whole, b"C") in _PASSING:
-            raise ConnectionRefusedError("the writer starts or ends")
+            raise ConnectionRefusedError("the writer is starting or shutting down")
         raise SessionRefused(whole)
 
     async def _scram(self, server: Wire, writer: Target, said: bytes) -> bytes:
@@ -118,7 +120,7 @@ class ClientLogin:
         salting = login.salting((await self._from_server(server))[HEAD.size + 4 :])
         if self._proof is None:
             if self._is_in:
-                raise SessionRefused(fatal("08006", "the writer wants a password now: connect again"))
+                raise SessionRefused(fatal("08006", "the writer now requires a password: reconnect"))
             self._proof = await self._check_client(said, salting)
         if self._keys is None:
             self._keys = self._proof.keys(await self._commons.verifier(writer, self._startup.user))

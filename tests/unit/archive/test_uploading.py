@@ -34,7 +34,7 @@ async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it:
     before = it.store.requests
     await asyncio.sleep(70)
     assert it.store.requests == before
-    with pytest.raises(NotRestorable, match="the next time that it has"):
+    with pytest.raises(NotRestorable, match="the next restorable time"):
         await it.restored(1, [])
 
 
@@ -203,7 +203,7 @@ async def test_foreign_and_damaged_places_are_refused_and_stay_as_they_are(it: B
     ((name, index),) = it.store.stored.items()
     for stored, words in (
         ({name: index}, "another cluster"),
-        ({name: index[:-3]}, "damaged"),
+        ({name: index[:-3]}, "corrupt"),
         ({"holiday.jpg": b"x"}, "not empty"),
     ):
         it.store.stored = dict(stored)

@@ -117,7 +117,7 @@ async def test_a_relayed_caller_has_none_of_the_relays_rights(leader):
     relayed = await leader.from_afar(await leader.standby("m2"))
     with pytest.raises(NotTrusted, match="accepts only TLS"):
         await leader.fail_over(relayed)
-    with pytest.raises(NotAllowed, match="not one of this cluster"):
+    with pytest.raises(NotAllowed, match="does not belong to this deployment"):
         await leader.fail_over(relayed, token=f"x{leader.jane}")
     write_policy(leader.tls.folder, Policy(removed=("m3",)))
     with pytest.raises(NotTrusted, match="m3 was removed"):

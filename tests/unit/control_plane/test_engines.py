@@ -61,10 +61,10 @@ def test_one_control_plane_has_clusters_of_both_engines():
 def test_a_wrong_request_makes_no_cluster():
     async def scene(world):
         for name, source, engine, message in (
-            ("a", "", "oracle", "there are postgres and mysql"),
-            ("a", "main", "mysql", "the engine of its source, here PostgreSQL"),
+            ("a", "", "oracle", "the engines are postgres and mysql"),
+            ("a", "main", "mysql", "the engine of its source, which is PostgreSQL"),
             ("main", "", "mysql", "already the name"),
-            ("a b", "", "mysql", "is no name"),
+            ("a b", "", "mysql", "is not a valid name"),
         ):
             with pytest.raises(InvalidRequest, match=message):
                 await _create(world, name, source, engine)

@@ -116,7 +116,7 @@ async def test_a_leader_that_was_paused_answers_nothing_from_memory(seat):
     store, _ = await leader_on(seat, clock := Jumping())
     await (metadata := Metadata(store)).state()
     clock.ahead_s = LONG_LEASE_S + 1
-    with pytest.raises(PeerUnavailable, match="does not lead"):
+    with pytest.raises(PeerUnavailable, match="no longer the leader"):
         await metadata.state()
 
 

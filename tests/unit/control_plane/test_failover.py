@@ -260,15 +260,15 @@ async def test_an_operator_chooses(cluster: Cluster) -> None:
     assert (await cluster.failover.hand_over("db3")).writer == "db3"
     await cluster.until_writes("db3")
     assert cluster.network.checkpoints == ["db1"]
-    with pytest.raises(InvalidRequest, match="it is the writer"):
+    with pytest.raises(InvalidRequest, match="it is already the writer"):
         await cluster.failover.hand_over("db3")
     with pytest.raises(InvalidRequest, match="no instance of that name"):
         await cluster.failover.hand_over("db9")
     cluster.network.instances["db2"].die()
     await cluster.until(lambda: cluster.failover.attendance.seen["db2"].failure != "")
-    with pytest.raises(VolumeBusy, match="db2 does not answer"):
+    with pytest.raises(VolumeBusy, match="db2 is not responding"):
         await cluster.failover.hand_over("db2")
-    with pytest.raises(InvalidRequest, match="another one that"):
+    with pytest.raises(InvalidRequest, match="`sixfold failover` first"):
         await cluster.failover.forget("db3")
 
 
@@ -292,7 +292,7 @@ async def test_an_operators_failover_does_not_replace_a_writer_appointed_meanwhi
     cluster.network.instances["db1"].die()
     await cluster.until_writes("db2")
     cluster.network.checkpoints_end.set()
-    with pytest.raises(StaleEpoch, match="term 2 has begun already"):
+    with pytest.raises(StaleEpoch, match="term 2 has already begun"):
         await asked
     assert (await cluster.metadata.appointments(MAIN_VOLUME))[0].writer == "db2"
 
@@ -306,7 +306,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_ap
     cluster.network.instances["db3"].die()
     await cluster.until(lambda: cluster.failover.attendance.seen["db3"].failure != "")
     cluster.network.checkpoints_end.set()
-    with pytest.raises(VolumeBusy, match="db3 does not answer"):
+    with pytest.raises(VolumeBusy, match="db3 is not responding"):
         await asked
     assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
 

@@ -94,7 +94,7 @@ _STEADY = _wrote(("db1", 0.0, 1.0))
             "and not again and again",
             _wrote(("db1", 0.0, 1.0), ("db1", 999.0, None)),
             [Candidate("db1", _LOST, why="killed")],
-            Stay("no instance can write; db1: killed"),
+            Stay("no instance can be promoted to writer; db1: killed"),
         ),
         (
             "what operators have ended does not come back",
@@ -124,7 +124,7 @@ def test_a_crash_loop_slows_down() -> None:
     lost = [Candidate("db1"), Candidate("db2", _LOST, why="killed", lost_s=0.5)]
     decision = decide(loop, lost, _NOW_S)
     assert isinstance(decision, Stay)
-    assert decision.why.startswith("3 writers in a row have failed, the last was db2: killed")
+    assert decision.why.startswith("3 writers failed in a row, most recently db2: killed")
     later = [lost[0], Candidate("db2", _LOST, why="killed", lost_s=1.0)]
     assert decide(loop, later, _NOW_S) == Appoint("db1", "db2: killed", 1.0)
 

@@ -331,7 +331,7 @@ def test_a_fork_of_an_interrupted_backtrack_is_deleted_at_the_next_start() -> No
 def test_a_clone_that_fails_or_is_interrupted_leaves_nothing() -> None:
     async def scene(world: World) -> None:
         await world.open("w1")
-        with pytest.raises(VolumeBusy, match="no machine answers"):
+        with pytest.raises(VolumeBusy, match="no machine is reachable"):
             await world.clusters.create("main", "dev", None)
         assert len(await world.metadata.volumes()) == 1
 
@@ -388,7 +388,7 @@ def test_a_cluster_that_is_being_copied_keeps_its_instances_when_its_deletion_is
             copying = asyncio.create_task(world.forks.fork("copy", "second"))
             while "second" not in [volume.name for volume in await world.metadata.volumes()]:
                 await asyncio.sleep(0.001)
-            with pytest.raises(InvalidRequest, match="second is being made of it"):
+            with pytest.raises(InvalidRequest, match="second is still being created from it"):
                 await clusters.delete("copy")
             assert [each.id for each in await world.metadata.instances()] == ["w2"]
             await copying

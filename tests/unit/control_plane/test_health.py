@@ -63,9 +63,9 @@ def test_state_of_a_process(
 
 def test_a_crashed_process_says_how_and_when_again() -> None:
     facts = ProcessFacts(
-        "s1", "storage", "az1", "", RUNNING, crashes=2, restart_in_s=0.42, last_exit="ended with status 1"
+        "s1", "storage", "az1", "", RUNNING, crashes=2, restart_in_s=0.42, last_exit="exited with status 1"
     )
-    assert process_detail(facts, "ok") == "ended with status 1, again in 0.4 s"
+    assert process_detail(facts, "ok") == "exited with status 1, restarting in 0.4 s"
 
 
 # Storage nodes
@@ -82,13 +82,13 @@ def _facts(silent_s: float = 0.1, answered: bool = True, **more: Any) -> NodeFac
     [
         ("all is well",                   _facts(),                                      Health.OK,          ""),
         ("asked a moment ago",            _facts(0.1, answered=False),                   Health.UNKNOWN,     ""),
-        ("never answered",                _facts(LONG, answered=False),                  Health.UNREACHABLE, "no answer for 4 s"),
-        ("stopped answering",             _facts(LONG),                                  Health.UNREACHABLE, "no answer for 4 s"),
-        ("silent for too long",           _facts(30.0),                                  Health.GONE,        "no answer for 30 s"),
-        ("gone while it was drained",     _facts(31.0, draining=True, segments=1),       Health.GONE,        "no answer for 31 s"),
+        ("never answered",                _facts(LONG, answered=False),                  Health.UNREACHABLE, "no response for 4 s"),
+        ("stopped answering",             _facts(LONG),                                  Health.UNREACHABLE, "no response for 4 s"),
+        ("silent for too long",           _facts(30.0),                                  Health.GONE,        "no response for 30 s"),
+        ("gone while it was drained",     _facts(31.0, draining=True, segments=1),       Health.GONE,        "no response for 31 s"),
         ("its disk fails",                _facts(disk_failure=_IO),                       Health.FAILED_DISK, "hot log: [Errno 5] Input/output error"),
         ("a disk that fails is told first", _facts(disk_failure=_IO, draining=True),      Health.FAILED_DISK, "hot log: [Errno 5] Input/output error"),
-        ("its disk forgets",              _facts(lost_log=True),                         Health.FAILED_DISK, "it does not keep what it syncs: log that was acknowledged is lost"),
+        ("its disk forgets",              _facts(lost_log=True),                         Health.FAILED_DISK, "its disk loses synced data: acknowledged log is missing"),
         ("on its way out",                _facts(draining=True, segments=2),             Health.DRAINING,    "2 segments left"),
         ("out",                           _facts(draining=True),                         Health.DRAINED,     ""),
         ("its syncs take long",           _facts(sync_us=60_000),                        Health.SLOW,        "syncs take 60 ms, elsewhere 4"),

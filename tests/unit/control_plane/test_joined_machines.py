@@ -36,5 +36,5 @@ async def test_instances_spread_over_the_zones_of_machines_that_answer() -> None
 
     clock.monotonic = lambda: 10.0
     assert not machines.facts() and machines.engine_lives("dev-db1")
-    with pytest.raises(VolumeBusy, match="no machine answers"):
+    with pytest.raises(VolumeBusy, match="no machine is reachable"):
         machines.place(wish, placed, [])

@@ -167,7 +167,7 @@ def test_a_token_admits_one_machine_for_an_hour():
     assert not joining.token_of(state, "wrong", 1) and not joining.token_of(state, "secret", 3600)
     state = ask(state, "az2", "10.0.0.2")
     assert ask(state, "az2", "10.0.0.2") == state  # a join that broke off
-    with pytest.raises(InvalidRequest, match="another machine has used"):
+    with pytest.raises(InvalidRequest, match="another machine has already used"):
         ask(state, "az3", "10.0.0.3")
     assert len(state.nodes) == 6
     assert not joining.token_of(joining.arrive(state, "m2"), "secret", 1)
@@ -176,15 +176,15 @@ def test_a_token_admits_one_machine_for_an_hour():
 @pytest.mark.parametrize(
     ("az", "host", "name", "why"),
     [
-        ("az4", "10.0.0.2", "", "no zone"),
-        ("az2", "here", "", "no IP address"),
-        ("az2", "10.0.0.256", "", "no IP address"),
+        ("az4", "10.0.0.2", "", "unknown zone"),
+        ("az2", "here", "", "not an IP address"),
+        ("az2", "10.0.0.256", "", "not an IP address"),
         ("az2", "db2.example.com", "m1", "in use"),
         ("az2", "0.0.0.0", "", "cannot reach"),
-        ("az2", "10.0.0.1", "", "is the machine m1 already"),
+        ("az2", "10.0.0.1", "", "is already the machine m1"),
         ("az2", "10.0.0.2", "m1", "in use"),
         ("az2", "10.0.0.2", "db1", "in use"),
-        ("az2", "10.0.0.2", "a@b", "no name"),
+        ("az2", "10.0.0.2", "a@b", "invalid machine name"),
     ],
 )
 def test_a_join_is_refused_with_its_reason(az, host, name, why):
@@ -241,7 +241,7 @@ def test_ports_of_endpoints_are_free_on_every_machine():
         state = with_node(state, "az2")
     state = rules.put_endpoints(state, endpoints_for(state, "new", 0))
     assert_no_port_twice(state)
-    with pytest.raises(InvalidRequest, match="port 5440 is taken"):
+    with pytest.raises(InvalidRequest, match="port 5440 is in use"):
         endpoints_for(state, "other", 5440)
 
 

@@ -276,7 +276,9 @@ async def test_a_node_is_drained_and_takes_segments_again(placed: Metadata) -> N
 
 
 async def test_a_node_is_forgotten_once_it_holds_nothing(placed: Metadata) -> None:
-    with pytest.raises(InvalidRequest, match="remove s6: it holds segments, 1 of them; drain it first"):
+    with pytest.raises(
+        InvalidRequest, match=r"remove s6: it still holds segments \(1\); run `sixfold drain s6` first"
+    ):
         await placed.remove_node(S6)
     await placed.put_nodes([node for node in SPARE if node.id == S8], [])
     await placed.remove_node(S8)
@@ -285,7 +287,7 @@ async def test_a_node_is_forgotten_once_it_holds_nothing(placed: Metadata) -> No
         await placed.remove_node(S8)
     await placed.put_nodes([node for node in SPARE if node.id == S8], [])
     await begin(placed, S8, 1)
-    with pytest.raises(InvalidRequest, match="remove s8: it holds segments"):
+    with pytest.raises(InvalidRequest, match="remove s8: it still holds segments"):
         await placed.remove_node(S8)
 
 
@@ -352,7 +354,7 @@ async def test_a_name_is_given_once_until_its_volume_is_deleted(store: Metadata)
 
 async def test_a_source_stays_until_its_forks_have_its_layers(store: Metadata) -> None:
     await _forked(store)
-    with pytest.raises(InvalidRequest, match="copy is being made of it"):
+    with pytest.raises(InvalidRequest, match="copy is still being created from it"):
         await store.delete_volume("main")
     for slot, member in enumerate(SIX[:4]):
         await store.mark_created("copy", GROUP, slot, member.node)

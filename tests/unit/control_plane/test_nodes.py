@@ -122,11 +122,11 @@ async def test_a_node_joins(store: Metadata) -> None:
     ("id", "az", "address", "why"),
     [
         ("s8", "az1", "", "a name, a zone and an address"),
-        ("s6", "az3", "h:7", "add s6: it is there already, in az3 at h:5"),
-        ("s6", "az1", "h:5", "add s6: it is there already, in az3 at h:5"),
+        ("s6", "az3", "h:7", "add s6: it already exists, in az3 at h:5"),
+        ("s6", "az1", "h:5", "add s6: it already exists, in az3 at h:5"),
         ("s8", "az3", "h:5", "add s8: h:5 is the address of s6"),
-        ("s8", "az1", "h:7", "add s8 in az1: s7 in az1 answers at h:7"),
-        ("s7", "az2", "h:7", "add s7 in az2: s7 in az1 answers at h:7"),
+        ("s8", "az1", "h:7", "add s8 in az1: s7 in az1 is listening at h:7"),
+        ("s7", "az2", "h:7", "add s7 in az2: s7 in az1 is listening at h:7"),
         ("s8", "az1", "h:8", "call h:8: nobody there"),
     ],
 )
@@ -161,7 +161,7 @@ async def test_what_is_left_of_a_removal_is_done_when_it_is_asked_again(store: M
     local = LeftOver()
     edge = server(store, None, local)
     await store.put_nodes([Node(NodeId("s7"), "az1", "h:7")], [])
-    with pytest.raises(InvalidRequest, match="drain it first"):
+    with pytest.raises(InvalidRequest, match="run `sixfold drain"):
         await edge.remove_node(pb.RemoveNodeRequest(node="s6"))
     assert local.removed == []
     for _ in range(2):
@@ -217,8 +217,8 @@ async def test_a_change_of_a_nodes_health_is_told_once() -> None:
     seen = [
         {"s1": NodeHealth(Health.UNKNOWN), "s2": NodeHealth(Health.OK)},
         {"s1": NodeHealth(Health.OK), "s2": NodeHealth(Health.OK)},
-        {"s1": NodeHealth(Health.OK), "s2": NodeHealth(Health.UNREACHABLE, "no answer for 4 s")},
-        {"s1": NodeHealth(Health.OK), "s2": NodeHealth(Health.UNREACHABLE, "no answer for 5 s")},
+        {"s1": NodeHealth(Health.OK), "s2": NodeHealth(Health.UNREACHABLE, "no response for 4 s")},
+        {"s1": NodeHealth(Health.OK), "s2": NodeHealth(Health.UNREACHABLE, "no response for 5 s")},
         {"s1": NodeHealth(Health.OK), "s2": NodeHealth(Health.OK)},
     ]
     with capture_logs() as told:
@@ -226,7 +226,7 @@ async def test_a_change_of_a_nodes_health_is_told_once() -> None:
             observer.now = now
             await supervisor._tell_health()
     assert [(each["node"], each["from"], each["to"], each["why"]) for each in told] == [
-        ("s2", "ok", "unreachable", "no answer for 4 s"),
+        ("s2", "ok", "unreachable", "no response for 4 s"),
         ("s2", "unreachable", "ok", ""),
     ]
     assert {each["event"] for each in told} == {"node.health"}

@@ -37,10 +37,10 @@ def why_awake(gateways=None, **writer):
 
 def test_only_idle_sessions_of_the_gateway_allow_a_pause():
     assert why_awake() == why_awake(GatewayCounts(sessions=5, connected=2), connections=2) == ""
-    assert "not go through the gateway" in why_awake(GatewayCounts(sessions=5, connected=2), connections=3)
-    assert why_awake(GatewayCounts(in_use=True)) == "clients use it"
+    assert "bypasses the gateway" in why_awake(GatewayCounts(sessions=5, connected=2), connections=3)
+    assert why_awake(GatewayCounts(in_use=True)) == "clients are using it"
     assert why_awake(busy_with="autovacuum") == "db1 is busy with autovacuum"
-    assert why_awake(serves=False) == "db1 does not answer clients"
+    assert why_awake(serves=False) == "db1 is not accepting connections"
 
 
 def test_the_writer_starts_again_only_if_the_cluster_endpoint_changes_hands():
@@ -54,7 +54,7 @@ def test_the_writer_starts_again_only_if_the_cluster_endpoint_changes_hands():
 
 def test_no_gateway_where_it_cannot_work():
     members = {"db1": "a", "db2": "b", "db3": "c"}
-    for state, why in ((IN_CONTAINERS, "by name"), (put_members(PLAIN, members, 0), "several writers")):
+    for state, why in ((IN_CONTAINERS, "through DNS"), (put_members(PLAIN, members, 0), "multi-writer")):
         with pytest.raises(InvalidRequest, match=why):
             pausing.set_capacity(state, "main", PAUSES, 0)
     with pytest.raises(InvalidRequest, match="cannot have a gateway"):

@@ -59,7 +59,7 @@ def test_a_copy_with_an_end_ends_no_later_than_its_source():
     state = profiles.set_end(state, "dev", 10, 1000)
     assert [state.profile(each).expires_s for each in ("dev", "branch", "stays")] == [1010, 1010, 0]
     assert state.profile("dev").is_over(1010) and not state.profile("dev").is_over(1009)
-    with pytest.raises(InvalidRequest, match="first cluster stays"):
+    with pytest.raises(InvalidRequest, match="main cannot be deleted"):
         profiles.set_end(state, "main", 10, 1000)
 
 

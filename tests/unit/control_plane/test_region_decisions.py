@@ -58,7 +58,7 @@ def test_switchovers_never_let_two_regions_write() -> None:
 def test_a_promotion_ends_a_switchover() -> None:
     a, _, c = _regions("abc")
     a = rules.paused(a)
-    with pytest.raises(InvalidRequest, match="c has become the primary"):
+    with pytest.raises(InvalidRequest, match="c became the primary"):
         rules.handed_over(rules.heard(a, _promoted(c, 5, 6).charter), a.pause, "b", "x", 7)
 
 

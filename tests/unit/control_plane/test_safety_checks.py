@@ -53,7 +53,7 @@ def test_only_the_clusters_own_record_protects_it():
 def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):
     state = put_memos(DEV, [Memo("a", "1" * 100), Memo("b", "1" * 100)])
     monkeypatch.setattr(memos, "TOTAL_LENGTH_MAX", 50)
-    with pytest.raises(InvalidRequest, match="all records together"):
+    with pytest.raises(InvalidRequest, match="all API records"):
         put_memos(state, [Memo("c", "1")])
     assert put_memos(state, [Memo("a", "", version=1)]).memos.keys() == {"b"}
 

@@ -129,5 +129,5 @@ def test_targets_are_taken_as_people_write_them():
     assert {parse_target(it) for it in ("cpu 60%", "60 % CPU", "cpu=60", "60%")} == {(Load.CPU, 60)}
     assert parse_target("2.5 connections") == parse_target("Connections: 2.5") == (Load.CONNECTIONS, 2.5)
     for text in ("", "60", "cpu", "cpu -5", "connections 5%", "connections 1,000", "memory 5"):
-        with pytest.raises(CommandFailed, match="write 'cpu 60%'"):
+        with pytest.raises(CommandFailed, match="such as 'cpu 60%'"):
             parse_target(text)

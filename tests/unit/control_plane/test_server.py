@@ -177,7 +177,7 @@ async def test_status_is_typed_and_also_json_for_older_clients(control: Control)
         "no such volume",
         "no instance",
         "no such state",
-        "not a local cluster",
+        "managed externally",
         "nor to be ended",
         "not the next",
         "no address",

@@ -227,7 +227,7 @@ def test_each_node_says_how_well_it_is() -> None:
         "s5": "unreachable",  # it answered, and was paused since
         "s6": "unknown",
     }
-    assert (found["s3"]["why"], found["s1"]["segments"]) == ("no answer for 4 s", 1)
+    assert (found["s3"]["why"], found["s1"]["segments"]) == ("no response for 4 s", 1)
 
 
 @pytest.mark.parametrize(

@@ -137,7 +137,7 @@ async def test_a_revoked_name_is_refused_for_good(cluster):
     with pytest.raises(MachineRemoved):
         await cluster.ask(lost, pb.GetPolicyRequest(), pb.Policy)
     for name, hosts, told in (
-        ("lost", (), "for good"),
+        ("lost", (), "permanently removed"),
         ("a b", (), "63 letters"),
         ("a", ["x y"], "DNS name"),
     ):
@@ -173,7 +173,7 @@ async def test_the_control_plane_takes_the_key_and_mends_its_own_certificate(clu
     await cluster.start_control(own)
     assert not (await cluster.ask(own, pb.GetPolicyRequest(), pb.Policy)).accepts_plain
     found_cluster(cluster.folder / "other", "m1", [])
-    with pytest.raises(InvalidRequest, match="not of this cluster"):
+    with pytest.raises(InvalidRequest, match="belong to another deployment"):
         await cluster.start_control(Tls.load(cluster.folder / "other"))
 
 

@@ -28,7 +28,7 @@ SALT = bytes(range(15))
     ],
 )
 def test_a_setting_is_refused(engine, name, value):
-    with pytest.raises(InvalidRequest, match="cannot be chosen"):
+    with pytest.raises(InvalidRequest, match="cannot be changed"):
         checked_settings(engine, {name: value})
 
 
@@ -59,7 +59,7 @@ def test_only_the_bad_settings_are_left_out():
 
     good, refusals = sort_out(check, (("a", "1"), ("b", "bad"), ("c", "3"), ("d", "bad"), ("e", "5")))
     assert good == (("a", "1"), ("c", "3"), ("e", "5"))
-    assert refusals == ["b is left out: no good", "d is left out: no good"]
+    assert refusals == ["b is ignored: no good", "d is ignored: no good"]
 
 
 def test_options_tighten_a_users_rules_and_open_no_address():

@@ -57,7 +57,7 @@ def test_after_a_killed_download_one_of_two_starts_downloads_again(tmp_path: Pat
 
 def test_a_failed_download_says_why(tmp_path: Path) -> None:
     process = _fetch(tmp_path / "programs")
-    assert process.communicate()[0].endswith("cannot fetch PostgreSQL: no network\n")
+    assert process.communicate()[0].endswith("cannot download PostgreSQL: no network\n")
     assert process.returncode == 1
     assert not (tmp_path / "programs").exists()
 

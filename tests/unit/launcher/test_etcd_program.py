@@ -46,7 +46,7 @@ def test_a_member_runs_the_clusters_minor_version_or_the_next():
     fetched, system = found = EtcdProgram(Path("fetched"), 4), EtcdProgram(Path("system"), 6)
     chosen = [choose_program(found, minor, Path("link")) for minor in (None, 4, 5, 6)]
     assert chosen == [fetched, fetched, system, system]
-    with pytest.raises(InvalidRequest, match="cannot go back"):
+    with pytest.raises(InvalidRequest, match="cannot be downgraded"):
         choose_program([fetched], 5, Path("link"))
     with pytest.raises(InvalidRequest, match=r"cannot skip a version. Install etcd 3.4 or 3.5"):
         choose_program([system], 4, Path("link"))

@@ -44,7 +44,7 @@ def test_a_damaged_description_is_refused(text: str) -> None:
 def test_a_byte_of_it_that_is_no_text_is_damage(tmp_path: Path) -> None:
     folder = ClusterFolder(tmp_path)
     folder.spec_file.write_bytes(SPEC.to_json().encode().replace(b"az1", b"az\xb1"))
-    with pytest.raises(LocalClusterError, match=r"cluster\.json is damaged"):
+    with pytest.raises(LocalClusterError, match=r"cluster\.json is corrupt"):
         folder.load()
 
 
@@ -56,7 +56,7 @@ def test_one_that_cannot_be_read_is_not_said_to_be_missing(tmp_path: Path) -> No
 
 
 def test_a_folder_without_a_cluster_says_so(tmp_path: Path) -> None:
-    with pytest.raises(LocalClusterError, match="no cluster in"):
+    with pytest.raises(LocalClusterError, match="no deployment in"):
         ClusterFolder(tmp_path).load()
 
 

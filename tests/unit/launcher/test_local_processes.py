@@ -157,7 +157,7 @@ async def test_a_crashed_process_is_started_again_at_once(world: World, adopted:
 async def test_a_process_that_cannot_start_is_counted_and_says_how_it_ended(world: World) -> None:
     world.programs["s1"] = END_AT_ONCE
     await world.until(lambda: world.local.step() or world.facts("s1").crashes >= 2)
-    assert world.facts("s1").last_exit == "ended with status 3"
+    assert world.facts("s1").last_exit == "exited with status 3"
 
 
 async def test_a_process_that_cannot_be_started_holds_up_no_other(world: World) -> None:
@@ -248,7 +248,7 @@ async def test_a_wish_that_cannot_be_written_down_is_refused_with_the_reason(wor
     world.local.step()
     before = world.pid("s1")
     world.folder.spec_file.with_suffix(".new").mkdir()  # as good as a full disk
-    with pytest.raises(VolumeBusy, match=r"write down what is wanted: .*cluster\.new"):
+    with pytest.raises(VolumeBusy, match=r"cannot save the desired state: .*cluster\.new"):
         await world.local.set_wanted("s1", Wanted.KILLED)
     assert world.pid("s1") == before
 
@@ -281,7 +281,7 @@ async def test_a_shutdown_whose_client_goes_away_goes_on_and_nothing_is_started_
     )
     asked = asyncio.create_task(edge.shutdown(pb.ShutdownRequest()))
     await world.until(lambda: world.local.ending)
-    with pytest.raises(VolumeBusy, match="s1: the cluster is being stopped"):
+    with pytest.raises(VolumeBusy, match="s1: the deployment is stopping"):
         await world.local.set_wanted("s1", Wanted.RUNNING)
     asked.cancel()
     os.kill(world.pid("w1"), signal.SIGKILL)
@@ -386,7 +386,7 @@ async def test_a_storage_node_whose_process_does_not_end_stays(
     with monkeypatch.context() as patched:
         patched.setattr(pids, "send", lambda _pid, _signal: None)
         patched.setattr(local_processes, "SETTLE_S_MAX", 0.1)
-        with pytest.raises(VolumeBusy, match="remove s1: its process has not ended yet"):
+        with pytest.raises(VolumeBusy, match="remove s1: its process has not exited yet"):
             await world.local.remove("s1")
     assert (world.local.has("storage", "s1"), world.pid("s1")) == (True, pid)
     await world.local.remove("s1")
