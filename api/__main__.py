@@ -59,9 +59,11 @@ def _listen(address: str) -> socket.socket:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m api", description="A Sixfold cluster's API and console.")
+    parser = argparse.ArgumentParser(
+        prog="python -m api", description="The AWS APIs and the web console of a Sixfold deployment."
+    )
     parser.add_argument("--id", required=True)
-    parser.add_argument("--dir", required=True, type=Path, help="folder of its key pair and its log")
+    parser.add_argument("--dir", required=True, type=Path, help="directory of its access key and its log")
     parser.add_argument("--listen", required=True, type=address_argument, metavar="HOST:PORT")
     parser.add_argument(
         "--control", required=True, type=control_argument, metavar="HOST:PORT", help="the control plane"

@@ -66,7 +66,7 @@ class _SignedRequests:
             who, signed = await self._check(request, body)
             if signed.service not in self._services:
                 known = ", ".join(self._services)
-                raise ApiError("InvalidAction", f"Sixfold does not offer {signed.service}, only {known}")
+                raise ApiError("InvalidAction", f"Sixfold does not support {signed.service}, only {known}")
             plane = replace(self._plane, visitor=Visitor(who, host_of(request), "api"))
             return await self._services[signed.service](plane, request, body, signed)
         except ApiError as error:
@@ -75,7 +75,9 @@ class _SignedRequests:
             return error_response(request, from_plane(error))
         except Exception:
             log.exception("request.failed")
-            return error_response(request, ApiError("InternalFailure", "a bug: see api/log/api.log", 500))
+            return error_response(
+                request, ApiError("InternalFailure", "internal error: see api/log/api.log", 500)
+            )
 
     async def _check(self, request: Request, body: bytes) -> tuple[Who, Signed]:
         key_id = key_id_in(request.headers.get("authorization", ""))
@@ -83,7 +85,7 @@ class _SignedRequests:
         try:
             if "authorization" not in request.headers:
                 raise BadSignature(
-                    "MissingAuthenticationToken", "sign the request with the cluster's key pair"
+                    "MissingAuthenticationToken", "sign the request with the deployment's access key"
                 )
             who, keys = await self._plane.people.key_of(key_id) if key_id else (KEY_HOLDER, self._keys)
             headers = request.headers.items()

@@ -20,7 +20,7 @@ def kind_and_name(text: str) -> tuple[str, str]:
     """Of an ARN, whatever its region and account are."""
     parts = text.split(":", 6)
     if len(parts) != 7 or parts[0] != "arn":
-        raise invalid(f"{text!r} is no ARN such as {arn('cluster', 'main')}")
+        raise invalid(f"{text!r} is not an ARN such as {arn('cluster', 'main')}")
     return parts[5], parts[6].lower()
 
 
@@ -33,7 +33,7 @@ def new_name(identifier: str, length_max: int = 63) -> str:
     """Check the name of something new by the rules of RDS, and return it in lower case."""
     if len(identifier) > length_max or not _IDENTIFIER.fullmatch(identifier.lower()):
         raise invalid(
-            f"{identifier!r} is no valid identifier: use up to {length_max} letters, digits and single hyphens,"
-            " begin with a letter, and do not end with a hyphen"
+            f"{identifier!r} is not a valid identifier: use up to {length_max} letters, digits and"
+            " single hyphens, begin with a letter, and do not end with a hyphen"
         )
     return identifier.lower()

@@ -43,7 +43,7 @@ _SHORT_PERIODS_S: Final = (1, 5, 10, 20, 30)
 async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
     if "cbor" in request.headers.get("content-type", ""):
         raise ApiError(
-            "UnsupportedOperation", "Sixfold speaks JSON and Query to CloudWatch's clients, not CBOR"
+            "UnsupportedOperation", "Sixfold's CloudWatch supports the JSON and Query protocols, not CBOR"
         )
     if target := request.headers.get("x-amz-target"):
         action = _offered(target.rpartition(".")[2])
@@ -63,7 +63,7 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
 def _offered(action: str) -> str:
     if action not in _ACTIONS:
         raise ApiError(
-            "UnsupportedOperation", f"Sixfold does not offer {action!r}, only {', '.join(_ACTIONS)}"
+            "UnsupportedOperation", f"Sixfold does not support {action!r}, only {', '.join(_ACTIONS)}"
         )
     return action
 
@@ -162,7 +162,7 @@ async def get_metric_statistics(plane: Plane, given: Fields) -> Fields:
     plain = {name: statistic(name) for name in given.get("Statistics", [])}
     extended = {name: statistic(name) for name in given.get("ExtendedStatistics", [])}
     if not plain and not extended:
-        raise ApiError("InvalidParameterCombination", "name Statistics or ExtendedStatistics")
+        raise ApiError("InvalidParameterCombination", "specify Statistics or ExtendedStatistics")
     points = []
     for time_s, values in (await _values(plane, given)).items():
         point: Fields = {name: float(value_of(values)) for name, value_of in plain.items()}

@@ -37,9 +37,11 @@ def from_plane(error: VolumeError) -> ApiError:
         case NotAllowed():
             return ApiError("AccessDenied", str(error), 403)
         case LsnCollected():
-            return ApiError("InvalidRestoreFault", f"that time is before the kept history: {error}")
+            return ApiError(
+                "InvalidRestoreFault", f"that time is before the earliest restorable time: {error}"
+            )
         case PeerUnavailable() | DeadlineExceeded():
-            return ApiError("ServiceUnavailable", f"the control plane does not answer: {error}", 503)
+            return ApiError("ServiceUnavailable", f"the control plane is not responding: {error}", 503)
         case VolumeBusy() | QuorumLost():
             return ApiError("ServiceUnavailable", str(error), 503)
     return ApiError("InternalFailure", str(error), 500)

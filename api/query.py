@@ -147,7 +147,9 @@ def _scalar(kind: str, text: str, path: str) -> Any:
             return text
     except (KeyError, ValueError):
         pass  # the error below says it
-    raise invalid(f"{path} is no valid {kind}" + (": it has a control character" if kind == "string" else ""))
+    raise invalid(
+        f"{path} is not a valid {kind}" + (": it has a control character" if kind == "string" else "")
+    )
 
 
 def _wire_name(shape: Any, default: str) -> str:

@@ -157,7 +157,7 @@ async def answer(plane: Plane, request: Request, body: bytes, _: Signed) -> Resp
     if action not in _OPERATIONS:
         known = ", ".join(_OPERATIONS)
         raise ApiError(
-            "InvalidAction", f"Sixfold's Secrets Manager does not offer {action[:64]}, only {known}."
+            "InvalidAction", f"Sixfold's Secrets Manager does not support {action[:64]}, only {known}."
         )
     plane = await plane.admit(Act.USE, f"secretsmanager:{action}")
     try:

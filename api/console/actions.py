@@ -46,7 +46,7 @@ async def _failover(plane: Plane, *, cluster: str, to: str = "") -> Answer:
 def _moment(time_s: float) -> pb.Moment:
     """0 stands for the newest moment."""
     if time_s > time.time():
-        raise invalid("That moment has not come yet.")
+        raise invalid("That time is in the future.")
     return pb.Moment(time_us=round(time_s * 1e6))
 
 
@@ -145,6 +145,6 @@ def _check(name: str, signature: inspect.Signature, fields: Mapping[str, Any]) -
             continue
         if parameter.annotation is float:
             if type(value) not in (int, float) or not 0 <= fields[key] < _TIME_S_MAX:
-                raise invalid("Choose a moment within the window.")
+                raise invalid("Choose a time within the retention window.")
         elif not isinstance(value, str) or "\0" in value or value.encode(errors="ignore").decode() != value:
             raise invalid(f"{key} must be text, without the character NUL.")

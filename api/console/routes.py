@@ -82,7 +82,7 @@ class BrowserConsole:
             await self._plane.people.note(
                 Who(""), host_of(request), "console", "sign-in", "a wrong or old link"
             )
-            raise ApiError("BadCode", "That link was used before, or is too old. Get a new one:", 401)
+            raise ApiError("BadCode", "That link was already used, or has expired. Get a new one:", 401)
         response = JSONResponse({"proof": session.proof})
         response.set_cookie(
             _cookie_name(request),
@@ -103,7 +103,9 @@ class BrowserConsole:
     async def _do(self, request: Request) -> Response:
         who = self._sessions.admits(_session_of(request), time.time())
         if who is None or not await self._still_holds(who, request):
-            raise ApiError("SignedOut", "This browser is not signed in. On the cluster's machine, run:", 401)
+            raise ApiError(
+                "SignedOut", "This browser is not signed in. On a machine of the deployment, run:", 401
+            )
         fields = await self._fields(request)
         plane = replace(self._plane, visitor=Visitor(who, host_of(request), "console"))
         return JSONResponse(await perform(plane, request.path_params["action"], fields))
@@ -156,15 +158,15 @@ def _explained(error: Exception) -> tuple[int, str]:
         case ApiError():
             return error.status, error.message
         case PeerUnavailable() | DeadlineExceeded():
-            return 503, "The control plane does not answer; `sixfold up` starts it."
+            return 503, "The control plane is not responding. Start it with `sixfold up`."
         case NotAllowed():
             return 403, str(error)
         case LsnCollected():
-            return 400, "That moment is before the kept history."
+            return 400, "That time is before the earliest restorable time."
         case VolumeError():
             return 400, str(error)
     log.exception("request.failed")
-    return 500, "This is a bug: see api/log/api.log in the cluster's folder."
+    return 500, "Internal error: see api/log/api.log in the data directory."
 
 
 def _check_site(request: Request) -> None:
@@ -172,10 +174,10 @@ def _check_site(request: Request) -> None:
     host = request.headers.get("host", "").lower()
     found = _HOST.fullmatch(host)
     if found is None or (found["v6"] or found["name"]) not in (*_LOOPBACK, request.scope["server"][0]):
-        raise ApiError("ForeignHost", "Open the console by the link that `sixfold console` prints.", 403)
+        raise ApiError("ForeignHost", "Open the console with the link that `sixfold console` prints.", 403)
     own = f"{request.scope['scheme']}://{host}"
     if request.headers.get("origin", own) != own:
-        raise ApiError("ForeignOrigin", "The console takes no requests from other sites.", 403)
+        raise ApiError("ForeignOrigin", "The console rejects cross-site requests.", 403)
 
 
 def _cookie_name(request: Request) -> str:

@@ -30,7 +30,9 @@ async def run_sql(
     """An error of a statement is part of the answer, since statements before it may have results."""
     if _runs.locked():
         raise ApiError(
-            "Busy", f"The console already runs {RUNS_MAX} scripts: try again when one has ended.", 429
+            "Busy",
+            f"The console is already running {RUNS_MAX} scripts: try again when one has finished.",
+            429,
         )
     async with _runs:
         await _until_awake(plane, cluster, instance)
@@ -82,7 +84,7 @@ def _instance(status: ClusterStatus, name: str) -> Instance:
     for each in status.instances:
         if each.report.serves and (each.id == name if name else each.report.role == "writer"):
             return each
-    raise invalid(f"{name or 'The writer'} does not answer now. Try again in a moment.")
+    raise invalid(f"{name or 'The writer'} is not responding. Try again in a moment.")
 
 
 def _driver(engine: str) -> Any:

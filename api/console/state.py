@@ -32,7 +32,7 @@ async def state(plane: Plane, *, cluster: str = "") -> dict[str, Any]:
     clusters = {each.name: _cluster(each, volumes.cluster) for each in described.cluster}
     chosen = clusters.get(cluster) or clusters.get(MAIN_VOLUME)
     if chosen is None:
-        raise ApiError("NoCluster", "There is no cluster yet; `sixfold status` says why.", 503)
+        raise ApiError("NoCluster", "There is no cluster yet: see `sixfold status`.", 503)
     found: dict[str, Any] = {"clusters": list(clusters.values()), "cluster": chosen}
     if chosen["ready"] and not chosen["is_snapshot"]:
         status, writers = await asyncio.gather(

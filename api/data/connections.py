@@ -140,7 +140,7 @@ class Connections:
             return await asyncio.wait_for(asyncio.shield(task) if go_on else task, self._limits.call_s)
         except TimeoutError:
             fate = (
-                "It goes on."
+                "The statement keeps running."
                 if go_on
                 else "It is cancelled, and so is its transaction. See continueAfterTimeout."
             )

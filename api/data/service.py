@@ -49,7 +49,7 @@ class DataApi:
     async def call(self, plane: Plane, path: str, body: bytes) -> Fields:
         if path not in self._operations:  # Aurora, too, has ExecuteSql only for Serverless v1
             known = ", ".join(name for name, _ in self._operations.values())
-            raise ApiError("BadRequestException", f"The Data API does not offer {path[1:64]}. Use {known}.")
+            raise ApiError("BadRequestException", f"The Data API does not support {path[1:64]}. Use {known}.")
         name, operation = self._operations[path]
         try:
             plane = await plane.admit(Act.USE, f"rds-data:{name}")
@@ -60,7 +60,9 @@ class DataApi:
         except NotAllowed as error:
             raise ApiError("AccessDeniedException", str(error), 403) from None
         except VolumeError as error:
-            raise ApiError("ServiceUnavailableError", f"The control plane does not answer: {error}") from None
+            raise ApiError(
+                "ServiceUnavailableError", f"The control plane is not responding: {error}"
+            ) from None
         try:
             return await operation(target, given)
         except NotAllowed as error:

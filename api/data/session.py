@@ -21,7 +21,7 @@ class Account:
 
 
 def without_password() -> NotAllowed:
-    return NotAllowed("an account without a password needs the right to administer: use another secret")
+    return NotAllowed("an account without a password requires the role administer: use another secret")
 
 
 class DataSession(Protocol):

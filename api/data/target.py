@@ -35,7 +35,7 @@ class CallTarget(NamedTuple):
             return await self._log_in()
         except ApiError:
             if self.secret.cluster and any(each.writes and each.applying for each in self.cluster.instance):
-                raise unavailable("it is taking new options, perhaps a new password") from None
+                raise unavailable("it is applying new parameters or a new password") from None
             raise
 
     async def _log_in(self) -> DataSession:
@@ -106,7 +106,7 @@ def _check_writer(cluster: pb.Cluster) -> None:
             "DatabaseResumingException",
             f"The cluster {cluster.name} is resuming after being auto-paused. Try again in a few seconds.",
         )
-    raise unavailable("it restarts, or another instance takes over")
+    raise unavailable("it is restarting, or a failover is in progress")
 
 
 def _credentials(secret: Kept) -> tuple[str, str]:

@@ -22,7 +22,7 @@ async def backtrack_db_cluster(plane: Plane, given: Fields) -> Fields:
     cluster = (await look(plane)).cluster(given["DBClusterIdentifier"])
     check_runs(cluster)
     if given["BacktrackTo"] > time.time():
-        raise invalid(f"BacktrackTo has not come yet: it is {in_words(time.time())} now")
+        raise invalid(f"BacktrackTo is in the future: it is now {in_words(time.time())}")
     times_s = [given["BacktrackTo"]]
     if given.get("UseEarliestTimeOnPointInTimeUnavailable") and cluster.readable_since_s:
         times_s.append(min(cluster.readable_since_s, time.time()))

@@ -96,7 +96,7 @@ async def delete_branch(plane: Plane, given: Fields) -> Fields:
 def _check_new(estate: Estate, root: pb.Cluster, name: str) -> None:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", name):
         raise invalid(
-            f"{name!r} is no name of a branch: use up to 63 letters, digits and hyphens, a letter first"
+            f"invalid branch name {name!r}: use up to 63 letters, digits and hyphens, beginning with a letter"
         )
     for each in _branches(estate):
         if each["BranchArn"] == arn("branch", root.name):
@@ -105,7 +105,7 @@ def _check_new(estate: Estate, root: pb.Cluster, name: str) -> None:
                 f"{root.name} is a branch: give it as SourceBranchName of {each['Root']}",
             )
         if (each["Root"], each["BranchName"].lower()) == (root.name, name.lower()):
-            raise ApiError("BranchAlreadyExists", f"{root.name} has a branch {each['BranchName']} already")
+            raise ApiError("BranchAlreadyExists", f"{root.name} already has a branch {each['BranchName']}")
     estate.check_free(_cluster_name(root.name, name), "BranchAlreadyExists")
 
 
@@ -116,7 +116,7 @@ def _source_and_ttl(estate: Estate, root: pb.Cluster, given: Fields) -> tuple[pb
         return root, ttl_s
     if "TtlSeconds" in given:
         raise ApiError(
-            "InvalidParameterCombination", "a branch of a branch ends with it: leave out TtlSeconds"
+            "InvalidParameterCombination", "a branch of a branch expires with its parent: omit TtlSeconds"
         )
     source = estate.cluster(_find(estate, root.name, given["SourceBranchName"])["BranchArn"])
     left_s = source.expires_s - time.time()

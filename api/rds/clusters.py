@@ -107,7 +107,7 @@ def _changed(estate: Estate, record: Kept, given: Fields) -> Kept:
             raise invalid(f"{name} must be from {least} to {most}")
     for name, instead in _NOT_OFFERED.items():
         if given.get(name):
-            raise ApiError("InvalidParameterCombination", f"Sixfold does not offer {name}: {instead}")
+            raise ApiError("InvalidParameterCombination", f"Sixfold does not support {name}: {instead}")
     fields = to_remember(given, "DBCluster", record.fields)
     if "Tags" in given:
         fields["TagList"] = with_tags([], given["Tags"])
@@ -142,7 +142,9 @@ async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
     estate = await look(plane)
     cluster = estate.cluster(given["DBClusterIdentifier"])
     if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
-        raise ApiError("InvalidParameterCombination", "a cluster keeps its name: clone it under the new one")
+        raise ApiError(
+            "InvalidParameterCombination", "a cluster cannot be renamed: clone it under the new name"
+        )
     record = _changed(estate, estate.record("cluster", cluster.name), given)
     secret = await secret_of(plane, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
@@ -177,7 +179,7 @@ async def delete_db_cluster(plane: Plane, given: Fields) -> Fields:
         )
     if bool(given.get("SkipFinalSnapshot")) == bool(given.get("FinalDBSnapshotIdentifier")):
         raise ApiError(
-            "InvalidParameterCombination", "give either FinalDBSnapshotIdentifier or SkipFinalSnapshot"
+            "InvalidParameterCombination", "specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot"
         )
     if given.get("FinalDBSnapshotIdentifier"):
         await make_final_snapshot(plane, estate, cluster, given["FinalDBSnapshotIdentifier"])

@@ -46,7 +46,7 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
     if action not in OPERATIONS:
         raise ApiError(
             "UnsupportedOperation",
-            f"Sixfold does not offer {action}: docs/aws/rds-api.md lists what it offers",
+            f"Sixfold does not support {action}: docs/aws/rds-api.md lists the supported actions",
         )
     plane = await plane.admit(_needed_for(action), f"rds:{action}")
     call = request.headers.get("amz-sdk-invocation-id", "")[:_ID_LENGTH_MAX]

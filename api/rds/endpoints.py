@@ -28,11 +28,11 @@ async def create_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
     estate, name = await look(plane), new_name(given["DBClusterEndpointIdentifier"])
     cluster = estate.cluster(given["DBClusterIdentifier"])
     if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(estate)):
-        raise ApiError("DBClusterEndpointAlreadyExistsFault", f"an endpoint is called {name} already")
+        raise ApiError("DBClusterEndpointAlreadyExistsFault", f"an endpoint named {name} already exists")
     if len(cluster.custom_endpoint) >= CUSTOM_ENDPOINTS_MAX:
         raise ApiError(
             "DBClusterEndpointQuotaExceededFault",
-            f"a cluster has up to {CUSTOM_ENDPOINTS_MAX} custom endpoints",
+            f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints",
         )
     record = Kept(arn(_KIND, name), {"TagList": with_tags([], given.get("Tags", []))}, cluster.name)
     stale = estate.record(_KIND, name).removed()  # the command line removes an endpoint without its record

@@ -46,7 +46,7 @@ async def fetch_programs(plane: Plane, engine: EngineName) -> None:
     task = _fetches[engine]
     await asyncio.wait([task], timeout=_WAIT_S)
     if not task.done():
-        raise ApiError("ServiceUnavailable", f"{engine.label} is being fetched, only once: try again", 503)
+        raise ApiError("ServiceUnavailable", f"{engine.label} is still being downloaded: try again", 503)
     _fetches.pop(engine, None)
     if complaint := task.result():
         raise invalid(f"{engine.label} is missing: {complaint}")
@@ -66,7 +66,7 @@ async def check_parameters(plane: Plane, engine: EngineName, parameters: dict[st
             "ServiceUnavailable", "checking the parameters took too long: try again", 503
         ) from None
     if complaint:
-        raise invalid(f"{engine.label} refuses a parameter: {complaint.removeprefix('--set: ')}")
+        raise invalid(f"{engine.label} rejected a parameter: {complaint.removeprefix('--set: ')}")
 
 
 def _bindir(plane: Plane, engine: EngineName) -> str:

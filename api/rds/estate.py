@@ -56,7 +56,7 @@ class Estate:
         """Clusters and snapshots share their names."""
         if name in self.clusters or name in self.snapshots:
             raise ApiError(
-                code, f"a {'cluster' if name in self.clusters else 'snapshot'} is called {name} already"
+                code, f"a {'cluster' if name in self.clusters else 'snapshot'} named {name} already exists"
             )
 
 

@@ -29,12 +29,10 @@ async def failover_db_cluster(plane: Plane, given: Fields) -> Fields:
     if given.get("TargetDBInstanceIdentifier"):
         owner, target = estate.instance(given["TargetDBInstanceIdentifier"])
         if owner.name != cluster.name or target.writes:
-            raise ApiError("InvalidDBInstanceState", f"{target.name} is no reader of {cluster.name}")
+            raise ApiError("InvalidDBInstanceState", f"{target.name} is not a reader of {cluster.name}")
         to = target.name
     elif len(cluster.instance) < 2:
-        raise ApiError(
-            _STATE, f"{cluster.name} has no reader that could take over; CreateDBInstance adds one"
-        )
+        raise ApiError(_STATE, f"{cluster.name} has no reader to promote; add one with CreateDBInstance")
     try:
         request = control_pb2.FailoverRequest(cluster=cluster.name, to=to)
         reply = await plane.ask(request, control_pb2.FailoverReply)
@@ -73,9 +71,9 @@ async def _writer_serves(plane: Plane, name: str) -> bool:
 
 def check_runs(cluster: pb.Cluster) -> None:
     if cluster.stopped:
-        raise ApiError(_STATE, f"{cluster.name} is stopped; StartDBCluster starts it")
+        raise ApiError(_STATE, f"{cluster.name} is stopped; start it with StartDBCluster")
     if not cluster.instance:
-        raise ApiError(_STATE, f"{cluster.name} has no instance; CreateDBInstance adds one")
+        raise ApiError(_STATE, f"{cluster.name} has no instance; add one with CreateDBInstance")
 
 
 async def wait_for_writer(plane: Plane, cluster: str, term: int) -> None:

@@ -77,7 +77,7 @@ class _Global:
 async def create_global_cluster(plane: Plane, given: Fields) -> Fields:
     found, name = await _look(plane), new_name(given["GlobalClusterIdentifier"])
     if found.record.version and found.name == name:
-        raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster is called {name} already")
+        raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
     source = given.get("SourceDBClusterIdentifier")
     if not source or found.estate.cluster(source).name != MAIN_VOLUME:
         raise ApiError("InvalidParameterCombination", HOW_TO_ADD_REGIONS)
@@ -101,7 +101,10 @@ async def describe_global_clusters(plane: Plane, given: Fields) -> Fields:
 async def modify_global_cluster(plane: Plane, given: Fields) -> Fields:
     found = await _named(plane, given)
     if given.get("EngineVersion") not in (None, version := _fields(found)["EngineVersion"]):
-        raise ApiError("InvalidParameterCombination", f"the version stays {version}: it comes with Sixfold")
+        raise ApiError(
+            "InvalidParameterCombination",
+            f"the version cannot be changed from {version}: Sixfold provides it",
+        )
     record = found.record.with_fields({key: given[key] for key in ("DeletionProtection",) if key in given})
     if (name := new_name(given.get("NewGlobalClusterIdentifier", found.name))) != found.name:
         record = Kept(arn(_KIND, name), record.fields)

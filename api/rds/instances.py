@@ -47,7 +47,7 @@ async def create_db_instance(plane: Plane, given: Fields) -> Fields:
         )
     cluster = estate.cluster(given["DBClusterIdentifier"])
     if name in estate.instances:
-        raise ApiError("DBInstanceAlreadyExists", f"an instance is called {name} already")
+        raise ApiError("DBInstanceAlreadyExists", f"an instance named {name} already exists")
     if engine_named(given["Engine"]) != cluster.engine:
         raise ApiError(
             "InvalidParameterCombination", f"{cluster.name} has the engine {ENGINES[cluster.engine]}"
@@ -106,7 +106,9 @@ async def modify_db_instance(plane: Plane, given: Fields) -> Fields:
     estate = await look(plane)
     cluster, instance = estate.instance(given["DBInstanceIdentifier"])
     if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
-        raise ApiError("InvalidParameterCombination", "an instance keeps its name: add one with the new name")
+        raise ApiError(
+            "InvalidParameterCombination", "an instance cannot be renamed: add one with the new name"
+        )
     record = _changed(estate, estate.record("db", instance.name), given, cluster.engine)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]

@@ -55,5 +55,5 @@ async def _ask(plane: Plane, given: Fields, request: Message, reply: type[Reply]
         return await INSTANCE.ask(plane.transport, instance.address, request, reply)
     except (PeerUnavailable, DeadlineExceeded) as error:
         raise ApiError(
-            "DBInstanceNotReady", f"{instance.name} does not answer, and only it has its logs"
+            "DBInstanceNotReady", f"{instance.name} is not responding, so its logs are unavailable"
         ) from error

@@ -16,5 +16,5 @@ def in_words(time_s: float) -> str:
 
 
 def too_early(code: str, cluster: pb.Cluster) -> ApiError:
-    since = f", which begins at {in_words(cluster.readable_since_s)}" if cluster.readable_since_s else ""
-    return ApiError(code, f"that time is before the history of {cluster.name}{since}")
+    since = f", which is {in_words(cluster.readable_since_s)}" if cluster.readable_since_s else ""
+    return ApiError(code, f"that time is before the earliest restorable time of {cluster.name}{since}")

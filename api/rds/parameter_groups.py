@@ -58,7 +58,7 @@ class _Groups:
         engine_named(family)
         record = (await look(plane)).record(self.kind, name)
         if record.version:
-            raise ApiError("DBParameterGroupAlreadyExists", f"a parameter group is called {name} already")
+            raise ApiError("DBParameterGroupAlreadyExists", f"a parameter group named {name} already exists")
         own = {"TagList": with_tags([], given.get("Tags", [])), "Parameters": parameters or {}}
         record = record.with_fields(self._fields(name, family, given["Description"]) | own)
         await put_records(plane, record.saved())
@@ -126,7 +126,7 @@ class _Groups:
     def _own(self, estate: Estate, given: Fields) -> Kept:
         group = self.find(estate, given[f"{self.shape}Name"])
         if not group.version:
-            raise invalid("a default parameter group stays as it is: create one of your own")
+            raise invalid("a default parameter group cannot be modified: create your own")
         return group
 
     def _users(self, estate: Estate, group: Kept) -> list[str]:

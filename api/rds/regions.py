@@ -32,7 +32,7 @@ async def fail_over(plane: Plane, regions: pb.GlobalStatus, target: pb.RegionSta
     """Promote the target, even if the primary answers."""
     there = await _plane_of(plane, regions, target)
     if there is None:
-        raise VolumeBusy(f"{target.name} does not answer from here: run `sixfold promote` there")
+        raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
     await _note_if_abroad(plane, there, f"Regions/Promote region={target.name}")
     await _wait_until_begun(plane, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX))
 

@@ -18,7 +18,7 @@ async def restore_db_cluster_from_snapshot(plane: Plane, given: Fields) -> Field
     snapshot = estate.snapshot(given["SnapshotIdentifier"])
     if not snapshot.ready:
         raise ApiError(
-            "InvalidDBClusterSnapshotStateFault", f"{snapshot.name} is still being made; try again"
+            "InvalidDBClusterSnapshotStateFault", f"{snapshot.name} is still being created; try again"
         )
     request = new_cluster(estate, given, snapshot)
     await plane.ask(request, pb.MakeClusterReply)
@@ -62,5 +62,5 @@ def _time_s(given: Fields) -> float | None:
     if time_s is None or given.get("UseLatestRestorableTime"):
         raise ApiError("InvalidParameterCombination", "give either RestoreToTime or UseLatestRestorableTime")
     if time_s > time.time():
-        raise invalid(f"RestoreToTime has not come yet: it is {in_words(time.time())} now")
+        raise invalid(f"RestoreToTime is in the future: it is now {in_words(time.time())}")
     return float(time_s)

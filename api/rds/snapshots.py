@@ -116,7 +116,7 @@ def _remembered(estate: Estate, cluster: pb.Cluster, tags: list[Fields]) -> Fiel
 async def _make(plane: Plane, name: str, source: pb.Cluster, fields: Fields) -> None:
     if not source.ready:
         code = "InvalidDBClusterSnapshotStateFault" if source.is_snapshot else "InvalidDBClusterStateFault"
-        raise ApiError(code, f"{source.name} is still being made; try again")
+        raise ApiError(code, f"{source.name} is still being created; try again")
     record = Kept(arn(_KIND, name), fields, cluster=name).saved()
     await plane.ask(
         pb.MakeSnapshotRequest(name=name, source=source.name, record=[record]), pb.MakeClusterReply

@@ -44,7 +44,7 @@ async def create_db_subnet_group(plane: Plane, given: Fields) -> Fields:
         )
     record = (await look(plane)).record(_KIND, name)
     if record.version or name == _DEFAULT:
-        raise ApiError("DBSubnetGroupAlreadyExists", f"a subnet group is called {name} already")
+        raise ApiError("DBSubnetGroupAlreadyExists", f"a subnet group named {name} already exists")
     return await _save(
         plane, name, record.with_fields({"TagList": with_tags([], given.get("Tags", []))}), given
     )
@@ -91,5 +91,5 @@ def _own(estate: Estate, given: Fields) -> str:
     """The name of a group that a user has made."""
     name: str = subnet_group(estate, given["DBSubnetGroupName"])["DBSubnetGroupName"]
     if name == _DEFAULT:
-        raise invalid("the default subnet group stays as it is: create one of your own")
+        raise invalid("the default subnet group cannot be modified: create your own")
     return name

@@ -230,7 +230,7 @@ def test_only_the_key_pair_opens_the_api(aws):
         aws("rds", aws_secret_access_key="wrong").describe_db_clusters()
     with refused("InvalidClientTokenId", "sixfold up"):
         aws("rds", aws_access_key_id="WRONG").describe_db_clusters()
-    with refused("InvalidAction", "does not offer sts"):
+    with refused("InvalidAction", "does not support sts"):
         aws("sts").get_caller_identity()
 
 

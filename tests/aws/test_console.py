@@ -105,8 +105,8 @@ def test_a_code_works_once_and_stays_private(cluster, tmp_path, monkeypatch):
 def test_bad_requests_say_what_is_wrong(do):
     assert "no field 'nme'" in do("clone", cluster="main", nme="x")["error"]
     assert "needs a value for time_s" in do("backtrack", cluster="main")["error"]
-    assert "within the window" in do("backtrack", cluster="main", time_s=math.inf)["error"]
-    assert "not come yet" in do("backtrack", cluster="main", time_s=time.time() + 3600)["error"]
+    assert "within the retention window" in do("backtrack", cluster="main", time_s=math.inf)["error"]
+    assert "in the future" in do("backtrack", cluster="main", time_s=time.time() + 3600)["error"]
     assert "must be text" in do("delete", cluster=["main"])["error"]
     assert "sixfold kill control" in do("kill", target="control")["error"]
     assert "at most" in do("sql", cluster="main", sql="x" * 300_000)["error"]
@@ -190,7 +190,7 @@ def test_copies_and_the_way_back(cluster, page):
     page.press("Clone")
     assert not page.confirm("console-dev")
     choose(page, "console-dev")
-    page.sees("#summary .state", "writes")
+    page.sees("#summary .state", "writer ")
     run_sql(page, "CREATE TABLE orders AS SELECT 4711 AS id", "SELECT 1")
     page.press("Snapshot")
     assert not page.confirm("console-kept")
@@ -201,13 +201,13 @@ def test_copies_and_the_way_back(cluster, page):
     page.until(lambda: int(slider.get_attribute("max")) > before_s)
     run_sql(page, "DROP TABLE orders", "DROP TABLE")
     page.until(lambda: slider.send_keys(Keys.LEFT) or int(slider.get_attribute("value")) <= before_s)
-    page.sees("#lands", "The last commit")
+    page.sees("#lands", "Restore point")
     page.one("#backtrack").click()
     assert not page.confirm()
     page.sees("#failovers", "backtrack")
     # For a moment the page may still show the writer of before the backtrack.
     assert Plane(cluster).value(cluster.spec().endpoint_of("console-dev"), "TABLE orders") == 4711
-    page.sees("#summary .state", "writes")
+    page.sees("#summary .state", "writer ")
     run_sql(page, "TABLE orders", "4711")
 
     for name in ("console-kept", "console-dev"):
@@ -234,7 +234,7 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
     page.press("Fail over")
     page.one("dialog select").send_keys(added)
     assert not page.confirm()
-    page.sees("#summary .state", f"{added} writes")
+    page.sees("#summary .state", f"writer {added}")
     page.sees("#charts figure:last-child .value", "MiB")
     page.sees("#chart-transactions", added)
     page.screenshot("light")
@@ -246,7 +246,7 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
     try:
         page.sees("#copies", "4 of 6")
         page.sees("#failovers li:first-child", f"{added} →")
-        page.sees("#summary .state", "writes")
+        page.sees("#summary .state", "writer ")
         page.press("Dark theme")
         page.screenshot("dark")
         page.resize(360, 2400)
@@ -266,13 +266,13 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
 def test_it_goes_on_after_the_control_plane_was_away(cluster, page):
     cluster.kill("control")
     try:
-        page.sees("#notices", "The control plane does not answer")
+        page.sees("#notices", "The control plane is not responding")
         page.sees("#zones", "az1")
         page.screenshot("away")
     finally:
         cluster.start("control")
     page.one("#link.good")
-    page.sees("#summary .state", "writes")
+    page.sees("#summary .state", "writer ")
 
 
 def test_signing_out(page):

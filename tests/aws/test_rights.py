@@ -39,13 +39,13 @@ def test_who_may_look_changes_nothing_and_sees_no_secret(cluster, person, monkey
     client = person("lea", "look")
     assert client("rds").describe_db_clusters(DBClusterIdentifier="main")["DBClusters"]
     assert "Metrics" in client("cloudwatch").list_metrics()
-    with refused("AccessDenied", "lea may only look"):
+    with refused("AccessDenied", "lea has the role look"):
         client("rds").failover_db_cluster(DBClusterIdentifier="main")
     with refused("AccessDenied"):
         client("secretsmanager").get_secret_value(SecretId="any")
     with refused("AccessDeniedException"):
         client("rds-data").execute_statement(resourceArn="a" * 20, secretArn="a" * 20, sql="SELECT 1")
-    assert "lea may only look" in with_token(cluster, "snapshot", "leas").stderr
+    assert "lea has the role look" in with_token(cluster, "snapshot", "leas").stderr
     assert send(cluster, "/console/do/kill", {"target": "s1"}, sign_in(cluster, link_of(cluster)))[0] == 403
     link = link_of(cluster)
     monkeypatch.delenv("SIXFOLD_TOKEN")
@@ -54,7 +54,7 @@ def test_who_may_look_changes_nothing_and_sees_no_secret(cluster, person, monkey
     browser = Browser(tmp_path)
     try:
         browser.driver.get(link)
-        browser.sees("#you", "lea may look")
+        browser.sees("#you", "lea (role: look)")
         browser.sees("#zones", "az1")
         assert {each.get_attribute("id") for each in browser.all("button") if each.is_displayed()} == {
             "theme",

@@ -35,7 +35,7 @@ def test_bad_requests_say_what_is_wrong(aws):
         secrets.create_secret(Name="a b", SecretString="x")
     with refused("InvalidParameterException", "at most 65536"):
         secrets.create_secret(Name="long", SecretString="x" * 65537)
-    with refused("InvalidAction", "does not offer ListSecrets"):
+    with refused("InvalidAction", "does not support ListSecrets"):
         secrets.list_secrets()
 
 

@@ -86,7 +86,7 @@ def test_a_paused_cluster_is_seen_without_waking_and_woken_by_the_data_api(clust
             )
             (instance,) = rds.describe_db_instances(DBInstanceIdentifier=f"{NAME}-1")["DBInstances"]
             assert (described(rds)["Status"], instance["DBInstanceStatus"]) == ("available", "available")
-            assert described(rds)["Capacity"] == 0 and "Last woken" not in page.one("#summary").text
+            assert described(rds)["Capacity"] == 0 and "Last resumed" not in page.one("#summary").text
 
             # Each client must have time to come back before the cluster pauses again.
             scale(rds, SecondsUntilAutoPause=300)

@@ -54,7 +54,7 @@ def test_waiter(rds, existing, name):
         subject = SUBJECTS[operation]
         wait(rds, xform_name(name), **{subject: existing[subject] + ("-gone" if "Deleted" in name else "")})
     else:
-        with pytest.raises(WaiterError, match="Sixfold does not offer"):
+        with pytest.raises(WaiterError, match="Sixfold does not support"):
             wait(rds, xform_name(name), **required(rds, operation))
 
 
@@ -66,5 +66,5 @@ def test_paginator(rds, existing, operation):
     if operation in OPERATIONS:
         assert pages.build_full_result()
     else:
-        with refused("UnsupportedOperation", f"Sixfold does not offer {operation}"):
+        with refused("UnsupportedOperation", f"Sixfold does not support {operation}"):
             pages.build_full_result()

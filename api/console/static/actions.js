@@ -48,73 +48,73 @@ const nameField = (label) =>
 const choice = (label, name, anyOne, values) =>
   h("label", {}, label, h("select", { name }, h("option", { value: "" }, anyOne), values.map((each) => h("option", {}, each))));
 
-const asOf = (time_s) => (time_s ? `as it was at ${moment(time_s)}` : "as it is now");
+const asOf = (time_s) => (time_s ? `as of ${moment(time_s)}` : "in its current state");
 
 /** `role`: "writer" for a cluster's first instance, else "reader". */
 export function addInstance(cluster, role, zones) {
-  const text = role === "reader" && "A reader copies nothing. It answers queries, and takes over if the writer is lost.";
+  const text = role === "reader" && "A reader shares the writer's volume. It serves read-only queries, and can be promoted if the writer is lost.";
   const fields = [choice("Zone", "az", "The one with the fewest instances", zones)];
   ask({ title: `Add a ${role} to ${cluster}`, text, fields, verb: `Add ${role}` }, async ({ az }) => {
     const added = await act("add-reader", { cluster, az });
-    return `${added.instance} starts in ${added.az}.`;
+    return `Starting ${added.instance} in ${added.az}.`;
   });
 }
 
 export function removeReader(instance) {
-  const text = "Its clients lose their connections. The data stays.";
+  const text = "Its clients are disconnected. No data is deleted.";
   ask({ title: `Remove ${instance}?`, text, verb: "Remove", destroys: true }, async () => {
     await act("remove-reader", { instance });
-    return `${instance} is removed.`;
+    return `Removed ${instance}.`;
   });
 }
 
 export function failOver(cluster, readers) {
-  const text = "The writer becomes a reader. Clients have to connect again; no commit is lost.";
+  const text = "The writer becomes a reader. Clients must reconnect; no commits are lost.";
   const fields = [choice("New writer", "to", "The best reader", readers)];
   ask({ title: `Fail over ${cluster}?`, text, fields, verb: "Fail over" }, async ({ to }) => {
-    return `${(await act("failover", { cluster, to })).writer} takes over.`;
+    return `Promoting ${(await act("failover", { cluster, to })).writer} to writer.`;
   });
 }
 
 export function clone(cluster, time_s = 0) {
-  const text = `A new cluster begins as ${cluster}, ${asOf(time_s)}. No data is copied.`;
+  const text = `Creates a copy-on-write clone of ${cluster} ${asOf(time_s)}. No data is copied.`;
   ask({ title: `Clone ${cluster}`, text, fields: [nameField("Name of the clone")], verb: "Clone" }, async ({ name }) => {
     await act("clone", { cluster, name: name.trim(), time_s });
-    return `${name} starts.`;
+    return `Starting the clone ${name}.`;
   });
 }
 
 export function snapshot(cluster, time_s = 0) {
-  const text = `It keeps ${cluster} ${asOf(time_s)}, until you delete the snapshot.`;
+  const text = `The snapshot preserves ${cluster} ${asOf(time_s)}, until you delete it.`;
   const fields = [nameField("Name of the snapshot")];
   ask({ title: `Take a snapshot of ${cluster}`, text, fields, verb: "Take snapshot" }, async ({ name }) => {
     await act("snapshot", { cluster, name: name.trim(), time_s });
-    return `${name} keeps ${cluster}.`;
+    return `Created snapshot ${name} of ${cluster}.`;
   });
 }
 
 export function remove(cluster) {
-  const text = "There is no way back. Its clones and snapshots stay.";
+  const text = "This cannot be undone. Its clones and snapshots are kept.";
   const fields = [nameField(`Type ${cluster} to confirm`)];
   ask({ title: `Delete ${cluster}?`, text, fields, verb: "Delete", destroys: true }, async ({ name }) => {
     if (name.trim() !== cluster) throw new Error(`Type ${cluster} to delete it.`);
     await act("delete", { cluster });
-    return `${cluster} is deleted.`;
+    return `Deleted ${cluster}.`;
   });
 }
 
 export function backtrack(cluster, time_s) {
-  const text = "Clients have to connect again. Later changes are kept for the window, so another backtrack can lead forward again.";
-  const title = `Take ${cluster} back to ${moment(time_s)}?`;
+  const text = "Clients must reconnect. Later changes are kept for the retention window, so another backtrack can undo this one.";
+  const title = `Backtrack ${cluster} to ${moment(time_s)}?`;
   ask({ title, text, verb: "Backtrack", destroys: true, stays: true }, async () => {
     const done = await act("backtrack", { cluster, time_s });
-    return `${cluster} goes on ${asOf(time_s)}. A backtrack to ${moment(done.left_s)} undoes this.`;
+    return `Backtracked ${cluster} to ${moment(time_s)}. A backtrack to ${moment(done.left_s)} undoes this.`;
   });
 }
 
 /** `ids`: the processes that the target stands for, in all clusters. */
 export function kill(target, ids) {
-  const text = `SIGKILL ends ${ids.join(", ")}. Nothing restarts until you press Start.`;
+  const text = `Sends SIGKILL to ${ids.join(", ")}. Nothing restarts until you press Start.`;
   ask({ title: `Kill ${target}?`, text, verb: "Kill", destroys: true }, async () => {
     return `Killed ${(await act("kill", { target })).processes.join(", ")}.`;
   });

@@ -17,7 +17,7 @@ const most = (values) => Math.max(...values);
 const CHARTS = [
   { field: "acus", title: "Capacity and load", text: (n) => `${compact(n)} ACU`, least: 1, total: ([capacity]) => capacity },
   { field: "transactions", title: "Transactions", text: (n) => `${compact(n)}/s`, least: 10, total: sum },
-  { field: "lag_ms", title: "Reader lag", text: (n) => (n < 1000 ? `${compact(n)} ms` : `${compact(n / 1000)} s`), least: 10, total: most },
+  { field: "lag_ms", title: "Replica lag", text: (n) => (n < 1000 ? `${compact(n)} ms` : `${compact(n / 1000)} s`), least: 10, total: most },
   { field: "connections", title: "Connections", text: compact, least: 4, total: sum },
   { field: "bytes", title: "Space", text: size, least: 1024, total: most, incrs: POWERS_OF_TWO },
 ].map(withElements);

@@ -48,13 +48,13 @@ function draw(state) {
 /** base.css hides each element whose `data-needs` names a right that is not in `data-may`. */
 function drawYou({ name, may }) {
   document.body.dataset.may = may.join(" ");
-  byId("you").textContent = name && `${name} may ${may.at(-1) ?? "look"}`;
+  byId("you").textContent = name && `${name} (role: ${may.at(-1) ?? "look"})`;
 }
 
 function drawAway(error) {
-  const shown = seen_s ? ` This is the state of ${moment(seen_s)}.` : "";
+  const shown = seen_s ? ` Showing the state as of ${moment(seen_s)}.` : "";
   byId("of-cluster").hidden ||= !seen_s;
-  drawLink("bad", "not live", [`${error.message}${shown} The console keeps trying.`]);
+  drawLink("bad", "not live", [`${error.message}${shown} Retrying.`]);
 }
 
 /** Messages have their commands between backticks. */

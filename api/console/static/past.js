@@ -29,13 +29,13 @@ function draw() {
   slider.ariaValueText = chosen_s ? moment(chosen_s) : "now";
   if (document.activeElement !== field) field.value = localTime(chosen_s || now_s);
   byId("earliest").textContent = moment(first_s);
-  byId("window").textContent = window_s ? `the window is ${length(window_s)}` : "no history is kept";
+  byId("window").textContent = window_s ? `retention window: ${length(window_s)}` : "no history is retained";
   for (const id of ["backtrack", "clone-then", "snapshot-then"]) byId(id).disabled = !chosen_s;
 }
 
 function choose(time_s) {
   chosen_s = time_s;
-  lands.textContent = time_s ? "Looking for the last commit…" : "Choose a moment with the slider, or type one.";
+  lands.textContent = time_s ? "Looking for the last commit…" : "Choose a time with the slider, or type one.";
   clearTimeout(timer);
   if (time_s) timer = setTimeout(findCommit, SETTLE_MS, time_s);
   draw();
@@ -43,7 +43,7 @@ function choose(time_s) {
 
 async function findCommit(time_s) {
   const text = await look("find-moment", { cluster: state.cluster.name, time_s }).then(
-    ({ landed_s }) => (landed_s ? `The last commit before this moment was at ${moment(landed_s)}.` : "There is no commit before this moment."),
+    ({ landed_s }) => (landed_s ? `Restore point: the commit at ${moment(landed_s)}.` : "There is no commit before this time."),
     (error) => error.message,
   );
   if (chosen_s === time_s) lands.textContent = text;

@@ -22,7 +22,7 @@ async function post(path, fields, waitMs) {
     });
     answer = await response.json();
   } catch {
-    throw new Refused(0, "The console's server does not answer.");
+    throw new Refused(0, "The console's server is not responding.");
   }
   if (!response.ok) throw new Refused(response.status, answer.error);
   return answer;

@@ -7,7 +7,7 @@ import { zonesOf } from "./zones.js";
 
 export function drawSummary({ cluster, status }) {
   const title = h("div", { class: "row" }, h("h1", {}, cluster.name), h("span", { class: "tag" }, ENGINES[cluster.engine]),
-    status ? whoWrites(cluster, status) : h("span", { class: "tag" }, cluster.ready ? "snapshot" : "being made"));
+    status ? whoWrites(cluster, status) : h("span", { class: "tag" }, cluster.ready ? "snapshot" : "creating"));
   show(byId("summary"),
     h("div", { class: "heading" }, title, h("div", { class: "row" }, buttons(cluster, status))),
     h("dl", {}, facts(cluster, status).map(([name, value]) => value && h("div", { "data-key": name }, h("dt", {}, name), h("dd", {}, value)))));
@@ -19,10 +19,10 @@ function whoWrites(cluster, status) {
   if (!cluster.instances.length) return stateWord("warn", "no instances");
   if (cluster.paused) return stateWord("good", `paused since ${moment(cluster.paused_s)}`);
   if (!writing.length && cluster.is_resuming) return stateWord("warn", "resuming");
-  if (!writing.length) return stateWord("bad", "no writer answers");
-  if (status.instances.some((each) => each.follows)) return stateWord("good", "follows another region");
-  if (status.copies < status.copies_needed) return stateWord("bad", "commits wait for storage");
-  return stateWord("good", `${writing.join(", ")} ${writing.length === 1 ? "writes" : "write"}`);
+  if (!writing.length) return stateWord("bad", "no writer");
+  if (status.instances.some((each) => each.follows)) return stateWord("good", "secondary region");
+  if (status.copies < status.copies_needed) return stateWord("bad", "no write quorum");
+  return stateWord("good", `${writing.length === 1 ? "writer" : "writers"} ${writing.join(", ")}`);
 }
 
 function buttons({ name, is_first, stopped, paused, instances }, status) {
@@ -49,9 +49,9 @@ function facts(cluster, status) {
     ["As of", cluster.moment_s > 0 && moment(cluster.moment_s)],
     ["Ends", cluster.expires_s > 0 && moment(cluster.expires_s)],
     ["Capacity", cluster.capacity.max_acu > 0 && `${cluster.capacity.min_acu} to ${cluster.capacity.max_acu} ACUs`],
-    ["Pauses after", status && cluster.capacity.min_acu === 0 && length(cluster.capacity.pause_after_s)],
-    ["Last woken", cluster.woken_s > 0 && `${moment(cluster.woken_s)} by ${cluster.woken_by}`],
-    ["Own space on disks", size(cluster.own_bytes)],
+    ["Auto-pause after", status && cluster.capacity.min_acu === 0 && length(cluster.capacity.pause_after_s)],
+    ["Last resumed", cluster.woken_s > 0 && `${moment(cluster.woken_s)} by ${cluster.woken_by}`],
+    ["Unshared disk space", size(cluster.own_bytes)],
     ["Shared with copies", size(cluster.shared_bytes)],
     ["Backup", status && backupState(status.backup)],
   ];
@@ -69,14 +69,14 @@ export function troubles({ status }) {
   return [
     status.trouble,
     lost && `No read quorum in ${counted(lost, "protection group")}. Start the storage nodes that are down.`,
-    status.backup?.held_by && `The backup is held up: ${status.backup.held_by}`,
+    status.backup?.held_by && `The backup is stalled: ${status.backup.held_by}`,
     ...status.instances.map((each) => each.failure && `${each.id}: ${each.failure}`),
   ].filter(Boolean);
 }
 
 /** Among several writers none takes over from another, so the list shows when each began to write. */
 export function drawFailovers({ failovers, status: { writer_group } }) {
-  byId("gap-means").textContent = writer_group ? "time until the instance wrote" : "time without a writer";
+  byId("gap-means").textContent = writer_group ? "time until the instance accepted writes" : "time without a writer";
   const gap = (each) => Math.max(0, each.served_at_s - each.lost_at_s);
   const longest = Math.max(2, ...failovers.map(gap));
   const row = (each) =>

@@ -18,8 +18,8 @@ export function drawTree({ clusters, cluster: chosen }) {
 function link(each, isChosen) {
   const notes = [
     each.moment_s ? `as of ${moment(each.moment_s)}` : "",
-    each.ready ? "" : "being made",
-    each.deleting ? "being deleted" : "",
+    each.ready ? "" : "creating",
+    each.deleting ? "deleting" : "",
     each.stopped ? "stopped" : each.paused ? "paused" : "",
     each.expires_s ? `ends ${moment(each.expires_s)}` : "",
   ];

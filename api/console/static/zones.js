@@ -48,13 +48,13 @@ function switches(target, processes, noun = "", others = []) {
 function instance(process, status, cluster) {
   const { id } = process;
   if (sleeps(process, cluster)) {
-    return h("li", { class: "process", "data-key": id }, h("b", {}, id), h("span", { class: "muted small" }, "paused until a client comes"));
+    return h("li", { class: "process", "data-key": id }, h("b", {}, id), h("span", { class: "muted small" }, "paused until a client connects"));
   }
   const report = status.instances.find((each) => each.id === id) ?? {};
   const { writes, serves } = cluster.instances.find((each) => each.name === id) ?? {};
   const runs = process.state === "running";
   const tone = runs ? (serves ? "good" : "warn") : TONES[process.state] ?? "bad";
-  const role = report.follows ? "follower" : writes ? "writer" : "reader";
+  const role = report.follows ? "secondary" : writes ? "writer" : "reader";
   const load = [report.capacity && `${report.capacity.acus} ACU`, counted(report.connections ?? 0, "connection"), !writes && `lag ${report.lag_ms ?? 0} ms`].filter(Boolean).join(" · ");
   const remove = h("button", { class: "quiet", "data-key": "remove", "data-needs": "operate", "aria-label": `Remove ${id}`, onclick: () => actions.removeReader(id) }, "Remove");
   return h("li", { class: `process ${tone}${writes && serves && runs ? " writes" : ""}`, "data-key": id },
