@@ -16,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-failover bench-gateway bench-forks bench-backup bench-machines bench-first-minute recording image clean
 
-help:            ## this list
+help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
 
 # The file `ready` names the project's folder. It is outdated after a move, without PostgreSQL, and when PYTHON names another Python.
@@ -42,26 +42,26 @@ $(VENV)/dev-ready: $(VENV)/ready
 	@install deploy/sixfold $(BIN)
 	@touch $@
 
-up: $(VENV)/ready          ## a running database: six storage nodes in three zones, a writer and a reader; ENGINE=mysql for MySQL
+up: $(VENV)/ready          ## start a deployment: six storage nodes in three zones, a writer and a reader; ENGINE=mysql for MySQL
 	@$(BIN)/sixfold up --detach --readers 1 $(if $(ENGINE),--engine "$(ENGINE)") $(ARGS)
 
-image:           ## the image `sixfold`, a whole cluster in one container; BASE=... names another base image
+image:           ## build the image `sixfold`, a whole deployment in one container; BASE=... sets the base image
 	docker build -f deploy/Dockerfile --target cluster $(if $(BASE),--build-arg "BASE=$(BASE)") -t sixfold .
 
 recording: $(VENV)/ready   ## record `sixfold demo` for the manual and the README
 	@$(BIN)/python -m bench.recording $(ARGS)
 
-compose-up:      ## a cluster in containers: three machines in three zones (needs Docker)
+compose-up:      ## start a deployment in containers: three machines in three zones (needs Docker)
 	@deploy/compose-up.sh
 
-compose-test: compose-up $(VENV)/dev-ready ## kill, freeze and cut off containers and whole zones under load
+compose-test: compose-up $(VENV)/dev-ready ## kill, freeze and partition containers and whole zones under load
 	@$(BIN)/python -m tests.containers $(ARGS)
 
-compose-down:    ## stop the containers; the data stays in their volumes
+compose-down:    ## stop the containers; the data is kept in their volumes
 	@deploy/compose.sh down
 
 # An outdated environment can still stop a cluster.
-down: $(if $(wildcard $(VENV)/ready),,$(VENV)/ready) ## stop the cluster; the data stays
+down: $(if $(wildcard $(VENV)/ready),,$(VENV)/ready) ## stop the deployment; the data is kept
 	@$(BIN)/python -m sixfold down
 
 # Fetched before the tests, so that the download does not count towards a test's time limit.
@@ -69,7 +69,7 @@ mysql: $(VENV)/ready
 	@$(BIN)/python -c 'from sixfold.engines import *; fetch(EngineName.MYSQL)'
 	@$(BIN)/python -c 'import asyncio, launcher.etcd_program as it; asyncio.run(it.find_etcd_programs())'
 
-test: $(VENV)/dev-ready mysql ## unit tests, simulation seeds, and real clusters on loopback
+test: $(VENV)/dev-ready mysql ## run unit tests, simulation seeds, and real clusters on loopback
 	@$(BIN)/python -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --ignore tests/aws
 
 $(VENV)/aws-ready: $(VENV)/dev-ready
@@ -78,15 +78,15 @@ $(VENV)/aws-ready: $(VENV)/dev-ready
 	@touch $@
 
 # Terraform mostly waits, so it runs beside the other tests.
-test-aws: $(VENV)/aws-ready mysql ## Terraform, boto3 and AWS's drivers against real clusters
+test-aws: $(VENV)/aws-ready mysql ## test Terraform, boto3 and AWS's drivers against real clusters
 	@$(BIN)/python -m tests.aws.terraform
 	@$(BIN)/python -m pytest tests/aws --numprocesses 3 --dist loadfile $(ARGS)
 
-test-kubernetes: $(VENV)/dev-ready ## deploy/kubernetes.yml against a real API server
+test-kubernetes: $(VENV)/dev-ready ## test deploy/kubernetes.yml against a real API server
 	@$(BIN)/python -m tests.containers.kubernetes
 	@$(BIN)/python -m pytest tests/containers/kubernetes.py
 
-test-long: $(VENV)/dev-ready mysql ## the tests that take too long for `make test`
+test-long: $(VENV)/dev-ready mysql ## run the tests that take too long for `make test`
 	@$(BIN)/python -m pytest -m long $(ARGS)
 
 # It builds from a copy, so no files of one Python's build reach another's.
@@ -108,62 +108,62 @@ $(VENV)/docs-ready: $(VENV)/ready
 docs-site: $(VENV)/docs-ready ## build the manual as a searchable site, into build/site
 	@$(BIN)/python -m mkdocs build --strict
 
-check: fmt-check lint types proto-check test test-aws test-kubernetes ## exactly what CI runs
+check: fmt-check lint types proto-check test test-aws test-kubernetes ## run exactly what CI runs
 
 fmt: $(VENV)/dev-ready ## format the code
 	@$(BIN)/ruff format . && $(BIN)/ruff check --fix .
 
-fmt-check: $(VENV)/dev-ready ## is it formatted?
+fmt-check: $(VENV)/dev-ready ## check the formatting
 	@$(BIN)/ruff format --check .
 
-lint: $(VENV)/dev-ready ## ruff
+lint: $(VENV)/dev-ready ## lint with ruff
 	@$(BIN)/ruff check .
 
-types: $(VENV)/dev-ready ## mypy, strict
+types: $(VENV)/dev-ready ## check types with strict mypy
 	@$(BIN)/mypy
 
 proto: $(VENV)/dev-ready ## generate the code of proto/
 	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m grpc_tools.protoc -I. --python_out=. --mypy_out=quiet:. proto/*.proto
 
-proto-check: $(VENV)/dev-ready ## is the generated code that of proto/?
+proto-check: $(VENV)/dev-ready ## check that the generated code in proto/ is up to date
 	@$(BIN)/python -m grpc_tools.protoc -I. --descriptor_set_out=/dev/null proto/*.proto
 	@out=$$(mktemp -d) && $(BIN)/python -m grpc_tools.protoc -I. --python_out=$$out proto/*.proto && \
 	  for f in $$out/proto/*_pb2.py; do cmp $$f proto/$$(basename $$f) || { echo "run make proto"; exit 1; }; done; rm -r $$out
 
-model: $(VENV)/dev-ready mysql ## random sequences of real commands against a ledger, for an hour: make model ARGS="--seed 7 --minutes 0"
+model: $(VENV)/dev-ready mysql ## run random sequences of real commands against a ledger, for an hour: make model ARGS="--seed 7 --minutes 0"
 	@$(BIN)/python -m tests.model --minutes 60 $(ARGS)
 
-sim: $(VENV)/dev-ready ## one simulation seed again: make sim SEED=4711
+sim: $(VENV)/dev-ready ## replay one simulation seed: make sim SEED=4711
 	@$(BIN)/python -m tests.simulation --seed $(SEED)
 
-sim-seeds: $(VENV)/dev-ready ## 1,000 simulation seeds, different ones each day
+sim-seeds: $(VENV)/dev-ready ## run 1,000 simulation seeds, different ones each day
 	@first=$$(date +%Y%j)000 && $(BIN)/python -m tests.simulation --seeds $$first-$$((first + 999))
 
-sim-long: $(VENV)/dev-ready ## new simulation seeds until stopped
+sim-long: $(VENV)/dev-ready ## run new simulation seeds until stopped
 	@$(BIN)/python -m tests.simulation --forever
 
-sim-bugs: $(VENV)/dev-ready ## put deliberate bugs into the code; the simulation must find each of them
+sim-bugs: $(VENV)/dev-ready ## inject known bugs into the code; the simulation must find each of them
 	@$(BIN)/python -m tests.simulation.all_bugs $(ARGS)
 
-kill-loop: $(VENV)/dev-ready ## kill -9 in mid-load, fifty times: make kill-loop ARGS="--engine mysql --rounds 5 --kill any"
+kill-loop: $(VENV)/dev-ready ## kill -9 under load, fifty times: make kill-loop ARGS="--engine mysql --rounds 5 --kill any"
 	@$(BIN)/python -m tests.cluster.kill_loop $(ARGS)
 
-gateway-loop: $(VENV)/dev-ready mysql ## 200 failovers, pauses and scalings under load through the gateway: make gateway-loop ARGS="--events 20 --engine mysql"
+gateway-loop: $(VENV)/dev-ready mysql ## run 200 failovers, auto-pauses and scaling events under load through the gateway: make gateway-loop ARGS="--events 20 --engine mysql"
 	@$(BIN)/python -m tests.capacity.loop $(ARGS)
 
-writers-loop: $(VENV)/dev-ready ## kill, cut off and pause one of three writers, and kill all, twenty times, as root: make writers-loop ARGS="--rounds 2"
+writers-loop: $(VENV)/dev-ready ## kill, partition and freeze one of three writers, and kill all, twenty times, as root: make writers-loop ARGS="--rounds 2"
 	@$(BIN)/python -m tests.cluster.writers_loop $(ARGS)
 
 region-loop: $(VENV)/dev-ready ## switchover and promotion at 150 ms, twenty times each: make region-loop ARGS="--rounds 3"
 	@$(BIN)/python -m tests.cluster.region_loop $(ARGS)
 
-chaos: $(VENV)/plot-ready ## faults of all kinds in network namespaces, as root: make chaos ARGS="--minutes 2 --seed 7"
+chaos: $(VENV)/plot-ready ## inject faults of all kinds in network namespaces, as root: make chaos ARGS="--minutes 2 --seed 7"
 	@$(BIN)/python -m tests.chaos $(ARGS)
 
 chaos-machines: $(VENV)/plot-ready ## lose whole machines of three, with TLS and etcd, as root: make chaos-machines ARGS="--minutes 5 --encrypted"
 	@$(BIN)/python -m tests.machines.chaos $(ARGS)
 
-rolling-upgrade: $(VENV)/dev-ready ## upgrade a cluster of 0.1.0 process by process under load, as root: make rolling-upgrade ARGS="--seed 7"
+rolling-upgrade: $(VENV)/dev-ready ## upgrade a deployment of 0.1.0 process by process under load, as root: make rolling-upgrade ARGS="--seed 7"
 	@$(BIN)/python -m tests.machines.upgrade $(ARGS)
 
 failovers: $(VENV)/dev-ready ## lose the writer 200 times under load, as root; repeat it to continue: make failovers ARGS="--rounds 12"
@@ -181,28 +181,28 @@ bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minu
 bench-mysql: $(VENV)/dev-ready ## compare with MySQL and two semi-synchronous replicas, in 5 minutes (needs sysbench)
 	@$(BIN)/python -m bench.mysql $(ARGS)
 
-bench-idle: $(VENV)/dev-ready ## measure the processor time of an idle cluster
+bench-idle: $(VENV)/dev-ready ## measure the CPU time of an idle deployment
 	@$(BIN)/python -m bench.idle $(ARGS)
 
-bench-acus: $(VENV)/plot-ready ## draw capacity against a load that comes and goes, into docs/capacity.png
+bench-acus: $(VENV)/plot-ready ## plot capacity under a varying load, into docs/capacity.png
 	@$(BIN)/python -m bench.acus $(ARGS)
 
 bench-recovery: $(VENV)/dev-ready ## measure the time from kill -9 of the writer to the next commit
 	@$(BIN)/python -m bench.recovery $(ARGS)
 
-bench-cold: $(VENV)/dev-ready ## measure reads of a table that nobody has in memory: make bench-cold ARGS="--size 200MB"
+bench-cold: $(VENV)/dev-ready ## measure uncached reads: make bench-cold ARGS="--size 200MB"
 	@$(BIN)/python -m bench.cold $(ARGS)
 
 bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-failover ARGS="--failovers 10 --sizes 10MB"
 	@$(BIN)/python -m bench.failover $(ARGS)
 
-bench-gateway: $(VENV)/dev-ready ## measure the gateway and pauses, in 5 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
+bench-gateway: $(VENV)/dev-ready ## measure the gateway and auto-pause, in 5 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
 	@$(BIN)/python -m bench.gateway $(ARGS)
 
 bench-forks: $(VENV)/dev-ready ## measure clones and backtrack: make bench-forks ARGS="--sizes 10MB --commits 1000 --clones 16"
 	@$(BIN)/python -m bench.forks $(ARGS)
 
-bench-backup: $(VENV)/dev-ready ## measure a backup's delay and cost, and a restore: make bench-backup ARGS="--size 200MB"
+bench-backup: $(VENV)/dev-ready ## measure a backup's lag and cost, and a restore: make bench-backup ARGS="--size 200MB"
 	@$(BIN)/python -m bench.backup $(ARGS)
 
 bench-machines: $(VENV)/dev-ready ## measure joining, the loss of a machine, TLS and encryption, as root: make bench-machines ARGS="--only cost"
@@ -216,5 +216,5 @@ $(VENV)/plot-ready: $(VENV)/dev-ready
 	  echo "matplotlib could not be installed: there will be no plot"
 	@install deploy/sixfold $(BIN)
 
-clean: down      ## stop the cluster; remove what was built, keep .sixfold
+clean: down      ## stop the deployment and remove build output; keep .sixfold
 	@rm -rf $(VENV) build dist */_*.so *.egg-info .mypy_cache .ruff_cache .pytest_cache

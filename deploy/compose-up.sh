@@ -23,10 +23,10 @@ if '$first' == 'machine1':  # only then may any zone be lost
     status = json.loads(subprocess.check_output(['sixfold', 'status', '--json']))
     assert len(status['metadata']['members']) >= 3
     assert not any(each['segments_to_move'] for each in status['machines'])" 2>/dev/null; do
-    [ "$(date +%s)" -lt $give_up ] || { echo "not ready after five minutes; look at: $compose logs" >&2; exit 1; }
+    [ "$(date +%s)" -lt $give_up ] || { echo "not ready after five minutes; see: $compose logs" >&2; exit 1; }
     sleep 1
 done
-echo "Sixfold runs in containers."
+echo "Sixfold is running in containers. Connect with:"
 echo "  PGPASSWORD=\$(cat deploy/password) psql '$writer'"
 if [ $first = machine1 ]; then
     echo "  $compose exec machine1 sixfold status"

@@ -13,7 +13,7 @@ fi
 case $layout in
 machines) file=$(dirname "$0")/docker-compose.yml ;;
 processes) file=$(dirname "$0")/docker-compose.processes.yml ;;
-*) echo "SIXFOLD_COMPOSE is either machines or processes, not $layout" >&2 && exit 1 ;;
+*) echo "SIXFOLD_COMPOSE must be machines or processes, not $layout" >&2 && exit 1 ;;
 esac
 if [ "$*" = layout ]; then
     echo "$layout"

@@ -37,11 +37,11 @@ if [ -x "$venv/bin/python" ]; then
     made_in=$(sed -n 's/^command = .* -m venv [^/]*//p' "$venv/pyvenv.cfg")
     if [ -n "$made_in" ] && [ ! "$made_in" -ef "$venv" ]; then
         # Python's scripts and running processes contain the old path.
-        echo "the project has moved: making $venv again"
+        echo "the project has moved: recreating $venv"
         [ ! -e "$venv/ready" ] || "$venv/bin/python" -m sixfold down --dir .sixfold
         set_aside
     elif [ "$("$python" -VV)" != "$("$venv/bin/python" -VV)" ]; then
-        echo "$venv has another Python than $python: making it again"
+        echo "$venv uses a different Python than $python: recreating it"
         set_aside
         same_path=yes
     fi
@@ -52,7 +52,7 @@ if [ ! -x "$venv/bin/python" ] && ! "$python" -m venv "$venv" >/dev/null 2>&1; t
         echo "installing python3-venv"
         apt-get update -qq && apt-get install -y -qq python3-venv >/dev/null
     else
-        echo "this Python cannot make a virtual environment; install it: apt-get install python3-venv" >&2
+        echo "this Python cannot create a virtual environment; install it: apt-get install python3-venv" >&2
         exit 1
     fi
     "$python" -m venv "$venv"
@@ -61,7 +61,7 @@ echo "installing Sixfold and its libraries into $venv, with $("$venv/bin/python"
 rm -f ./*/_*.so # if the build of a C file fails, its older module must not stay
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --editable .
 install deploy/sixfold "$venv/bin"
-ls ./*/_*.so >/dev/null 2>&1 || echo "the C functions were not built, so commits cost a little more CPU: see docs/start/install.md"
+ls ./*/_*.so >/dev/null 2>&1 || echo "the C extensions were not built, so commits cost a little more CPU: see docs/start/install.md"
 
 # The data needs the same PostgreSQL as before. Release 0.1.0 made a folder here, which works only at its first path.
 if [ -L "$venv.old/postgresql" ] || { [ "$same_path" ] && [ -d "$venv.old/postgresql" ]; }; then
@@ -69,7 +69,7 @@ if [ -L "$venv.old/postgresql" ] || { [ "$same_path" ] && [ -d "$venv.old/postgr
 fi
 "$venv/bin/python" -P db_instance/engines/programs.py --link
 if [ -d "$venv.old/postgresql/conda-meta" ] && [ ! -d "$venv/postgresql/conda-meta" ]; then
-    echo "the data needs the PostgreSQL of conda-forge: try again when it can be reached" >&2
+    echo "the data needs the PostgreSQL of conda-forge: try again when conda-forge is reachable" >&2
     exit 1
 fi
 

@@ -46,12 +46,12 @@ def main(arguments: list[str]) -> int:
             )
         _begin_first_start(data)
     try:
-        _run(up, cluster_environment(), "the cluster did not start", quiet=True)
+        _run(up, cluster_environment(), "the deployment did not start", quiet=True)
         if is_new:
             _run(
                 [*_PYTHON, "container.first_start"],
                 os.environ,
-                "the first start failed; the next one begins anew",
+                "the first start failed; the next start initializes the database again",
             )
             _UNFINISHED.unlink()
             os.fsync(data)
@@ -59,13 +59,15 @@ def main(arguments: list[str]) -> int:
     except _Stopped:
         pass  # the usual end
     finally:
-        _run(["sixfold", "down"], cluster_environment(), "the cluster did not stop cleanly", stop_signals=())
+        _run(
+            ["sixfold", "down"], cluster_environment(), "the deployment did not stop cleanly", stop_signals=()
+        )
     return 0
 
 
 def _check_container() -> None:
     if os.geteuid() != 0:
-        raise CannotStart("leave out --user: mounting needs root, and PostgreSQL gets a user of its own")
+        raise CannotStart("omit --user: mounting needs root, and PostgreSQL runs as its own user")
     if not Path("/dev/fuse").exists() or not _may_mount():
         raise CannotStart(
             "add --device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined to `docker run`"
@@ -103,7 +105,7 @@ def _lock_data() -> int:
 def _begin_first_start(data: int) -> None:
     account_of(os.environ)  # refuses bad values before anything changes
     if _UNFINISHED.exists():
-        print("The first start was not completed: beginning anew.", flush=True)
+        print("The first start did not complete. Initializing again.", flush=True)
     _UNFINISHED.touch()
     os.fsync(data)
     _CLUSTER.mkdir(mode=0o700, exist_ok=True)

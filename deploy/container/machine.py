@@ -58,9 +58,7 @@ def _parser() -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     parser.add_argument("--az", required=True, help="az1, az2 or az3")
-    parser.add_argument(
-        "--listen", required=True, metavar="ADDRESS", help="an IP address or a name that stays"
-    )
+    parser.add_argument("--listen", required=True, metavar="ADDRESS", help="a stable IP address or host name")
     parser.add_argument(
         "--api", metavar="ADDRESS", help="for AWS's tools and the console; by default loopback"
     )
@@ -72,11 +70,12 @@ def _parser() -> argparse.ArgumentParser:
 def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoReturn:
     token, others = invitations.FOLDER / address, [each for each in machines if each != address]
     print(
-        f"This volume is empty, so {address} joins the cluster. If it was a member before, run on another machine:\n"
+        f"This volume is empty, so {address} joins the deployment. If it was a member before, run on"
+        " another machine:\n"
         f"  sixfold leave {address} --lost && python -m container.invitations {address}",
         flush=True,
     )
-    _until(token.exists, f"an invitation in {token}")
+    _until(token.exists, f"a join token in {token}")
     _until(lambda: any(map(_answers, others)), f"a control plane on {' or '.join(others)}")
     if address in machines[2:]:
         _give_way_to(machines[machines.index(address) - 1])
@@ -113,7 +112,7 @@ def _until(condition: Callable[[], bool], what: str) -> None:
         print(f"Waiting for {what}.", flush=True)
     while not condition():
         if time.monotonic() > give_up_s:
-            sys.exit(f"sixfold: waited {_WAIT_S_MAX:.0f} s in vain for {what}")
+            sys.exit(f"sixfold: timed out after {_WAIT_S_MAX:.0f} s waiting for {what}")
         time.sleep(_AGAIN_S)
 
 

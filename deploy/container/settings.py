@@ -60,11 +60,9 @@ def up_command(arguments: Sequence[str]) -> list[str]:
     for word in arguments:
         name = word.removeprefix("--set=").partition("=")[0].strip().lower()
         if name in ("--dir", "--base-port", "hba_file", "hba-file"):
-            raise CannotStart(f"the container chooses {name} itself: leave it out")
+            raise CannotStart(f"the container sets {name} itself: omit it")
         if name in ("--engine", "--mysql"):
-            raise CannotStart(
-                f"the image has only PostgreSQL: leave out {name}, or install Sixfold for MySQL"
-            )
+            raise CannotStart(f"the image has only PostgreSQL: omit {name}, or install Sixfold for MySQL")
     chosen = ["--set" if word == "-c" else word for word in arguments]
     fixed = ["--base-port", str(INNER_PORT), "--set", f"hba_file={Path(__file__).with_name('pg_hba.conf')}"]
     return ["sixfold", "up", "--detach", *fixed, "--readers", "1", *chosen]
