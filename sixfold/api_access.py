@@ -17,7 +17,7 @@ def parse_api(text: str) -> str:
     """Takes HOST:PORT, a URL, or a port on loopback. Raises typer.BadParameter."""
     found = re.fullmatch(r"(?:http://)?(?:([\w.-]+|\[[\da-f:]+\]):)?(\d{1,5})/?", text.strip().lower())
     if found is None or not 0 < int(found[2]) <= PORT_MAX:
-        raise typer.BadParameter(f"{text!r} is neither a port nor HOST:PORT, as in 0.0.0.0:5457")
+        raise typer.BadParameter(f"{text!r} is not a port or HOST:PORT, such as 0.0.0.0:5457")
     return f"{found[1] or HOST}:{int(found[2])}"
 
 
@@ -34,8 +34,8 @@ def lines_to_paste(spec: ClusterSpec, folder: ClusterFolder) -> list[str]:
     for api in spec.of_role("api"):
         if pids.find(folder, api.id) is not None:
             lines += [
-                f"To watch it in a browser: {command('console', dir=folder.path)}",
-                "For Terraform, boto3 and aws:",
+                f"Web console: {command('console', dir=folder.path)}",
+                "For Terraform, boto3 and the AWS CLI:",
                 f"  export AWS_SHARED_CREDENTIALS_FILE={shlex.quote(str(folder.data_dir(api.id) / KEY_FILE))}",
                 f"  export AWS_ENDPOINT_URL={shlex.quote(url_of(api.address))} AWS_REGION={REGION} AWS_DEFAULT_REGION={REGION}",
             ]

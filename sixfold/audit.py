@@ -17,20 +17,24 @@ from sixfold.times import parse_length, parse_time, to_second
 
 def audit(
     since: Annotated[
-        str | None, typer.Option(metavar="TIME", help="As in '10:05', 'yesterday 14:00' or '2 hours'.")
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="Show entries since this time, such as '10:05', 'yesterday 14:00' or '2 hours'.",
+        ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Show every change and every refusal: when, who, from where, what, and the result."""
+    """Show the audit log: the time, caller, source and result of each change and each denied request."""
     request = pb.GetAuditRequest(since_s=_since_s(since) if since else 0)
     with ControlClient(control_address(dir, control)) as client:
         lines = client.ask(RIGHTS, request, pb.GetAuditReply).line
     if as_json:
         print(json.dumps([json_object(each) for each in lines], indent=2))
     else:
-        print("\n".join(map(_in_words, lines)) or "Nothing was changed or refused.")
+        print("\n".join(map(_in_words, lines)) or "The audit log has no matching entries.")
 
 
 def _since_s(text: str) -> float:

@@ -33,7 +33,7 @@ def parse_target(text: str) -> tuple[Load, float]:
     """As in "cpu 60%", "60% CPU", "connections=100" or "100 connections"."""
     numbers, words = _NUMBER.findall(text), re.sub(r"[\s=:]", "", _NUMBER.sub("", text.lower()))
     if len(numbers) != 1 or words not in _LOADS:
-        raise CommandFailed(f"{text!r} is no target: write 'cpu 60%' or 'connections 100'")
+        raise CommandFailed(f"invalid target {text!r}: use a form such as 'cpu 60%' or 'connections 100'")
     return _LOADS[words], float(numbers[0])
 
 
@@ -43,33 +43,46 @@ def _seconds(text: str) -> int:
 
 
 def autoscale(
-    off: Annotated[str | None, typer.Argument(metavar="[off]", help="All readers stay as they are.")] = None,
+    off: Annotated[
+        str | None,
+        typer.Argument(metavar="[off]", help="Disable auto scaling, and keep the current readers."),
+    ] = None,
     min_readers: Annotated[
-        int | None, typer.Option(min=0, max=READERS_MAX, metavar="N", help="At first 0.")
+        int | None,
+        typer.Option(min=0, max=READERS_MAX, metavar="N", help="Minimum number of readers. Default: 0."),
     ] = None,
     max_readers: Annotated[
         int | None,
-        typer.Option(min=1, max=READERS_MAX, metavar="N", help="Readers that you have added count, too."),
+        typer.Option(
+            min=1,
+            max=READERS_MAX,
+            metavar="N",
+            help="Maximum number of readers, including those added manually.",
+        ),
     ] = None,
     target: Annotated[
         str | None,
-        typer.Option(metavar="LOAD", help="The readers' mean: 'cpu 70%' (at first), or 'connections 100'."),
+        typer.Option(
+            metavar="LOAD",
+            help="Target for the readers' average load: 'cpu 70%' (the default) or 'connections 100'.",
+        ),
     ] = None,
     out_cooldown: Annotated[
-        str | None, typer.Option(metavar="TIME", help="The rest before readers are added; at first 1 minute.")
+        str | None, typer.Option(metavar="TIME", help="Cooldown before a reader is added. Default: 1 minute.")
     ] = None,
     in_cooldown: Annotated[
-        str | None, typer.Option(metavar="TIME", help="The rest before a reader leaves; at first 5 minutes.")
+        str | None,
+        typer.Option(metavar="TIME", help="Cooldown before a reader is removed. Default: 5 minutes."),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
-    """Let the number of readers follow their load, or show how it does.
+    """Show or configure auto scaling of readers.
 
-    Only readers that scaling has added go again, after their sessions have
-    left, or after 5 minutes. What you do not name stays as it is.
+    Auto scaling removes only the readers that it added, once their sessions
+    have closed or after 5 minutes. Omitted options keep their values.
     """
     given: dict[str, Any] = {"min_readers": min_readers, "max_readers": max_readers}
     given |= zip(("load", "target"), parse_target(target), strict=True) if target is not None else {}
@@ -77,7 +90,9 @@ def autoscale(
         given[name] = None if text is None else _seconds(text)
     changes = {name: value for name, value in given.items() if value is not None}
     if off is not None and (off.lower() != "off" or changes):
-        raise typer.BadParameter("write `autoscale off` alone, or options such as --max-readers 4")
+        raise typer.BadParameter(
+            "`autoscale off` takes no options: use either `off` or options such as --max-readers 4"
+        )
     with ControlClient(control_address(dir, control)) as client:
         clusters = client.ask(CLUSTERS, DescribeRequest(), DescribeReply).cluster
         found = next((each for each in clusters if each.name == cluster and not each.is_snapshot), None)
@@ -85,7 +100,7 @@ def autoscale(
             raise CommandFailed(no_such_cluster(cluster))
         scaling = scaling_from(found.scaling) if found.HasField("scaling") else None
         if changes and scaling is None and max_readers is None:
-            raise CommandFailed("say how many readers there may be, as in --max-readers 4")
+            raise CommandFailed("auto scaling needs a maximum number of readers, such as --max-readers 4")
         if changes or off:
             scaling = None if off else replace(scaling or Scaling(), **changes)
             request = SetScalingRequest(
@@ -97,14 +112,17 @@ def autoscale(
         typer.echo(json.dumps({"cluster": cluster, "scaling": scaling and asdict(scaling), "added": added}))
         return
     begin = command("autoscale", "--max-readers", "4", dir=dir, control=control, cluster=cluster)
-    console.out(_in_words(cluster, scaling) if scaling else f"Scaling is off; `{begin}` turns it on.")
+    console.out(
+        _in_words(cluster, scaling) if scaling else f"Auto scaling is disabled. Enable it with `{begin}`."
+    )
     if added:
-        console.out(f"Scaling has added {', '.join(added)}.")
+        console.out(f"Added by auto scaling: {', '.join(added)}.")
 
 
 def _in_words(cluster: str, scaling: Scaling) -> str:
     unit = "% CPU" if scaling.load is Load.CPU else " connections"
     return (
-        f"{cluster} has {scaling.min_readers} to {scaling.max_readers} readers, for a mean of {scaling.target:g}{unit}."
-        f" Cool-downs: {length_in_words(scaling.out_cooldown_s)} out, {length_in_words(scaling.in_cooldown_s)} in."
+        f"{cluster} scales between {scaling.min_readers} and {scaling.max_readers} readers, with a"
+        f" target average of {scaling.target:g}{unit}. Cooldowns: {length_in_words(scaling.out_cooldown_s)}"
+        f" to scale out, {length_in_words(scaling.in_cooldown_s)} to scale in."
     )

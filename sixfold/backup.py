@@ -33,7 +33,7 @@ from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
 _ACTIONS: Final = ("verify", "snapshots", "delete-snapshot")
-_USAGE: Final = "write `verify [URL] [--no-restore]`, `snapshots [URL]` or `delete-snapshot [URL] NAME`"
+_USAGE: Final = "expected `verify [URL] [--no-restore]`, `snapshots [URL]` or `delete-snapshot [URL] NAME`"
 _LOOK_S: Final = 0.25
 _TELL_S: Final = 5.0
 _HELD_S_MAX: Final = 60.0
@@ -45,13 +45,15 @@ def _rate(text: str) -> int:
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
     if not MIB <= rate < 2**63:
-        raise typer.BadParameter(f"{text}: choose a size such as 20MiB, at least 1MiB")
+        raise typer.BadParameter(f"invalid rate {text}: use a size of at least 1MiB, such as 20MiB")
     return rate
 
 
 def _period(text: str) -> int:
     if not (seconds := int(parse_length(text).total_seconds())):
-        raise typer.BadParameter(f"{text}: choose a length such as '7 days', at least a second")
+        raise typer.BadParameter(
+            f"invalid retention period {text}: use a duration of at least one second, such as '7 days'"
+        )
     return seconds
 
 
@@ -60,42 +62,53 @@ def backup(
         str | None,
         typer.Argument(
             metavar="[URL|off|verify|snapshots|delete-snapshot]",
-            help="A folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.",
+            help="Backup location: a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.",
         ),
     ] = None,
     words: Annotated[
         list[str] | None,
         typer.Argument(
             metavar="[URL] [NAME]",
-            help="The backup to look into, if not the cluster's; the snapshot to delete.",
+            help="The backup to inspect, if not the cluster's own, and the snapshot to delete.",
         ),
     ] = None,
     keep: Annotated[
         int | None,
         typer.Option(
-            parser=_period, metavar="LENGTH", help="Keep every moment for this long. At first '7 days'."
+            parser=_period,
+            metavar="LENGTH",
+            help="Retention period for point-in-time restore. Default: '7 days'.",
         ),
     ] = None,
-    no_restore: Annotated[bool, typer.Option("--no-restore", help="With `verify`: only read.")] = False,
+    no_restore: Annotated[
+        bool, typer.Option("--no-restore", help="With `verify`: skip the test restore.")
+    ] = False,
     postgres: Annotated[
         str | None,
-        typer.Option(metavar="BINDIR", help="With `verify`: PostgreSQL's binaries, if not the deployment's."),
+        typer.Option(
+            metavar="BINDIR",
+            help="With `verify`: directory of the PostgreSQL binaries, if not the deployment's.",
+        ),
     ] = None,
     mysql: Annotated[
         str | None,
-        typer.Option(metavar="BINDIR", help="With `verify`: MySQL's binaries, if not the deployment's."),
+        typer.Option(
+            metavar="BINDIR", help="With `verify`: directory of the MySQL binaries, if not the deployment's."
+        ),
     ] = None,
     rate: Annotated[
         int | None,
         typer.Option(
-            parser=_rate, metavar="SIZE", help="Copy at most this much a second, besides log. At first 64MiB."
+            parser=_rate,
+            metavar="SIZE",
+            help="Upload limit per second for base backups; the log is not limited. Default: 64MiB.",
         ),
     ] = None,
     wait: Annotated[
-        bool, typer.Option("--wait", help="Return when the backup has all commits made so far.")
+        bool, typer.Option("--wait", help="Wait until the backup contains all commits made so far.")
     ] = False,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print one JSON object; null without a backup.")
+        bool, typer.Option("--json", help="Print one JSON object, or null if no backup is configured.")
     ] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
@@ -103,18 +116,24 @@ def backup(
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
 ) -> None:
-    """Back a cluster up continuously, or show how far its backup is.
+    """Configure a cluster's continuous backup, or show its status.
 
-    Keys come from the environment, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. `off` deletes nothing.
+    Credentials come from the environment, such as AWS_ACCESS_KEY_ID and
+    AWS_SECRET_ACCESS_KEY. `off` stops the backup and deletes nothing.
 
-    `verify` reads a backup back, and restores it once into a temporary folder. `snapshots` lists the snapshots that it keeps, and `delete-snapshot` deletes one. With a URL, these three need no cluster, but the master key of an encrypted backup.
+    `verify` reads the whole backup, and test-restores it into a temporary
+    directory. `snapshots` lists the snapshots in the backup, and
+    `delete-snapshot` deletes one. With a URL, these three need no running
+    deployment; an encrypted backup needs its master key.
     """
     if (rate or keep) and where in (None, "off", *_ACTIONS):
-        raise typer.BadParameter("name the backup's URL, too", param_hint="--rate" if rate else "--keep")
+        raise typer.BadParameter(
+            "the backup's URL is required too", param_hint="--rate" if rate else "--keep"
+        )
     if (words and where not in _ACTIONS) or (no_restore and where != "verify"):
         raise typer.BadParameter(_USAGE)
     if (postgres, mysql) != (None, None) and (where != "verify" or no_restore):
-        raise typer.BadParameter("--postgres and --mysql are only for the trial restore of `verify`")
+        raise typer.BadParameter("--postgres and --mysql apply only to the test restore of `verify`")
     key = key_source(master_key_file, master_key_command)
     if where in _ACTIONS:
         key = key or source_of(ClusterFolder(dir))
@@ -122,7 +141,9 @@ def backup(
         _act(where, words or [], lambda: _backup_of(cluster, dir, control), key, trial, as_json)
         return
     if key is not None:
-        raise typer.BadParameter("leave out the master key: a backup is encrypted exactly if its cluster is")
+        raise typer.BadParameter(
+            "omit the master key: a backup is encrypted if and only if its deployment is"
+        )
     with ControlClient(control_address(dir, control)) as client:
         if wait and where != "off":
             catch_up(client, cluster)
@@ -148,12 +169,12 @@ def backup(
 
 def _tell(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun: bool) -> None:
     if old_url not in ("", found.url):
-        console.out(f"The backup to {old_url} has ended. What is there stays.")
+        console.out(f"Stopped the backup to {old_url}. Its data was not deleted.")
     if has_just_begun:
         console.out(
-            f"{cluster} is backed up to {found.url} from now on. `sixfold status` shows how far that is."
+            f"Started the continuous backup of {cluster} to {found.url}. `sixfold status` shows its progress."
         )
-        console.out(f"The backup keeps every moment for {length_in_words(found.keep_s)}.")
+        console.out(f"The backup's retention period is {length_in_words(found.keep_s)}.")
     else:
         console.print(backup_line(found), soft_wrap=True)
 
@@ -184,7 +205,7 @@ def _backup_of(cluster: str, dir: Path, control: str | None) -> pb.BackupStatus:
     with ControlClient(control_address(dir, control)) as client:
         status = client.status(cluster)
     if not status.backup.url:
-        raise CommandFailed(f"{cluster} has no backup; name the URL of one")
+        raise CommandFailed(f"{cluster} has no backup configured: specify the URL of a backup")
     if status.encrypted:
         check_encrypted(status.backup.url)
     return status.backup
@@ -202,12 +223,13 @@ def check_encrypted(url: str) -> None:
 def _access(typed: str, dir: Path) -> pb.ObjectAccess:
     if typed.isalpha() and not Path(typed).is_dir():  # such as `on` or `status`
         raise CommandFailed(
-            f"name a URL, `off`, or nothing to see the backup; for a new folder write ./{typed}"
+            f"expected a URL, `off`, or no argument to show the backup; for a new directory, use ./{typed}"
         )
     access = access_from_environment(typed)
     if access.is_folder and Path(access.url).resolve().is_relative_to(dir.resolve()):
         raise CommandFailed(
-            f"{access.url} would be lost with the cluster's folder; choose a place outside it"
+            f"{access.url} is inside the data directory, and would be lost with it: choose a backup"
+            " location outside it"
         )
     return pb.ObjectAccess(url=access.url, keys=access.keys)
 
@@ -222,9 +244,9 @@ def _wait(client: ControlClient, cluster: str, vdl: int, *, quietly: bool) -> No
         if not found.held_by:
             moved_s = now_s
         if now_s - moved_s > _HELD_S_MAX:
-            raise CommandFailed(f"the backup is held up, and goes on trying: {found.held_by}")
+            raise CommandFailed(f"the backup is stalled, and keeps retrying: {found.held_by}")
         if now_s - told_s >= _TELL_S and not quietly:
             console.print(backup_line(found), soft_wrap=True)
             told_s = now_s
         time.sleep(_LOOK_S)
-    raise CommandFailed(f"{cluster} has no backup; `sixfold backup URL` begins one")
+    raise CommandFailed(f"{cluster} has no backup configured: start one with `sixfold backup URL`")

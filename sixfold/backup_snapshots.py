@@ -25,7 +25,7 @@ async def list_snapshots(archive: Archive, *, as_json: bool) -> None:
     if as_json:
         typer.echo(json.dumps({"url": archive.url, "snapshots": found}))
     elif not found:
-        console.out(f"{archive.url} keeps no snapshot. `sixfold snapshot NAME` makes one.")
+        console.out(f"{archive.url} contains no snapshots. Create one with `sixfold snapshot NAME`.")
 
 
 async def delete_snapshot(archive: Archive, name: str, *, as_json: bool) -> None:
@@ -39,8 +39,8 @@ async def delete_snapshot(archive: Archive, name: str, *, as_json: bool) -> None
         typer.echo(json.dumps({"url": archive.url, "deleted": name, "freed_bytes": freed}))
     else:
         room = (
-            "Its objects stay while a restore reads the backup"
+            "Its objects are kept while a restore reads the backup"
             if index.holds
-            else f"That frees {size_text(freed)}"
+            else f"Freed {size_text(freed)}"
         )
-        console.out(f"{name} is deleted from {archive.url}. {room}.")
+        console.out(f"Deleted {name} from {archive.url}. {room}.")

@@ -70,19 +70,19 @@ def verify(
             f"the backup ends at {to_millisecond(wall_us(recipe.mark.time_us))}, but the cluster has uploaded commits"
             f" up to {to_millisecond(reported_us)}: the newest objects in log/ are missing"
         )
-    kinds = f"{counted(found.bases, 'base')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'piece')} of log"
-    tell("\n".join([*found.problems, f"Read {size_text(found.size_bytes)}: {kinds} are sound."]))
+    kinds = f"{counted(found.bases, 'base backup')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'log chunk')}"
+    tell("\n".join([*found.problems, f"Verified {size_text(found.size_bytes)}: {kinds} are intact."]))
     restored_s = None
     if recipe is not None and trial is not None and not found.problems:
         time_us = _restore_once(archive, key, recipe, trial.bindir(recipe.facts.engine))
         restored_s = time_us / 1e6
-        tell(f"A trial restore as of {to_millisecond(time_us)} has answered a query. It is removed again.")
+        tell(f"A test restore to {to_millisecond(time_us)} answered a query, and was removed.")
     if as_json:
         typer.echo(json.dumps({"url": archive.url, **asdict(found), "restored_s": restored_s}))
     if found.problems:
         raise CommandFailed(
-            f"the backup has {counted(len(found.problems), 'problem')}. "
-            "Put these objects back, or begin a new backup in an empty place"
+            f"the backup has {counted(len(found.problems), 'problem')}. Put these objects back, or start"
+            " a new backup in an empty location"
         )
 
 
@@ -113,8 +113,8 @@ def _restore_once(archive: Archive, key: KeySource | None, recipe: Recipe, bindi
     with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
         if shutil.disk_usage(commands.folder).free < COPIES * size_bytes:
             raise CommandFailed(
-                f"a trial restore needs {size_text(COPIES * size_bytes)} in {commands.folder.parent}; "
-                "set TMPDIR to a larger place, or add --no-restore"
+                f"a test restore needs {size_text(COPIES * size_bytes)} in {commands.folder.parent}: set"
+                " TMPDIR to a directory with more space, or add --no-restore"
             )
         if key is not None:
             use_master_key(ClusterFolder(commands.folder), key)
@@ -141,7 +141,7 @@ def _until_fetched(client: ControlClient) -> ClusterStatus:
             last, moved_s = found.restore, time.monotonic()
         if time.monotonic() - moved_s > _STUCK_S:
             raise CommandFailed(
-                f"the trial restore does not end: {found.restore.problem or 'nothing is fetched'}"
+                f"the test restore is stalled: {found.restore.problem or 'no data is being fetched'}"
             )
         time.sleep(_LOOK_S)
     return found

@@ -30,32 +30,43 @@ _TARIFFS: Final = ("standard", "io_optimized")
 def bill(
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
-    cluster: Annotated[str, typer.Option(metavar="NAME", help="Only this cluster.")] = "",
-    month: Annotated[str, typer.Option(metavar="YYYY-MM", help="Another month than this one (UTC).")] = "",
+    cluster: Annotated[str, typer.Option(metavar="NAME", help="Show only this cluster.")] = "",
+    month: Annotated[
+        str, typer.Option(metavar="YYYY-MM", help="The month to show (UTC). Default: the current month.")
+    ] = "",
     prices: Annotated[
-        Path | None, typer.Option(metavar="FILE", envvar="SIXFOLD_PRICES", help="Your own prices.")
+        Path | None,
+        typer.Option(metavar="FILE", envvar="SIXFOLD_PRICES", help="A file with your own prices."),
     ] = None,
     size: Annotated[
-        str, typer.Option("--class", metavar="CLASS", help="For instances that have no class from AWS's API.")
+        str,
+        typer.Option(
+            "--class",
+            metavar="CLASS",
+            help="Instance class to assume where none was set through the RDS API.",
+        ),
     ] = USUAL_CLASS,
     acus: Annotated[
         float,
-        typer.Option(metavar="N", help="For db.serverless instances in clusters without a maximum of ACUs."),
+        typer.Option(
+            metavar="N",
+            help="ACUs to assume for db.serverless instances in clusters without a maximum capacity.",
+        ),
     ] = 0.5,
     show_prices: Annotated[
-        bool, typer.Option("--show-prices", help="Print Sixfold's file of prices.")
+        bool, typer.Option("--show-prices", help="Print the built-in price list.")
     ] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """Show what the clusters would have cost in Aurora this month: Standard beside I/O-Optimized."""
+    """Estimate this month's cost of the clusters on Aurora Standard and I/O-Optimized."""
     if show_prices:
         print(OWN_PRICES.read_text(), end="")
         return
     rates, size = _read(prices or OWN_PRICES), size.strip()
     if size not in (known := [*rates.instance_hour, SERVERLESS]):
-        raise CommandFailed(f"the prices have no class {size!r}: choose --class among {', '.join(known)}")
+        raise CommandFailed(f"the price list has no class {size!r}: set --class to one of {', '.join(known)}")
     if not 0 <= acus <= _ACUS_MAX:
-        raise CommandFailed(f"choose --acus from 0 to {_ACUS_MAX}")
+        raise CommandFailed(f"--acus must be between 0 and {_ACUS_MAX}")
     month = _month(month)
     with ControlClient(control_address(dir, control)) as client:
         reply = client.usage(month)
@@ -77,21 +88,21 @@ def _month(text: str) -> str:
     if found := re.fullmatch(r"([0-9]{4})[-/](0?[1-9]|1[0-2])", text.strip()):
         return f"{found[1]}-{found[2]:0>2}"
     if text:
-        raise CommandFailed(f"{text!r} is no month: write the year and the month, as in 2026-03")
+        raise CommandFailed(f"invalid month {text!r}: use YYYY-MM, such as 2026-03")
     return ""
 
 
 def _chosen(reply: GetUsageReply, cluster: str, dir: Path, control: str | None) -> list[Usage]:
     if not reply.usage:
         raise CommandFailed(
-            f"nothing was used in {reply.month}; there are {', '.join(reply.months) or 'none'}"
+            f"no usage was recorded in {reply.month}; months with usage: {', '.join(reply.months) or 'none'}"
         )
     if cluster and not control:
         cluster = ClusterFolder(dir).load().cluster_called(cluster)
     chosen = [each for each in reply.usage if cluster in ("", each.cluster)]
     if not chosen:
         names = ", ".join(each.cluster for each in reply.usage)
-        raise CommandFailed(f"no cluster {cluster!r} is on the bill of {reply.month}; there are {names}")
+        raise CommandFailed(f"the bill for {reply.month} has no cluster {cluster!r}; it has {names}")
     return chosen
 
 
@@ -140,11 +151,11 @@ def _bill(
 
 def _note(size: str, billed_as: str, acus: Decimal) -> str:
     if size == SERVERLESS:
-        return f"Serverless instances without a maximum of ACUs count as {acus} ACU (--acus)."
+        return f"Serverless instances without a maximum capacity are billed as {acus} ACU (--acus)."
     billed_as += f" with {acus} ACU" if billed_as == SERVERLESS else ""
     if size:
-        return f"The prices have no {size}, so it counts as {billed_as}: add it with --prices."
-    return f"Instances without a class count as {billed_as} (--class)."
+        return f"The price list has no {size}, so it is billed as {billed_as}: add it with --prices."
+    return f"Instances without a class are billed as {billed_as} (--class)."
 
 
 def _period(used: Quantities, prices: Prices) -> dict[str, Any]:
@@ -184,8 +195,8 @@ def _print(found: dict[str, Any]) -> None:
     table.add_section()
     add("total", "", [found[each] for each in periods], "bold")
     prices = found["prices"]
-    console.print(Text(f"Aurora would have charged for {found['month']}, in {prices['currency']}:"), table)
-    for line in (*found["notes"], f"Prices of {prices['date']}: {prices['source']}"):
+    console.print(Text(f"Estimated Aurora cost for {found['month']}, in {prices['currency']}:"), table)
+    for line in (*found["notes"], f"Prices as of {prices['date']}: {prices['source']}"):
         console.print(Text(line))
 
 

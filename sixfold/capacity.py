@@ -21,29 +21,34 @@ from volume.capacity import ACU_STEP, PAUSE_AFTER_S_MAX, check_capacity
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
-_MIN: Final = (
-    "The least capacity of an instance, in steps of 0.5. With 0, the cluster pauses when nobody uses it."
-)
-_MAX: Final = "The most capacity of an instance; 0 means no limit."
+_MIN: Final = "Minimum capacity of an instance, in steps of 0.5 ACU. 0 enables auto-pause."
+_MAX: Final = "Maximum capacity of an instance; 0 means no limit."
+_PANEL: Final = "Serverless and gateway"
 
 Gateway = Annotated[
     bool | None,
     typer.Option(
         "--gateway/--no-gateway",
         show_default=False,
-        help="Put a gateway at the cluster endpoint: sessions then live through failovers.",
+        help="Serve the cluster endpoint through the gateway, which keeps sessions open during a failover.",
+        rich_help_panel=_PANEL,
     ),
 ]
-MinAcu = Annotated[float | None, typer.Option(metavar="ACUS", help=_MIN)]
-MaxAcu = Annotated[float | None, typer.Option(metavar="ACUS", help=_MAX)]
+MinAcu = Annotated[float | None, typer.Option(metavar="ACUS", help=_MIN, rich_help_panel=_PANEL)]
+MaxAcu = Annotated[float | None, typer.Option(metavar="ACUS", help=_MAX, rich_help_panel=_PANEL)]
 PauseAfter = Annotated[
-    str | None, typer.Option(metavar="LENGTH", help="The idle time before a pause; '5 minutes' by default.")
+    str | None,
+    typer.Option(
+        metavar="LENGTH", help="Idle time before auto-pause. Default: '5 minutes'.", rich_help_panel=_PANEL
+    ),
 ]
 QuietClients = Annotated[
     list[str] | None,
     typer.Option(
         metavar="NAME",
-        help="An application that does not wake the cluster; may be repeated, or a list with commas. '' means none.",
+        help="An application whose connections do not resume the cluster. Repeatable, or"
+        " comma-separated; '' clears the list.",
+        rich_help_panel=_PANEL,
     ),
 ]
 
@@ -71,9 +76,7 @@ def check_first_wish(wish: Capacity | None) -> None:
     if wish is not None:
         check_capacity(capacity := capacity_from(wish))
         if not capacity.pauses and (wish.HasField("pause_after_s") or capacity.quiet_clients):
-            raise CommandFailed(
-                "--pause-after and --quiet-clients are for a cluster that pauses: add --min-acu 0"
-            )
+            raise CommandFailed("--pause-after and --quiet-clients require auto-pause: add --min-acu 0")
 
 
 def apply(
@@ -85,7 +88,8 @@ def apply(
     while not _is_settled(client, cluster, is_here=is_here):
         if time.monotonic() > give_up_at:
             raise CommandFailed(
-                f"{cluster} has its new capacity, but does not answer yet: `sixfold status` says why"
+                f"the capacity of {cluster} was changed, but the cluster is not available yet: see"
+                " `sixfold status`"
             )
         client.until_news()
 
@@ -103,8 +107,12 @@ def _is_settled(client: ControlClient, cluster: str, *, is_here: bool) -> bool:
 
 
 def capacity(
-    min_acu: Annotated[float | None, typer.Option("--min", "--min-acu", metavar="ACUS", help=_MIN)] = None,
-    max_acu: Annotated[float | None, typer.Option("--max", "--max-acu", metavar="ACUS", help=_MAX)] = None,
+    min_acu: Annotated[
+        float | None, typer.Option("--min", "--min-acu", metavar="ACUS", help=_MIN, rich_help_panel=_PANEL)
+    ] = None,
+    max_acu: Annotated[
+        float | None, typer.Option("--max", "--max-acu", metavar="ACUS", help=_MAX, rich_help_panel=_PANEL)
+    ] = None,
     gateway: Gateway = None,
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
@@ -112,10 +120,10 @@ def capacity(
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
-    """Show or change a cluster's range of ACUs, its pausing and its gateway.
+    """Show or change a cluster's capacity range, auto-pause and gateway.
 
-    When the gateway comes to the cluster endpoint or leaves it, the writer of a
-    cluster on loopback starts again, and clients may have to connect again.
+    On a single machine, enabling or disabling the gateway restarts the writer,
+    so clients may have to reconnect.
     """
     wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
     with ControlClient(control_address(dir, control)) as client:
@@ -127,15 +135,17 @@ def capacity(
     for line in _summary(found):
         console.out(line)
     if gateway is False and found.gateway.at_endpoint:
-        console.out(f"The gateway stays, because only it can wake the cluster: `--min {ACU_STEP}` ends that.")
+        console.out(
+            f"The gateway stays enabled, because auto-pause needs it. `--min {ACU_STEP}` disables auto-pause."
+        )
 
 
 def _summary(found: ClusterStatus) -> list[str]:
     range = found.capacity
-    limit = f"from {range.min_acu:g} to {range.max_acu:g} ACUs" if range.max_acu else "no limit"
+    limit = f"{range.min_acu:g} to {range.max_acu:g} ACUs" if range.max_acu else "unlimited"
     return [
-        f"{found.cluster} has {limit}.",
-        *([] if range.HasField("pause_after_s") else ["It never pauses."]),
+        f"Capacity of {found.cluster}: {limit}.",
+        *([] if range.HasField("pause_after_s") else ["Auto-pause is disabled."]),
         *pause_lines(found),
-        *([] if found.gateway.at_endpoint else ["No gateway is at its cluster endpoint."]),
+        *([] if found.gateway.at_endpoint else ["The gateway is disabled."]),
     ]

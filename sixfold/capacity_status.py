@@ -21,10 +21,10 @@ def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
         for (limited, why), acus in alike.items()
     ]
     if added := [each.id for each in instances if each.scaled]:
-        notes.append(Text(f"added by scaling: {', '.join(added)}", style="dim"))
+        notes.append(Text(f"added by auto scaling: {', '.join(added)}", style="dim"))
     leaving = (each.id for each in instances if each.leaving)
-    when = f"when its sessions have left, after {LEAVE_S_MAX // 60} minutes at the latest"
-    return notes + [Text(f"{id} is leaving: it ends {when}.", style="dim") for id in leaving]
+    when = f"when its sessions have closed, or after {LEAVE_S_MAX // 60} minutes"
+    return notes + [Text(f"{id} is draining: it stops {when}.", style="dim") for id in leaving]
 
 
 def _how(limited: str, why_not: str) -> str:

@@ -30,36 +30,41 @@ _LOOK_S: Final = 0.25
 
 def change_key(
     master_key_file: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="The new master key. A missing file is made.")
+        Path | None,
+        typer.Option(metavar="FILE", help="File with the new master key. It is created if missing."),
     ] = None,
     master_key_command: Annotated[
         str | None, typer.Option(metavar="COMMAND", help="A shell command that prints the new master key.")
     ] = None,
     old_key_file: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="The old master key, if it is not where the folder remembers it."),
+        typer.Option(
+            metavar="FILE", help="File with the old master key, if it has moved since the last start."
+        ),
     ] = None,
     old_key_command: Annotated[
         str | None, typer.Option(metavar="COMMAND", help="A shell command that prints the old master key.")
     ] = None,
     backup: Annotated[
         str | None,
-        typer.Option(metavar="URL", help="Change only this backup, which no running cluster writes."),
+        typer.Option(
+            metavar="URL", help="Change the key of this backup only. No running cluster may be writing to it."
+        ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
 ) -> None:
-    """Give an encrypted cluster and its backups a new master key, while it runs.
+    """Rotate the master key of an encrypted deployment and its backups, online.
 
-    With several machines, run this on each of them, with the same new key.
+    With several machines, run this on each of them with the same new key.
     """
     new, old = key_source(master_key_file, master_key_command), key_source(old_key_file, old_key_command)
     if new is None:
-        raise typer.BadParameter("name the new key with --master-key-file or --master-key-command")
+        raise typer.BadParameter("specify the new key with --master-key-file or --master-key-command")
     if backup is not None:
         asyncio.run(_change_backup(backup, old, new))
         return
     master_id = _change_folder(ClusterFolder(dir), old, new)
-    console.out(f"{dir} opens with the master key {master_id} now.")
+    console.out(f"Changed the master key of {dir} to {master_id}.")
     _tell_what_is_left(dir, master_id)
 
 
@@ -69,7 +74,7 @@ def _change_folder(folder: ClusterFolder, old: KeySource | None, new: KeySource)
         raise not_encrypted(folder)
     check_outside(folder, new)
     with folder.lock("encryption.lock"):
-        found, what = Encryption.load(folder.encryption_file), f"the cluster in {folder.path}"
+        found, what = Encryption.load(folder.encryption_file), f"the deployment in {folder.path}"
         if new.file and not Path(new.file).exists():
             found.key.unwrap(old or found.source, what)  # a refused change makes no file
             make_if_missing(new)
@@ -80,14 +85,14 @@ def _change_folder(folder: ClusterFolder, old: KeySource | None, new: KeySource)
 
 async def _change_backup(url: str, old: KeySource | None, new: KeySource) -> None:
     if old is None:
-        raise typer.BadParameter("name the backup's present key with --old-key-file or --old-key-command")
+        raise typer.BadParameter("specify the backup's current key with --old-key-file or --old-key-command")
     objects = open_objects(access_from_environment(url))
     if (found := await stored_key(objects)) is None:
         raise CommandFailed(f"there is no encrypted backup at {objects.url}")
     make_if_missing(new)
     key = found.rewrapped(old, new, f"the backup at {objects.url}")
     await store_key(objects, key)
-    console.out(f"The backup at {objects.url} opens with the master key {key.master_id} now.")
+    console.out(f"Changed the master key of the backup at {objects.url} to {key.master_id}.")
 
 
 def _tell_what_is_left(dir: Path, master_id: str) -> None:
@@ -101,17 +106,18 @@ def _tell_what_is_left(dir: Path, master_id: str) -> None:
                     break
                 time.sleep(_LOOK_S)
     except VolumeError:
-        console.out("The cluster does not answer. Its backups need the old key until it runs again.")
+        console.out("The deployment is not responding. Its backups need the old key until it runs again.")
         return
     for url, id in backups.items():
         has = (
             "the new key"
             if id == master_id
-            else "the OLD key still; `sixfold backup` shows when it has changed"
+            else "the OLD key for now; `sixfold backup` shows when that has changed"
         )
         console.out(f"The backup at {url} needs {has}.")
     console.out(
-        "Keep the old key for other machines, ended backups and copies of the folder that still have it."
+        "Keep the old key for other machines, stopped backups and copies of the data directory that"
+        " still use it."
     )
 
 

@@ -30,8 +30,8 @@ COMMANDS: Final = {
         "instances": ["add-reader", "remove-reader", "failover", "events"],
         "endpoints": ["endpoints"],
     },
-    "Capacity on demand": {"capacity": ["capacity"], "autoscale": ["autoscale"]},
-    "Copies and the past": {
+    "Serverless and auto scaling": {"capacity": ["capacity"], "autoscale": ["autoscale"]},
+    "Clusters, clones and restore": {
         "clusters": ["create", "clone", "backtrack", "snapshot", "delete", "window"],
         "cluster_list": ["clusters"],
         "stopping": ["stop-cluster", "start-cluster"],
@@ -47,8 +47,8 @@ COMMANDS: Final = {
         "scrub": ["scrub"],
         "loss": ["accept-loss"],
     },
-    "Rights": {"tokens": ["token"], "audit": ["audit"]},
-    "Faults on purpose": {"faults": ["kill", "pause", "resume", "start"]},
+    "Access control": {"tokens": ["token"], "audit": ["audit"]},
+    "Fault injection": {"faults": ["kill", "pause", "resume", "start"]},
 }
 """The commands, by heading of `sixfold --help` and by file in this package. A command's function has its name."""
 
@@ -73,7 +73,8 @@ def _app(typed: str) -> typer.Typer:
     So a command starts quickly: it imports only its own file.
     """
     app = typer.Typer(
-        help="Sixfold: PostgreSQL or MySQL on a volume that exists six times in three zones.",
+        help="Sixfold: self-hosted PostgreSQL or MySQL on storage that keeps six copies in three"
+        " availability zones.",
         callback=_options,
         no_args_is_help=True,
         add_completion=False,

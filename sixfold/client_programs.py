@@ -26,7 +26,8 @@ def client_program(package: Package, name: str, bindir: str) -> str:
     """The path of a client program. Raises CommandFailed if there is none."""
     if (found := _find(package, name, bindir)) is None:
         raise CommandFailed(
-            f"{name} is not in PATH: add the folder of {package.name}'s programs, or install its client package"
+            f"{name} is not in PATH: add the directory of the {package.name} binaries, or install the"
+            " client package"
         )
     return str(found)
 

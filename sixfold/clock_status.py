@@ -10,7 +10,10 @@ def clock_warnings(clock: pb.ClockStatus) -> Iterator[str]:
     for each in clock.skewed:
         whose = "the leading control plane" if each.name == "control" else each.name
         how = f"{abs(each.ahead_s):,.0f} s {'ahead' if each.ahead_s > 0 else 'behind'}"
-        yield f"The clock of {whose} is {how}. Sixfold uses the time of the other machines; synchronize it with NTP."
+        yield (
+            f"The clock of {whose} is {how}. Sixfold uses the time of the other machines. Synchronize"
+            " the clock with NTP."
+        )
     if not clock.HasField("jump"):
         return
     jump = clock.jump

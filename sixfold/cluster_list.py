@@ -20,13 +20,13 @@ def clusters(
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON array.")] = False,
     control: Control = None,
 ) -> None:
-    """Show clusters and snapshots: their sources, their ends, and how many bytes only they use."""
+    """List clusters and snapshots, with their source, expiry time and unshared size."""
     with ControlClient(control_address(dir, control)) as client:
         found = client.clusters()
     if as_json:
         typer.echo(json.dumps([_object(each) for each in found]))
         return
-    ends = ["ends"] if any(each.expires_s for each in found) else []
+    ends = ["expires"] if any(each.expires_s for each in found) else []
     headings = "name", "engine", "address", "instances", "source", "own", "shared", "since", *ends
     table = Table(*headings, box=box.SIMPLE_HEAD)
     for each in found:

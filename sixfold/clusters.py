@@ -41,7 +41,12 @@ from volume.database import EngineName, engine_called
 from volume.errors import LsnCollected, no_such_cluster
 from volume.ids import MAIN_VOLUME
 
-At = Annotated[str | None, typer.Option(metavar="TIME", help="As it was then: '10:05', '5 minutes ago'.")]
+At = Annotated[
+    str | None,
+    typer.Option(
+        metavar="TIME", help="Use the state at this point in time, such as '10:05' or '5 minutes ago'."
+    ),
+]
 NewName = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
 
 
@@ -50,7 +55,7 @@ def create(
     engine: Annotated[
         EngineName | None,
         typer.Option(
-            metavar="NAME", parser=parse_engine, help="postgres or mysql; by default as the first cluster."
+            metavar="NAME", parser=parse_engine, help="postgres or mysql. Default: the engine of `main`."
         ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
@@ -61,7 +66,7 @@ def create(
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
 ) -> None:
-    """Start an empty cluster beside the others, on the same storage nodes. Its engine may differ."""
+    """Create an empty cluster on the same storage nodes, with either engine."""
     began_s = time.monotonic()
     check_first_wish(wish := wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client:
@@ -70,9 +75,7 @@ def create(
             fetch_for(ClusterFolder(dir), chosen)
         made = client.create_empty_cluster(new, chosen, wish)
         found = _until_ready(client, made.instance, new, dir, control)
-    console.out(
-        f"{new} is an empty {chosen.label} cluster; it answers after {time.monotonic() - began_s:.1f} s."
-    )
+    console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - began_s:.1f} s.")
     for line in how_to_reach(found, ClusterFolder(dir)):
         console.out(line)
 
@@ -84,7 +87,7 @@ def _until_ready(
         return wait_until_ready(ClusterFolder(dir), instance, client, new)
     except CommandFailed as error:
         raise CommandFailed(
-            f"{error}; `{command('delete', new, dir=dir, control=control)}` removes {new}"
+            f"{error}; remove {new} with `{command('delete', new, dir=dir, control=control)}`"
         ) from error
 
 
@@ -92,7 +95,10 @@ def clone(
     new: NewName,
     at: At = None,
     ttl: Annotated[
-        str | None, typer.Option(metavar="LENGTH", help="Delete it after this time: '2 hours', '7 days'.")
+        str | None,
+        typer.Option(
+            metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."
+        ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
@@ -104,15 +110,16 @@ def clone(
     quiet_clients: QuietClients = None,
     as_json: AsJson = False,
 ) -> None:
-    """Start a new cluster that begins as a copy of this one. No data is copied.
+    """Create a copy-on-write clone of a cluster. No data is copied.
 
-    Both go on independently, and either one may be deleted first. The clone
-    disables what would reach other servers, such as subscriptions, foreign servers,
-    the archive and scheduled jobs. The command lists them, and how to enable them.
+    The clone and its source are independent, and either can be deleted first.
+    Anything in the clone that would reach other servers is disabled, such as
+    subscriptions, foreign servers, WAL archiving and scheduled jobs. The
+    command lists these, and how to enable them.
     """
     began_s, ttl_s = time.monotonic(), 0 if ttl is None else math.ceil(parse_length(ttl).total_seconds())
     if ttl is not None and not ttl_s:
-        raise CommandFailed("choose a --ttl above zero; without --ttl, the clone stays")
+        raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
     check_first_wish(wish := wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
         catch_up(client, cluster, at)
@@ -121,7 +128,7 @@ def clone(
         ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
         found = _until_ready(client, made.instance, new, dir, control)
         landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
-        console.out(f"{new} begins as {cluster} was at {landed}; it answers after {took_s:.1f} s.")
+        console.out(f"Created {new}, a clone of {cluster} as of {landed}, in {took_s:.1f} s.")
         for end_s in ends:
             console.out(f"It will be deleted at {to_second(end_s)}.")
         print_disabled(found)
@@ -142,7 +149,7 @@ def past(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
         with redirect_stdout(sys.stderr):
             wait_until_ready(ClusterFolder(dir), made.instance, client, name)
             if console.is_terminal:
-                console.out(f"This is {source} as it was at {to_millisecond(made.landed.time_us)}.")
+                console.out(f"Reading {source} as of {to_millisecond(made.landed.time_us)}.")
         yield name
 
 
@@ -153,77 +160,85 @@ def snapshot(
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
-    """Keep the cluster's present or past state until the snapshot is deleted."""
+    """Create a snapshot of a cluster's current or past state. It is kept until you delete it."""
     with ControlClient(control_address(dir, control)) as client, _explaining_early_times(client, cluster):
         catch_up(client, cluster, at)
         landed = client.fork(cluster, name, moment_us(at))
-    console.out(f"{name} keeps {cluster} as it was at {to_millisecond(landed)}.")
+    console.out(f"Created snapshot {name} of {cluster} as of {to_millisecond(landed)}.")
 
 
 def delete(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A further cluster, or a snapshot.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A snapshot, or a cluster other than `main`.")],
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Delete a further cluster or a snapshot, and free the space that only it uses. There is no way back.
+    """Permanently delete a cluster or a snapshot, and free its unshared space.
 
-    A cluster with deletion protection is refused.
+    `main` and clusters with deletion protection cannot be deleted.
     """
     with ControlClient(control_address(dir, control)) as client:
         client.delete_cluster(name)
-    console.out(f"{name} is deleted.")
+    console.out(f"Deleted {name}.")
 
 
 def backtrack(
-    to: Annotated[str, typer.Argument(metavar="TIME", help="As in 'yesterday 14:00' or '5 minutes ago'.")],
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show where it would land.")] = False,
+    to: Annotated[
+        str,
+        typer.Argument(
+            metavar="TIME", help="The point in time, such as 'yesterday 14:00' or '5 minutes ago'."
+        ),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show the restore point, and change nothing.")
+    ] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
     as_json: AsJson = False,
 ) -> None:
-    """Take the cluster back to an earlier time. Clients have to connect again.
+    """Rewind a cluster in place to an earlier point in time. Clients must reconnect.
 
-    Later changes are kept for the window, so another backtrack can lead forward
-    again. Replicas outside the cluster have seen those changes, and must be made
-    anew. Subscriptions are disabled, because they would skip the undone rows.
+    Later changes are kept for the retention window, so another backtrack can
+    undo this one. External replicas have already applied those changes, and
+    must be rebuilt. Subscriptions are disabled, because they would skip the
+    undone rows.
     """
     time_us, began_s = moment_us(to), time.monotonic()
     if dry_run and as_json:
-        raise typer.BadParameter(
-            "--json reports a backtrack that has happened: leave out --dry-run or --json"
-        )
+        raise typer.BadParameter("--json cannot be combined with --dry-run")
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
-        console.out(f"That time is {_with_offset(time_us / 1e6)}.")
+        console.out(f"Requested time: {_with_offset(time_us / 1000000.0)}.")
         with _explaining_early_times(client, cluster):
             if dry_run:
                 landed = client.find_point(cluster, time_us)
-                console.out(f"{cluster} would go on as it was at {to_millisecond(landed)}.")
+                console.out(f"Would backtrack {cluster} to {to_millisecond(landed)}.")
                 return
             done = client.backtrack(cluster, time_us)
         until_writer_serves(client, done.term, cluster)
         found, took_s = look(client, cluster), time.monotonic() - began_s
         back = command("backtrack", _with_offset(int(done.left_s)), dir=dir, control=control, cluster=cluster)
-        console.out(
-            f"{cluster} goes on as it was at {to_millisecond(done.landed.time_us)}, after {took_s:.1f} s."
-        )
+        console.out(f"Backtracked {cluster} to {to_millisecond(done.landed.time_us)} in {took_s:.1f} s.")
         print_disabled(found)
-        console.out(f"To come back to where it was: {back}")
+        console.out(f"To undo the backtrack: {back}")
     if as_json:
         print_json(cluster, done.landed.time_us, found)
 
 
 def window(
     length: Annotated[
-        str | None, typer.Argument(metavar="LENGTH", help="As in '3 days' or '12 hours'; '0 s' keeps none.")
+        str | None,
+        typer.Argument(
+            metavar="LENGTH",
+            help="The retention window, such as '3 days' or '12 hours'; '0 s' keeps no history.",
+        ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
-    """Show or change how long a cluster keeps its history: one day by default.
+    """Show or change a cluster's retention window, which is one day by default.
 
-    A longer window fills up as time passes. Disks that are nearly full shorten it.
+    A longer window fills as time passes. Nearly full disks shorten it.
     """
     with ControlClient(control_address(dir, control)) as client:
         if length is not None:
@@ -231,10 +246,10 @@ def window(
         found = next((each.volume for each in client.clusters() if each.volume.name == cluster), None)
     if found is None:
         raise CommandFailed(no_such_cluster(cluster))
-    kept = f"its history for {length_in_words(found.window_s)}" if found.window_s else "no history"
-    console.out(f"{cluster} keeps {kept}.")
+    kept = f"{length_in_words(found.window_s)} of history" if found.window_s else "no history"
+    console.out(f"{cluster} retains {kept}.")
     if found.readable_since_s:
-        console.out(f"Its history begins at {to_second(found.readable_since_s)}.")
+        console.out(f"The earliest restorable time is {to_second(found.readable_since_s)}.")
 
 
 def moment_us(text: str | None) -> int:
@@ -255,7 +270,9 @@ def _explaining_early_times(client: ControlClient, source: str) -> Iterator[None
         ]
         if not begins:
             raise
-        raise CommandFailed(f"the history of {source} begins at {to_second(min(begins))}") from error
+        raise CommandFailed(
+            f"the earliest restorable time of {source} is {to_second(min(begins))}"
+        ) from error
 
 
 def _with_offset(time_s: float) -> str:

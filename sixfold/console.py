@@ -37,22 +37,25 @@ ANSWER_S_MAX: Final = 30.0
 def console(
     dir: Dir = DEFAULT_DIR,
     only_print: Annotated[
-        bool, typer.Option("--print", help="Print only the link; open no browser.")
+        bool, typer.Option("--print", help="Print the link without opening a browser.")
     ] = False,
     control: Control = None,
     api: Annotated[
         str | None,
-        typer.Option(metavar="HOST:PORT", help="The api process, if it is reached at another address."),
+        typer.Option(
+            metavar="HOST:PORT", help="Address of the API server, if it differs from the configured one."
+        ),
     ] = None,
 ) -> None:
-    """Open the console in a browser, with a link that works once.
+    """Open the web console in a browser, with a single-use link.
 
-    With --control it has the right of the token in SIXFOLD_TOKEN.
+    With --control, the console has the role of the access token in
+    SIXFOLD_TOKEN.
     """
     folder, token = ClusterFolder(dir), token_in_environment() if control else ""
     if control and not token:
         raise CommandFailed(
-            "without the cluster's folder, the console needs SIXFOLD_TOKEN: see `sixfold token`"
+            "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold token`"
         )
     url, own = url_of(parse_api(api) if api else _api_address(folder, control)), folder.data_dir("api")
     try:
@@ -60,15 +63,17 @@ def console(
         link, valid_s = _new_link(url, keys)
     except PermissionError as error:
         raise CommandFailed(
-            "the cluster is another user's: use --control, with a token in SIXFOLD_TOKEN"
+            "the deployment belongs to another user: use --control, with an access token in SIXFOLD_TOKEN"
         ) from error
     except (ConnectionError, TimeoutError, HTTPException, FileNotFoundError) as error:
         if control:
             raise CommandFailed(
-                f"no console answers at {url}. It listens on loopback unless `sixfold up --api` has chosen an address:"
-                " open a tunnel to it, and name the tunnel's end with --api"
+                f"the console is unreachable at {url}. It listens on loopback unless `sixfold up --api`"
+                " set another address: open a tunnel to it, and pass the tunnel's local address with --api"
             ) from error
-        raise CommandFailed(f"the console does not answer: `{command('up', dir=dir)}` starts it") from error
+        raise CommandFailed(
+            f"the console is not responding: start it with `{command('up', dir=dir)}`"
+        ) from error
     except ValueError as error:
         raise CommandFailed(str(error)) from error
     if not only_print:
@@ -83,11 +88,13 @@ def _api_address(folder: ClusterFolder, control: str | None) -> str:
         with ControlClient(where) as client:
             found = [each.address for each in client.status().processes if each.role == "api"]
         if not found:
-            raise CommandFailed("the control plane knows no api process: name it with --api HOST:PORT")
+            raise CommandFailed("the control plane knows no API server: specify one with --api HOST:PORT")
         return address_at(host_and_port(where.address.split(",")[0])[0], host_and_port(found[0])[1])
     processes = folder.load().of_role("api")
     if not processes:
-        raise CommandFailed("this cluster has no console yet: `sixfold down` and `sixfold up` add it")
+        raise CommandFailed(
+            "this deployment has no console yet: add it by running `sixfold down` and `sixfold up`"
+        )
     if pids.search(folder, processes[0].id) is None and is_taken(processes[0].address):
         # A copy of a data directory has the same key pair as its original.
         raise wrong_deployment(processes[0].address)
@@ -109,11 +116,11 @@ def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
         host, port = connection.sock.getpeername()[:2]
         response = connection.getresponse()
         if response.status != 200 and keys.id.startswith(KEY_PREFIX):
-            raise CommandFailed(json.load(response).get("message", f"{url} does not take the token"))
+            raise CommandFailed(json.load(response).get("message", f"{url} rejected the access token"))
         if response.status != 200:
             raise CommandFailed(
-                f"{url} does not take this folder's key pair (HTTP {response.status}):"
-                " another cluster may have the port, or the key file is newer than the api process"
+                f"{url} rejected this data directory's access key (HTTP {response.status}): another"
+                " deployment may be using the port, or the key file changed after the API server started"
             )
         answer = json.load(response)
     finally:

@@ -68,7 +68,9 @@ CHECK_TABLES_S_MAX: Final = 600.0
 NEWS_S_MAX: Final = 0.5
 AWAY_S: Final = 0.1
 
-_RESTART: Final = "the cluster still runs an older Sixfold: restart it with `sixfold down` and `sixfold up`"
+_RESTART: Final = (
+    "the deployment still runs an older release of Sixfold: restart it with `sixfold down` and `sixfold up`"
+)
 
 
 class ControlPlane(NamedTuple):
@@ -79,7 +81,7 @@ class ControlPlane(NamedTuple):
     tls: Path | None = None
     """A folder with a certificate."""
     token: str = ""
-    silence: str = "the control plane does not answer (`sixfold up` starts it)"
+    silence: str = "the control plane is not responding (start it with `sixfold up`)"
     """What to say if it does not answer."""
     deployment: str = ""
     """The deployment ID of a data directory on loopback."""

@@ -32,14 +32,15 @@ def demo(
             min=0,
             max=600,
             metavar="SECONDS",
-            help=f"Time to read each step; {_PAUSE_S} in a terminal, else 0.",
+            help=f"Seconds to pause after each step. Default: {_PAUSE_S} in a terminal, otherwise 0.",
         ),
     ] = None,
     engine: EngineOption = None,
 ) -> None:
-    """Watch a dropped table come back, a zone die under load, and a clone start.
+    """Run a demo: undo a DROP TABLE, kill a zone under load, and clone a database.
 
-    The demo makes a cluster of its own in a temporary folder, and removes it.
+    The demo creates a deployment in a temporary directory, and removes it
+    afterwards.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
     if pause is None:
@@ -58,9 +59,9 @@ def demo(
                 console.out()
                 scene(cluster, terminal)
     except DRIVERS[engine].error as error:
-        raise CommandFailed(f"the demo's client has failed: {error}") from error
+        raise CommandFailed(f"the demo's client failed: {error}") from error
     console.out()
-    _say("The demo's cluster is removed. `sixfold up` starts one that stays.")
+    _say("Removed the demo's deployment. Start your own with `sixfold up`.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +86,7 @@ def _wait_for_reader(cluster: Cluster) -> None:
 
 
 def _undo_a_drop(cluster: Cluster, terminal: _Terminal) -> None:
-    _say("1. Drop a table, and get it back.")
+    _say("1. Drop a table, and recover it with a backtrack.")
     terminal.run("sql", _MAKE_ORDERS[cluster.engine])
     before = cluster.now()
     terminal.run("sql", "DROP TABLE orders")
@@ -103,7 +104,7 @@ def _lose_a_zone(cluster: Cluster, terminal: _Terminal) -> None:
         client.wait_for_rows(_ROWS_AROUND_KILL)
     cluster.wait_for_writer()
     writer, missing = cluster.writer(), client.missing()
-    _say(f"{writer['id']} in {writer['az']} has taken over. The client looks for its rows:")
+    _say(f"Failed over to {writer['id']} in {writer['az']}. The client checks its rows:")
     console.out(
         f"acknowledged {len(client.acknowledged)}   missing {missing}   longest gap {client.longest_gap_s():.1f} s",
         style="bold red" if missing else "bold green",
@@ -116,7 +117,7 @@ def _lose_a_zone(cluster: Cluster, terminal: _Terminal) -> None:
 
 
 def _clone(_: Cluster, terminal: _Terminal) -> None:
-    _say("3. Clone the whole database without copying it, and change only the clone.")
+    _say("3. Clone the database without copying data, and change only the clone.")
     terminal.run("clone", "dev", lines=1)
     terminal.run("sql", "--cluster", "dev", "DELETE FROM orders")
     terminal.run("sql", "--cluster", "main", "SELECT count(*) FROM orders", lines=3)

@@ -33,38 +33,38 @@ ADDED_PORTS: Final = range(2, 10)
 
 def endpoints(
     dir: Dir = DEFAULT_DIR,
-    add: Annotated[str | None, typer.Option(metavar="NAME", help="Add or change an endpoint.")] = None,
-    remove: Annotated[str | None, typer.Option(metavar="NAME", help="Remove an endpoint.")] = None,
+    add: Annotated[str | None, typer.Option(metavar="NAME", help="Add or change a custom endpoint.")] = None,
+    remove: Annotated[str | None, typer.Option(metavar="NAME", help="Remove a custom endpoint.")] = None,
     only: Annotated[
         list[str] | None,
-        typer.Option(metavar="ID", help="With --add: lead only to this instance; may be repeated."),
+        typer.Option(metavar="ID", help="With --add: route only to this instance. Repeatable."),
     ] = None,
     besides: Annotated[
         list[str] | None,
-        typer.Option("--except", metavar="ID", help="With --add: never lead to it; may be repeated."),
+        typer.Option("--except", metavar="ID", help="With --add: never route to this instance. Repeatable."),
     ] = None,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
-    """Show which address leads to which instance.
+    """List, add or remove endpoints.
 
-    The cluster endpoint leads to the writer, or spreads connections over several
-    writers. The reader endpoint spreads them over the readers, if there are any.
-    --add makes another one like it, for the instances named with --only, or for
-    all but those of --except.
+    The cluster endpoint routes to the writer, or to all writers of a
+    multi-writer cluster. The reader endpoint balances connections across the
+    readers, if there are any. --add creates a custom endpoint for the instances
+    in --only, or for all except those in --except.
     """
     if remove == READER_ENDPOINT:
         raise CommandFailed("the reader endpoint cannot be removed")
     with ControlClient(control_address(dir, control)) as client:
         if add is not None:
             wish = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
-            console.out(f"The endpoint {add} listens at {_put(client, wish)}.")
+            console.out(f"Endpoint {add} is listening on {_put(client, wish)}.")
         elif remove is not None:
             if cluster == MAIN_VOLUME:
                 client.remove_endpoint(remove)
             else:
                 client.change_cluster(DropEndpointRequest(cluster=cluster, name=remove))
-            console.out(f"The endpoint {remove} is removed. Its connections stay open.")
+            console.out(f"Removed endpoint {remove}. Its existing connections stay open.")
         else:
             console.print(_table(cluster, client))
 
@@ -94,13 +94,13 @@ def _free_address(known: Mapping[str, str]) -> str:
     for offset in ADDED_PORTS:
         if (address := f"{host}:{port - 1 + offset}") not in known.values():
             return address
-    raise CommandFailed(f"a cluster can have up to {len(ADDED_PORTS)} more endpoints")
+    raise CommandFailed(f"a cluster can have at most {len(ADDED_PORTS)} custom endpoints")
 
 
 def _table(cluster: str, client: ControlClient) -> Table:
     routes = client.endpoints()
     endpoints, targets = routes.endpoints, routes.targets
-    table = Table("endpoint", "address", "leads to", box=box.SIMPLE_HEAD)
+    table = Table("endpoint", "address", "routes to", box=box.SIMPLE_HEAD)
     here = [each for each in targets if each.cluster == cluster]
     if not here and cluster != MAIN_VOLUME:
         raise CommandFailed(no_such_cluster(cluster))
@@ -121,5 +121,5 @@ def _table(cluster: str, client: ControlClient) -> Table:
             readers = members if endpoint.spread is Spread.ALL else readers_or_writer(members)
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
     for target in here:
-        table.add_row(target.id, target.sql, target.id if target.serves else "does not answer now")
+        table.add_row(target.id, target.sql, target.id if target.serves else "not responding")
     return table

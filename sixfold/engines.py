@@ -70,13 +70,13 @@ def parse_engine(text: str) -> EngineName:
     """Takes names such as MySQL, postgresql, aurora-mysql and mysql8.4. Raises typer.BadParameter."""
     found = re.fullmatch(r"(?:aurora)?([a-z]+)([\d.]*)", re.sub(r"[\s_:@-]", "", text.lower()))
     if found is None or found[1] not in _NAMES:
-        raise typer.BadParameter(f"{text!r} is no engine of Sixfold: choose postgres or mysql")
+        raise typer.BadParameter(f"unknown engine {text!r}: choose postgres or mysql")
     engine = _NAMES[found[1]]
     version = programs.PACKAGES[engine].version
     if found[2] and not f"{version}.".startswith(f"{found[2]}."):
         raise typer.BadParameter(
-            f"Sixfold brings {engine.label} {version}. For another version, write {engine}, and name its"
-            f" programs with `sixfold up --{engine} BINDIR`"
+            f"Sixfold provides {engine.label} {version}. For another version, specify {engine}, and pass"
+            f" its binaries with `sixfold up --{engine} BINDIR`"
         )
     return engine
 
@@ -102,8 +102,8 @@ def fetch(engine: EngineName) -> None:
     words = [sys.executable, "-P", programs.__file__, "--engine", engine, str(package.installed)]
     if subprocess.run(words, check=False).returncode != 0:
         raise CommandFailed(
-            f"{engine.label} is missing: try again, choose another place for it with XDG_DATA_HOME,"
-            f" or use your own with `sixfold up --{engine} BINDIR`"
+            f"{engine.label} is not installed: try again, choose another location with XDG_DATA_HOME, or"
+            f" use your own binaries with `sixfold up --{engine} BINDIR`"
         )
 
 
@@ -143,7 +143,7 @@ def _how_to_reach_machines(found: pb.ClusterStatus, folder: ClusterFolder) -> li
     where = (
         folder.password_file
         if folder.password_file.exists()
-        else "the file `password` of each machine's folder"
+        else "the file `password` in each machine's data directory"
     )
     return [*lines, f"  The password is in {where}"]
 

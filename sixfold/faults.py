@@ -31,7 +31,7 @@ Target = Annotated[
 
 
 def kill(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
-    """Kill processes with SIGKILL. They stay dead until `start`."""
+    """Kill processes with SIGKILL. They stay down until `start`."""
     _want(dir, control, target, Wanted.KILLED, "killed")
 
 
@@ -41,12 +41,12 @@ def pause(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> No
 
 
 def resume(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
-    """Let paused processes go on."""
+    """Resume frozen processes."""
     _want(dir, control, target, Wanted.RUNNING, "running")
 
 
 def start(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
-    """Start killed processes again."""
+    """Restart killed processes."""
     _want(dir, control, target, Wanted.RUNNING, "started")
 
 
@@ -67,14 +67,14 @@ def _want_here(folder: ClusterFolder, target: str, wanted: Wanted) -> list[str]:
     processes = spec.for_faults(target)
     if not processes:
         names = [*(process.id for process in spec.processes), *spec.zones]
-        raise CommandFailed(f"no process or AZ is called {target!r}; there are {', '.join(names)}")
+        raise CommandFailed(f"no process or zone is named {target!r}; choose one of {', '.join(names)}")
     if target == spec.control.id:
         return _directly(folder, processes, wanted)
     try:
         with ControlClient(control_address(folder.path)) as control:
             return control.set_wanted(target, wanted)
     except PeerUnavailable:
-        typer.echo("the control plane does not answer: done directly", err=True)
+        typer.echo("the control plane is not responding, so this was done directly", err=True)
         return _directly(folder, processes, wanted)
 
 
@@ -85,7 +85,9 @@ def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Want
     if here and here[0].role in ("control", "etcd"):
         return _directly(folder, here, wanted)
     if target.partition("@")[0] in ("control", "etcd"):
-        raise CommandFailed(f"type this on the machine that runs {target}: `sixfold status` lists it")
+        raise CommandFailed(
+            f"run this command on the machine that hosts {target}; `sixfold status` shows which one that is"
+        )
     is_on_each = bool(here) and here[0].role not in ("storage", "instance")
     try:
         with ControlClient(control_address(folder.path)) as control:
@@ -93,7 +95,9 @@ def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Want
     except PeerUnavailable as error:
         if isinstance(error, NotTrusted) or not (processes := spec.for_faults(target)):
             raise
-        typer.echo("no control plane answers: done on this machine, until one does", err=True)
+        typer.echo(
+            "no control plane is responding: applied on this machine only, until one responds", err=True
+        )
         return _directly(folder, processes, wanted)
 
 

@@ -36,23 +36,31 @@ from volume.regions import Region, Standing
 
 _BACKUP_S: Final = 20.0
 _LOOK_S: Final = 0.5
-_TO_MACHINES: Final = "A primary on machines needs SIXFOLD_TOKEN (an administrator's) and SIXFOLD_PASSWORD"
+_TO_MACHINES: Final = (
+    "A primary on several machines requires SIXFOLD_TOKEN (an administrator's access token) and"
+    " SIXFOLD_PASSWORD"
+)
 
 
 def follow(
     cluster_url: Annotated[
-        str, typer.Argument(metavar="CLUSTER_URL", help="The primary: HOST:PORT, or its URL.")
+        str, typer.Argument(metavar="CLUSTER_URL", help="The primary region: HOST:PORT, or its URL.")
     ],
-    backup: Annotated[str, typer.Option("--from", metavar="URL", help="The primary's backup.")],
+    backup: Annotated[
+        str, typer.Option("--from", metavar="URL", help="The primary region's backup location.")
+    ],
     name: Annotated[
-        str, typer.Option(metavar="REGION", help="This region's name; by default region2, ...")
+        str, typer.Option(metavar="REGION", help="This region's name. Default: region2, region3, ...")
     ] = "",
     primary_name: Annotated[
         str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")
     ] = "",
     own_url: Annotated[
         str | None,
-        typer.Option(metavar="URL", help="Where other regions reach this one; by default its endpoint."),
+        typer.Option(
+            metavar="URL",
+            help="The address at which other regions reach this one. Default: its cluster endpoint.",
+        ),
     ] = None,
     readers: Annotated[int, typer.Option(min=0, max=15, help="Start this many readers.")] = 0,
     dir: Dir = DEFAULT_DIR,
@@ -63,19 +71,22 @@ def follow(
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
 ) -> None:
-    """Start another region in an empty folder: a cluster that follows the primary.
+    """Create a secondary region in an empty data directory.
 
-    Its reader endpoint answers reads, and its cluster endpoint leads to the primary.
+    Its reader endpoint serves reads, and its cluster endpoint routes to the
+    primary region.
     """
     began_s, folder = time.monotonic(), ClusterFolder(dir)
     primary = parse_region(primary_name, cluster_url)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
     if folder.exists():
-        raise CommandFailed(f"{folder.path} has a cluster already: choose an empty --dir for the new region")
+        raise CommandFailed(
+            f"{folder.path} already contains a deployment: choose an empty --dir for the new region"
+        )
     key, password = key_source(master_key_file, master_key_command), password_in_environment()
     access = backup_access(backup, key)
     # Refuse a wrong backup before anything changes.
-    with console.status("waiting for the backup's first copy"):
+    with console.status("waiting for the first base backup"):
         engine = asyncio.run(_until_backed_up(access, 0.0)).facts.engine
     settings = with_source_binaries(settings, engine, access.url)
     spec = new_spec(engine, settings)
@@ -91,23 +102,31 @@ def follow(
             write_password(folder.password_file, password)
         restore_from(backup, MAIN_VOLUME, dir, settings)
         with ControlClient(control_address(dir)) as client:
-            until_regions(client, _streams, f"is the backup a recent one of {primary.sql}? Nothing arrives")
+            until_regions(
+                client,
+                _streams,
+                f"nothing is being replicated: check that the backup is a recent one of {primary.sql}",
+            )
     except (CommandFailed, VolumeError, OSError) as error:
         if not folder.exists():
             file.unlink(missing_ok=True)
         undo = command("leave", standing.own, dir=dir, control=primary.control)
-        raise CommandFailed(f"{error}. The primary keeps log for {standing.own} until `{undo}`") from error
-    console.out(f"{standing.own} follows {primary.sql}, after {time.monotonic() - began_s:.1f} s.")
+        raise CommandFailed(
+            f"{error}. The primary retains log for {standing.own} until you run `{undo}`"
+        ) from error
+    console.out(
+        f"Created the secondary region {standing.own} of {primary.sql} in {time.monotonic() - began_s:.1f} s."
+    )
     _say_what_next(spec, standing, dir)
 
 
 def _say_what_next(spec: ClusterSpec, standing: Standing, dir: Path) -> None:
-    console.out(f"  {spec.process('endpoints').address} answers reads")
-    console.out(f"  {spec.endpoint} leads to the primary")
+    console.out(f"  {spec.process('endpoints').address} serves reads")
+    console.out(f"  {spec.endpoint} routes to the primary")
     console.out(f"  {command('regions', dir=dir)}")
     if os.environ.get("SIXFOLD_TOKEN") and standing.charter:
         giving = command("region-token", standing.charter.primary.name, dir=dir)
-        console.out(f"Now give it a token of the primary: {giving}")
+        console.out(f"Next, give it an access token of the primary: {giving}")
 
 
 def _join(primary: Region, own: Region, backup: Access) -> Standing:
@@ -121,7 +140,8 @@ def _join(primary: Region, own: Region, backup: Access) -> Standing:
         raise CommandFailed(f"{error}. {_TO_MACHINES}") from error
     except PeerUnavailable as error:
         raise CommandFailed(
-            f"no control plane answers at {primary.control}: start the primary, or add ?control=HOST:PORT to its URL"
+            f"no control plane is responding at {primary.control}: start the primary, or add"
+            " ?control=HOST:PORT to its URL"
         ) from error
     with console.status("waiting for the backup's next upload"):
         asyncio.run(_until_backed_up(backup, joined_s))

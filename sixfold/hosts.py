@@ -29,14 +29,16 @@ def parse_address(text: str) -> Written:
         r"(?:\[([\da-f:.]+)\]|([\w.-]+))(?::(\d{1,5}))?|([\da-f.]*:[\da-f.]*:[\da-f:.]*)", bare
     )
     if found is None or (found[3] and not 0 < int(found[3]) <= PORT_MAX):
-        raise typer.BadParameter(f"{text!r} is no address: write 10.0.0.1, db1.example.com or 10.0.0.1:5440")
+        raise typer.BadParameter(
+            f"invalid address {text!r}: use a form such as 10.0.0.1, db1.example.com or 10.0.0.1:5440"
+        )
     return Written(found[1] or found[2] or found[4], int(found[3]) if found[3] else None)
 
 
 def parse_zone(text: str) -> str:
     """Takes az2, AZ-2 or 2. Raises typer.BadParameter."""
     if (zone := "az" + re.sub(r"^az[ _-]?", "", text.strip().lower())) not in ZONE_NAMES:
-        raise typer.BadParameter(f"no zone is called {text!r}; there are {', '.join(ZONE_NAMES)}")
+        raise typer.BadParameter(f"unknown zone {text!r}; choose one of {', '.join(ZONE_NAMES)}")
     return zone
 
 
@@ -45,7 +47,7 @@ def resolve(host: str) -> list[str]:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        raise CommandFailed(f"no machine is called {host!r} ({error}): write its IP address") from error
+        raise CommandFailed(f"cannot resolve {host!r} ({error}): use its IP address") from error
     return sorted(dict.fromkeys(str(each[4][0]) for each in found), key=lambda each: ":" in each)
 
 
@@ -60,8 +62,12 @@ def own_address(host: str) -> str:
     if own := [each for each in reachable if _is_own(each)]:
         return host if own == found and is_full_name(host) else own[0]
     named = host if found == [host] else f"{host} ({', '.join(found)})"
-    why = "is no address of this machine" if reachable else "is no address at which others reach this machine"
-    raise CommandFailed(f"{named} {why}: give --listen one of those that `hostname -I` prints")
+    why = (
+        "is not an address of this machine"
+        if reachable
+        else "is not an address at which other machines can reach this one"
+    )
+    raise CommandFailed(f"{named} {why}: set --listen to an address that `hostname -I` prints")
 
 
 def address_towards(other: str) -> str:

@@ -18,27 +18,31 @@ from volume.limits import TIER_LAST, TIER_USUAL
 def add_reader(
     dir: Dir = DEFAULT_DIR,
     az: Annotated[
-        str | None, typer.Option(metavar="AZ", help="Its zone; by default the one with fewest instances.")
+        str | None,
+        typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest instances."),
     ] = None,
     tier: Annotated[
-        int, typer.Option(min=0, max=TIER_LAST, help="When the writer is lost, the lowest tier takes over.")
+        int,
+        typer.Option(
+            min=0, max=TIER_LAST, help="Promotion tier. A failover promotes a reader of the lowest tier."
+        ),
     ] = TIER_USUAL,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
-    """Start one more reader.
+    """Add a reader (read replica) to a cluster.
 
-    It copies nothing, so it answers after about a second, however large the
-    database is. If the writer is lost, one of the readers takes over. In a
-    cluster without instances, it becomes the writer.
+    A reader shares the writer's volume, so it starts in about a second at any
+    database size. If the writer is lost, a reader is promoted. In a cluster
+    without instances, the new instance becomes the writer.
     """
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         added = client.start_instance(cluster, az, tier)
         found = wait_until_ready(ClusterFolder(dir), added.instance, client, cluster)
-    does = "writes" if found.writer == added.instance else "reads"
+    role = "writer" if found.writer == added.instance else "reader"
     console.out(
-        f"{added.instance} {does} in {added.az} at {added.sql}, after {time.monotonic() - began_s:.1f} s."
+        f"Added {role} {added.instance} ({added.az}, {added.sql}) in {time.monotonic() - began_s:.1f} s."
     )
 
 
@@ -47,26 +51,26 @@ def remove_reader(
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """End a reader for good."""
+    """Stop a reader, and remove it from its cluster."""
     with ControlClient(control_address(dir, control)) as client:
         client.remove_instance(reader)
-    console.out(f"{reader} is no part of the cluster any more.")
+    console.out(f"Removed {reader}.")
 
 
 def failover(
     to: Annotated[
-        str | None, typer.Option(metavar="ID", help="The new writer; by default the best reader.")
+        str | None, typer.Option(metavar="ID", help="The instance to promote. Default: the best reader.")
     ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
 ) -> None:
-    """Make another instance the writer. The old writer becomes a reader."""
+    """Switch over: promote another instance to writer. The old writer becomes a reader."""
     with ControlClient(control_address(dir, control)) as client:
         began_s = time.monotonic()
         _, term = client.fail_over(to or "", cluster)
         writer = until_writer_serves(client, term, cluster)
-    console.out(f"{writer} writes now, after {time.monotonic() - began_s:.1f} s.")
+    console.out(f"Promoted {writer} to writer in {time.monotonic() - began_s:.1f} s.")
 
 
 def events(
@@ -74,10 +78,10 @@ def events(
     control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     everything: Annotated[
-        bool, typer.Option("--all", help="Show what has happened to all clusters, instances and snapshots.")
+        bool, typer.Option("--all", help="Show the events of all clusters, instances and snapshots.")
     ] = False,
 ) -> None:
-    """Show each change of the writer and of the primary region: when, why, and how long clients had none."""
+    """List each change of writer or primary region, with its time, reason and downtime."""
     with ControlClient(control_address(dir, control)) as client:
         if everything:
             lines = [(each.time_s, f"{each.subject}: {each.message}") for each in client.events()]
@@ -92,5 +96,5 @@ def _changes_of_writer(client: ControlClient, cluster: str) -> list[tuple[float,
     lines = changes_of_primary(client.status(cluster).regions)
     for each in reversed(writers):
         took = "not yet" if each.served_at_s is None else f"{each.served_at_s - each.lost_at_s:.1f} s"
-        lines.append((each.lost_at_s, f"{each.writer:6} writes  {took:>8}  {each.reason}"))
+        lines.append((each.lost_at_s, f"{each.writer:6} writer  {took:>8}  {each.reason}"))
     return lines

@@ -30,13 +30,15 @@ from sixfold.up import Api, Detach, MySql, Postgres, engine_options, run
 from volume.errors import NotTrusted, PeerUnavailable
 
 _TOKEN_BYTES_MAX: Final = 4096
-_MAKE_ONE: Final = "`sixfold invite` on a machine of the cluster makes one"
+_MAKE_ONE: Final = "create one with `sixfold invite` on a machine of the deployment"
 
 
 def invite(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
-    """Print a token with which one more machine can join, within an hour."""
+    """Print a single-use join token for a new machine. It expires after an hour."""
     if control is None and ClusterFolder(dir).load().machine is None:
-        raise CommandFailed("this cluster listens only on loopback: `sixfold up --listen ADDRESS` opens it")
+        raise CommandFailed(
+            "this deployment listens only on loopback: run `sixfold up --listen ADDRESS` to let machines join"
+        )
     with ControlClient(control_address(dir, control)) as client:
         typer.echo(client.make_join_token())
 
@@ -44,7 +46,9 @@ def invite(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
 def join(
     address: Annotated[
         str,
-        typer.Argument(metavar="ADDRESS", help="A running machine with a control plane, such as the first."),
+        typer.Argument(
+            metavar="ADDRESS", help="A running machine with a control plane, such as the first machine."
+        ),
     ],
     az: Annotated[
         str,
@@ -53,27 +57,32 @@ def join(
     dir: Dir = DEFAULT_DIR,
     listen: Annotated[
         str | None,
-        typer.Option(metavar="ADDRESS", help="This machine's address; by default the one that leads there."),
+        typer.Option(
+            metavar="ADDRESS",
+            help="This machine's address. Default: the one that routes to the other machine.",
+        ),
     ] = None,
     name: Annotated[
-        str, typer.Option("--name", metavar="NAME", help="This machine's name; by default m2, m3, ...")
+        str, typer.Option("--name", metavar="NAME", help="This machine's name. Default: m2, m3, ...")
     ] = "",
     token_file: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="Read the token there; - is standard input.")
+        Path | None,
+        typer.Option(metavar="FILE", help="Read the join token from this file; - is standard input."),
     ] = None,
     detach: Detach = False,
     postgres: Postgres = None,
     mysql: MySql = None,
     api: Api = None,
     master_key_file: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="The master key, if the cluster is encrypted.")
+        Path | None, typer.Option(metavar="FILE", help="The master key, if the deployment is encrypted.")
     ] = None,
     master_key_command: MasterKeyCommand = None,
 ) -> None:
-    """Make this machine a part of a cluster, and start it.
+    """Join this machine to a deployment, and start it.
 
-    It asks for a token of `sixfold invite`, unless --token-file or SIXFOLD_TOKEN
-    gives one. In a folder that has joined before, it only starts the machine.
+    The command prompts for a join token from `sixfold invite`, unless
+    --token-file or SIXFOLD_TOKEN provides one. If the data directory has
+    already joined, it only starts the machine.
     """
     folder, other = ClusterFolder(dir), parse_address(address)
     host = listen and own_address(parse_address(listen).host)
@@ -82,7 +91,9 @@ def join(
         check_outside(folder, master)
         _join(folder, other, MachineSpec(name, az, host or ""), _read_token(token_file), master)
     elif _has_own_deployment(folder, other):
-        raise CommandFailed(f"{folder.path} has a cluster of its own: choose an empty folder with --dir")
+        raise CommandFailed(
+            f"{folder.path} already contains a deployment: choose an empty directory with --dir"
+        )
     else:
         use_master_key(folder, master)
     run(dir, replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api), detach=detach)
@@ -117,13 +128,13 @@ def _read_token(file: Path | None) -> str:
             with sys.stdin.buffer if str(file) == "-" else file.open("rb") as source:
                 token = decode_text(chunks_of(source), f"the token in {file}")
         except OSError as error:
-            raise CommandFailed(f"read the token in {file}: {error.strerror}") from error
+            raise CommandFailed(f"cannot read the join token in {file}: {error.strerror}") from error
     elif not (token := token_in_environment()):
         token = typer.prompt("Token", hide_input=True) if sys.stdin.isatty() else _first_line()
     if not token.strip():
-        raise CommandFailed(f"a token is needed, in SIXFOLD_TOKEN or --token-file: {_MAKE_ONE}")
+        raise CommandFailed(f"a join token is required, in SIXFOLD_TOKEN or --token-file: {_MAKE_ONE}")
     if not (all(token.strip().partition(".")) and token.strip().isascii()):
-        raise CommandFailed(f"this is no token to join with, or only a part of one: {_MAKE_ONE}")
+        raise CommandFailed(f"the join token is invalid or incomplete: {_MAKE_ONE}")
     return token.strip()
 
 
@@ -138,11 +149,11 @@ def _join(
     host, port = host_and_port(control.address)
     wish = replace(wish, host=wish.host or address_towards(host))
     if wish.host == host:
-        raise CommandFailed(f"{other} is this machine: name another, running machine of the deployment")
-    check_machine_ports(wish.host, port - CONTROL_PORTS[0], "all machines of a cluster use the same ports")
+        raise CommandFailed(f"{other} is this machine: specify another running machine of the deployment")
+    check_machine_ports(wish.host, port - CONTROL_PORTS[0], "all machines of a deployment use the same ports")
     if folder.path.is_dir() and any(folder.path.glob("*/log")):
         raise CommandFailed(
-            f"{folder.path} has files of an earlier cluster: choose an empty folder with --dir"
+            f"{folder.path} contains files of an earlier deployment: choose an empty directory with --dir"
         )
     folder.make()
     key = make_key()
@@ -165,16 +176,14 @@ def _join(
     folder.save_control_planes(reply.control_planes)
     empty = ClusterSpec("", 0, 0, "", (), machine=replace(wish, name=reply.name))
     folder.save(with_settings(empty, reply.settings))
-    console.out(f"This machine has joined as {reply.name}, in {wish.az}, at {wish.host}.")
+    console.out(f"Joined the deployment as {reply.name}, in {wish.az}, at {wish.host}.")
 
 
 def _find_control(other: Written, token: str) -> ControlPlane:
     """People write the port of SQL, that of the control plane, or none. Raises CommandFailed."""
     hosts = [each for each in resolve(other.host) if not is_loopback(each)]
     if not hosts:
-        raise CommandFailed(
-            f"{other} is this machine: write the address that the first machine has in --listen"
-        )
+        raise CommandFailed(f"{other} is this machine: specify the --listen address of the first machine")
     ports = [each + CONTROL_PORTS[0] for each in ([other.port] if other.port else BASE_PORTS.values())]
     ports = [each for each in (*ports, other.port) if each and each <= PORT_MAX]
     for address in (address_at(host, port) for port in ports for host in hosts):
@@ -187,6 +196,7 @@ def _find_control(other: Written, token: str) -> ControlPlane:
                 continue
         return control
     raise CommandFailed(
-        f"no cluster answers at {address_at(other.host, ports[0])}: does `sixfold up --listen` run there, and does"
-        " its firewall let this machine in? If it has a --base-port, write ADDRESS:PORT"
+        f"no deployment is responding at {address_at(other.host, ports[0])}: check that `sixfold up"
+        " --listen` is running there, and that its firewall admits this machine. If it has a"
+        " --base-port, use ADDRESS:PORT"
     )

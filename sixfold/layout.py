@@ -86,7 +86,7 @@ def next_storage(spec: ClusterSpec, az: str, is_free: Callable[[int], bool]) -> 
     after = max(host_and_port(address)[1] for address, _, what in listeners(spec) if what != "api")
     free = list(islice(filter(is_free, range(after + 1, PORT_MAX + 1)), 2))
     if len(free) < 2:
-        raise CommandFailed(f"no two ports above {after} are free")
+        raise CommandFailed(f"no two free ports were found above {after}")
     address, metrics = (f"{HOST}:{port}" for port in free)
     return ProcessSpec(f"s{max(numbers, default=0) + 1}", "storage", az, address, metrics)
 

@@ -22,40 +22,49 @@ LOOK_EVERY_S: Final = 0.5
 SILENCE_S_MAX: Final = 20.0
 """The machine that leaves may have the leading control plane."""
 
-_NEW_SECRETS: Final = """\
-It still knows the SQL password and the API's key pair. If you do not trust it, change both; clients must wait meanwhile.
-On a machine that stays, beside its folder:
-  sixfold down --all
-  openssl rand -hex 16 > .sixfold/password
-  rm .sixfold/api/credentials
-  sixfold up --detach
-Then copy both files to each other machine, and run `sixfold up --detach` there. docs/operate/security.md has more."""
+_NEW_SECRETS: Final = (
+    "The removed machine still has the SQL password and the API's access key. If you do not trust it,"
+    " rotate both; this needs downtime.\n"
+    "On a remaining machine, in the parent of its data directory:\n"
+    "  sixfold down --all\n"
+    "  openssl rand -hex 16 > .sixfold/password\n"
+    "  rm .sixfold/api/credentials\n"
+    "  sixfold up --detach\n"
+    "Then copy both files to every other machine, and run `sixfold up --detach` there. See"
+    " docs/operate/security.md."
+)
 
 
 def leave(
     name: Annotated[
         str | None,
         typer.Argument(
-            metavar="[MACHINE_OR_REGION]", help="Another machine, or a region that is gone for good."
+            metavar="[MACHINE_OR_REGION]", help="Another machine, or a region that is permanently lost."
         ),
     ] = None,
     lost: Annotated[
         bool,
         typer.Option(
             "--lost",
-            help="The machine will never answer again: remove it undrained, even as the last of its zone.",
+            help="The machine is permanently lost: remove it without draining, even if it is the last"
+            " of its zone.",
         ),
     ] = False,
     stand_ins: Annotated[
-        bool, typer.Option("--stand-ins", help="Even the last machine of a zone; others then run that zone.")
+        bool,
+        typer.Option(
+            "--stand-ins",
+            help="Allow removing the last machine of a zone. Other machines then run temporary storage"
+            " nodes for that zone.",
+        ),
     ] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Take a machine out of its cluster, or stop following another region.
+    """Remove a machine from its deployment, or detach a secondary region.
 
-    A machine's copies and instances move to other machines first, while clients
-    go on. A region keeps its data, and accepts writes of its own.
+    A machine's segments and instances first move to other machines, without
+    downtime. A detached region keeps its data, and starts to accept writes.
     """
     folder = ClusterFolder(dir)
     own = None if control else folder.load().machine
@@ -63,7 +72,9 @@ def leave(
         machine = _machine_meant(name, own, found := client.status())
         if machine is None:
             if lost or stand_ins:
-                raise CommandFailed("--lost and --stand-ins are for a machine: `sixfold status` lists them")
+                raise CommandFailed(
+                    "--lost and --stand-ins apply only to machines: `sixfold status` lists them"
+                )
             return leave_region(client, name)
         is_own = own is not None and own.name == machine
         try:
@@ -73,11 +84,16 @@ def leave(
                 is_own=is_own,
             )
         except KeyboardInterrupt:
-            console.out(f"If {machine} has begun to leave, it goes on; `sixfold status` shows how far it is.")
+            console.out(
+                f"If the removal of {machine} has started, it continues. `sixfold status` shows its progress."
+            )
             raise typer.Exit(INTERRUPTED) from None
     if is_own:
         stop(folder, folder.change(lambda spec: spec.with_machine(stage=Stage.LEFT)))
-    console.out(f"{machine} has left the cluster. {folder.path if is_own else 'Its folder'} can be deleted.")
+    console.out(
+        f"Removed {machine} from the deployment. {folder.path if is_own else 'Its data directory'} can"
+        " be deleted."
+    )
     console.out(_NEW_SECRETS)
     if lost:
         gone = next(each for each in found.machines if each.name == machine)
@@ -89,8 +105,8 @@ def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStat
     if name is None:
         if found.machines and follows(found) and own:
             raise CommandFailed(
-                f"say who leaves: this machine (`sixfold leave {own.name}`), or this whole region"
-                f" (`sixfold leave {found.regions.own}`)"
+                f"specify what to remove: this machine (`sixfold leave {own.name}`), or this whole"
+                f" region (`sixfold leave {found.regions.own}`)"
             )
         return own.name if own else None
     if any(each.name == name for each in found.regions.members) or not found.machines:
@@ -100,14 +116,14 @@ def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStat
         if name in (each.name, each.host):
             return each.name
     names = [each.name for each in found.machines] + [each.name for each in found.regions.members]
-    raise CommandFailed(f"no machine or region is called {name!r}; there are {', '.join(names)}")
+    raise CommandFailed(f"no machine or region is named {name!r}; choose one of {', '.join(names)}")
 
 
 def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
     """Return when the machine is removed. Each change of what is left gets a line."""
-    with console.status(f"checking whether {request.machine} answers"):
+    with console.status(f"checking whether {request.machine} is reachable"):
         reply, shown, heard_s = client.leave(request), "", time.monotonic()
-    with console.status(f"{request.machine} leaves"):
+    with console.status(f"removing {request.machine}"):
         while not reply.removed:
             left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"
             if shown != (shown := left):
@@ -119,4 +135,4 @@ def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> 
                 if is_own and isinstance(error, MachineRemoved):
                     return
                 if time.monotonic() - heard_s > SILENCE_S_MAX:
-                    raise CommandFailed(f"{error}; {request.machine} goes on leaving") from error
+                    raise CommandFailed(f"{error}; the removal of {request.machine} continues") from error

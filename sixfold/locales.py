@@ -17,7 +17,7 @@ def parse_locale(text: str) -> str:
     tag = re.fullmatch(r"([a-z]{2,3})(-[a-z]{4})?(-[a-z]{2}|-\d{3})?(-u(?:-[a-z\d]{2,8})+)?", name)
     if tag is None or tag[1] not in languages:
         raise CommandFailed(
-            f"--locale {text}: name a language, as in de, sv-SE or en_US.UTF-8, or C to sort by bytes"
+            f"invalid --locale {text}: specify a language such as de, sv-SE or en_US.UTF-8, or C to sort by bytes"
         )
     language, script, region, rules = tag.groups("")
     return language + script.title() + region.upper() + rules

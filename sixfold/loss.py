@@ -17,20 +17,19 @@ from volume.quorum import COPIES
 def accept_loss(
     group: Annotated[str, typer.Argument(metavar="GROUP", help="A protection group such as pg3.")],
     dir: Dir = DEFAULT_DIR,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
 ) -> None:
-    """Rebuild a group from fewer copies than a quorum, and lose the rest.
+    """Rebuild a protection group from fewer copies than a read quorum, with data loss.
 
-    Only for a group that has lost its read quorum for good: at least four of
-    its six copies will never come back. If one of them still can, bring it
-    back instead. With a backup, `sixfold restore --from URL` is the safer way.
+    Use this only if at least four of the group's six copies are permanently
+    lost. If one of them can be recovered, recover it instead. With a backup,
+    `sixfold restore --from URL` is safer.
 
-    What is lost: all data that is on none of the remaining copies. Acknowledged
-    commits may be missing, and tables that also lie in other groups may be
-    inconsistent. Lost copies are refused if they come back after all. There is
-    no way back.
+    All data that is on none of the remaining copies is lost. Acknowledged
+    commits may be missing, and tables that span other groups may be
+    inconsistent. Lost copies are rejected if they return. This cannot be undone.
     """
     number = group_of(group)
     name = f"pg{number}"
@@ -38,23 +37,26 @@ def accept_loss(
         found = client.status(cluster)
         lost = next((each for each in found.without_read_quorum if each.group == number), None)
         if lost is None:
-            raise CommandFailed(f"{name} has its read quorum, or is no group of this volume: nothing is lost")
+            raise CommandFailed(
+                f"{name} has a read quorum, or is not a protection group of this volume: there is no"
+                " loss to accept"
+            )
         for line in offer_of_restore(found):
             console.out(line)
         if not lost.copies:
-            raise CommandFailed(f"no copy of {name} is there: nothing is left to rebuild it from")
+            raise CommandFailed(f"cannot rebuild {name}: none of its copies is available")
         lost.loss_accepted = False  # the question is the same when it is asked again
         console.out(without_read_quorum(lost))
         console.out(
-            f"{name} is rebuilt from {lost.copies} of {COPIES} copies: data that only the others had is lost."
-            " Acknowledged transactions may be missing, or there only in part."
+            f"{name} will be rebuilt from {lost.copies} of {COPIES} copies. Data that only the other"
+            " copies had will be lost. Acknowledged transactions may be missing or incomplete."
         )
         if not yes:
-            typed = typer.prompt(f"Type {name} to accept that", default="", show_default=False)
+            typed = typer.prompt(f"Type {name} to confirm", default="", show_default=False)
             if typed.strip() != name:
-                raise CommandFailed("nothing was done")
+                raise CommandFailed("cancelled; nothing was changed")
         client.accept_loss(cluster, number)
-    console.out(f"{name} is rebuilt from what is left; `sixfold status` shows how far that is.")
+    console.out(f"Rebuilding {name} from the remaining copies. `sixfold status` shows the progress.")
 
 
 def group_of(text: str) -> int:

@@ -15,9 +15,9 @@ from sixfold.output import counted
 from volume.quorum import COPIES
 
 _COSTS: Final = {
-    "control": "no failover, no repair and no command until it is back; a writer elsewhere goes on",
-    "commits": "commits wait until it is back, or until its copies are replaced",
-    "data": "the database stops, and without its disk only a backup has the data",
+    "control": "failover, repair and commands are unavailable until it returns; a writer on another machine keeps running",
+    "commits": "commits block until it returns, or until its copies are replaced",
+    "data": "the database stops, and if its disk is lost, only a backup has the data",
 }
 _SHORT_COSTS: Final = {"control": "the control plane", "commits": "commits", "data": "the database"}
 _COLOURS: Final = {"running": "green", "joining": "yellow", "leaving": "cyan"}
@@ -44,7 +44,7 @@ def metadata_line(told: pb.MetadataStatus) -> str:
     members = f"{', '.join(others)} and {last}" if others else last
     if told.store != "etcd":
         return f"metadata: SQLite, only on {members}. It moves to etcd once three machines have joined."
-    joining = "".join(f"; {each} is getting a copy" for each in told.joining)
+    joining = "".join(f"; {each} is catching up" for each in told.joining)
     return f"metadata: etcd on {members}; {told.leader} leads{joining}"
 
 
@@ -60,9 +60,10 @@ def conflict_notes(found: pb.ClusterStatus) -> list[Text]:
     for host in found.foreign_hosts:
         name = next((it.name for it in found.machines if it.host == host and it.state != "lost"), "")
         advice = (
-            f"To replace it: `sixfold leave {name} --lost` here, which prints the next steps."
+            f"To replace it, run `sixfold leave {name} --lost` here, which prints the next steps."
             if name
-            else "No control plane answers: start the other machines. If that machine had the only one, restore a backup."
+            else "No control plane is responding: start the other machines. If that machine had the"
+            " only one, restore a backup."
         )
         lines.append(
             f"Another deployment has answered at {host}, the address of {name or 'one of our machines'}. That machine"
@@ -91,7 +92,7 @@ def how_to_replace(lost: pb.Machine, found: pb.ClusterStatus) -> list[str]:
         f"  sixfold join {address} --az {lost.az} --detach    # on the new machine, in an empty data directory",
     ]
     if all(each.az != lost.az for each in others):
-        lines.append(f"Until then, other machines keep the copies of {lost.az}.")
+        lines.append(f"Until then, other machines hold the copies of {lost.az}.")
     return lines
 
 
@@ -99,20 +100,29 @@ def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
     notes = []
     for each in machines:
         if each.state == "silent":
-            line = f"{each.name} does not answer: `sixfold up` there starts it. If it is gone for good: `sixfold leave {each.name} --lost`"
+            line = (
+                f"{each.name} is unreachable. Start it with `sixfold up` on that machine. If it is"
+                f" permanently lost, run `sixfold leave {each.name} --lost`."
+            )
             notes.append(Text(line, style="red"))
             continue
         if zones := sorted(set(each.stands_in_for) - {other.az for other in machines}):
-            line = f"{each.name} also runs the storage nodes of {' and '.join(zones)}, until a machine joins there."
+            line = (
+                f"{each.name} runs temporary storage nodes for {' and '.join(zones)}, until a machine"
+                " joins there."
+            )
             notes.append(Text(line, style="yellow"))
         if moving := _to_move(each):
             notes.append(Text(f"{each.name} still has {moving} to other machines.", style="cyan"))
         if each.master_key and len({other.master_key for other in machines} - {""}) > 1:
-            line = f"{each.name} has the master key {each.master_key}, and others do not: run `sixfold change-key` where the old one is."
+            line = (
+                f"{each.name} has the master key {each.master_key}, but other machines do not: run"
+                " `sixfold change-key` on those that have the old key."
+            )
             notes.append(Text(line, style="yellow"))
         if cost := _COSTS.get(each.loss_costs):
             left = (
-                f", {each.copies_without} of {COPIES} copies are left" if each.loss_costs != "control" else ""
+                f", {each.copies_without} of {COPIES} copies remain" if each.loss_costs != "control" else ""
             )
             notes.append(Text(f"If {each.name} is lost{left}: {cost}.", style="yellow"))
     return notes

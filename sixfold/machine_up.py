@@ -48,10 +48,12 @@ def check_machine(spec: ClusterSpec, settings: Settings) -> None:
     machine = spec.machine
     if machine is None and settings.listen is None:
         if settings.az is not None:
-            raise CommandFailed("--az is the zone of one machine among several: add --listen ADDRESS")
+            raise CommandFailed("--az applies only to a deployment on several machines: add --listen ADDRESS")
         return
     if spec.is_group or (settings.writers or 1) > 1:
-        raise CommandFailed("several writers run only on one machine: use either --writers or --listen")
+        raise CommandFailed(
+            "a multi-writer cluster runs only on one machine: use either --writers or --listen"
+        )
     if machine is None:
         return
     check_has_not_left(spec)
@@ -61,14 +63,15 @@ def check_machine(spec: ClusterSpec, settings: Settings) -> None:
     ):
         if wish not in (None, value):
             raise CommandFailed(
-                f"{machine.name} has the {what} {value}, and keeps it: for another one, join as a new machine"
+                f"the {what} of {machine.name} is {value}, and cannot be changed: to use another one,"
+                " join as a new machine"
             )
     try:
         own_address(machine.host)
     except CommandFailed:
         raise CommandFailed(
-            f"this machine no longer has the address {machine.host}: give it back, or join in a new folder"
-            f" and run `sixfold leave {machine.name} --lost`"
+            f"this machine no longer has the address {machine.host}: restore the address, or join with a"
+            f" new data directory and run `sixfold leave {machine.name} --lost`"
         ) from None
 
 
@@ -86,10 +89,10 @@ def make_way(folder: ClusterFolder, spec: ClusterSpec, settings: Settings) -> No
     advice = "choose other ports with --base-port"
     check_machine_ports(settings.listen, settings.base_port or spec.base_port, advice)
     if folder.exists() and running(folder, spec):
-        console.out("The cluster restarts once. From now on, its clients need TLS and a password.")
+        console.out("Restarting the deployment. Clients now need TLS and a password.")
         stop(folder, spec)
     elif folder.exists():
-        console.out("From now on, the cluster's clients need TLS and a password.")
+        console.out("Clients now need TLS and a password.")
 
 
 def found(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
@@ -114,12 +117,12 @@ def _first_password(folder: ClusterFolder) -> str:
 
 
 def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers: int = 0) -> str:
-    """Show each process of this machine once it can be used, and return when a statement runs.
+    """Return when this machine's processes can be used, and a statement runs.
 
     A machine that others may need is never given up: this returns what is missing, in words for the user. Only the first
     start of the first machine raises CommandFailed. `process`: the machine's own, if it was started just now.
     """
-    machine, shown = folder.load().machine, set[str]()
+    machine = folder.load().machine
     deadline, deadline_alone = StartDeadline(READY_S_MAX), time.monotonic() + ALONE_S_MAX
     assert machine is not None
     is_founding = machine.stage is Stage.FOUNDING
@@ -128,16 +131,18 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
             _check_alive(folder, process)
             status = status_or_none(client)
             if status is None or not status.machines:
-                problems = ["a control plane that answers"]
+                problems = ["a reachable control plane"]
             else:
-                problems = _problems(folder, status, shown, may_fail=is_founding)
+                problems = _problems(folder, status, may_fail=is_founding)
                 if not problems and _add_readers(client, status, readers):
                     continue
             if not problems:
                 until_others_serve(folder, client)
                 return ""
             if status is not None and (broken := _broken(status, machine.name)):
-                return f"{did_not_start(folder, broken.id, broken.last_exit)}. All others go on."
+                return (
+                    f"{did_not_start(folder, broken.id, broken.last_exit)}. The other processes keep running."
+                )
             spinner.update(f"waiting for {', '.join(problems)}")
             is_alone = status is None or any(each.state == "silent" for each in status.machines)
             deadline.watch(status.instances if status else ())
@@ -146,8 +151,8 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
                     raise did_not_start(folder, "control", f"still waiting for {', '.join(problems)}")
                 watch = command("status", dir=folder.path)
                 return (
-                    f"{machine.name} is not ready: it still waits for {', '.join(problems)}."
-                    f" It goes on by itself, and `{watch}` shows how far it is."
+                    f"{machine.name} is not ready: it is still waiting for {', '.join(problems)}."
+                    f" Startup continues in the background; `{watch}` shows the progress."
                 )
             client.until_news()
 
@@ -163,25 +168,19 @@ def has_broken_process(folder: ClusterFolder) -> bool:
 def _check_alive(folder: ClusterFolder, process: pids.Child | None) -> None:
     if process is not None and process.poll() is not None:
         check_machine(folder.load(), Settings())  # it may have learnt that it was removed
-        raise did_not_start(folder, MACHINE, f"ended with status {process.returncode}")
+        raise did_not_start(folder, MACHINE, f"exited with status {process.returncode}")
 
 
-def _problems(
-    folder: ClusterFolder, status: pb.ClusterStatus, shown: set[str], *, may_fail: bool
-) -> list[str]:
+def _problems(folder: ClusterFolder, status: pb.ClusterStatus, *, may_fail: bool) -> list[str]:
     spec, problems = folder.load(), []
     assert spec.machine is not None
     is_heard = any(each.name == spec.machine.name and each.state != "silent" for each in status.machines)
     if spec.machine.stage is Stage.FOUNDING or not (is_heard and spec.of_role("endpoints")):
-        return ["its first orders"]
-    addresses = {each.id: each.sql or each.address for each in spec.processes}
+        return ["its first assignment"]
     for each in _needed(status, spec.machine.name):
         id = each.id.partition("@")[0]
         if problem := problem_of(folder, each, status) if may_fail else readiness_problem(each, status):
             problems.append(f"{id} ({problem})")
-        elif id not in shown and id in addresses:
-            shown.add(id)
-            console.out(f"  {id:9} {each.az or '-':4} {addresses[id]}")
     needs_writer = not (problems or status.idle or follows(status))
     if needs_writer and status.capacity.HasField("pause_after_s"):  # a statement would wake it
         return [] if is_taken(spec.endpoint) else [f"a gateway at {spec.endpoint}"]
@@ -224,9 +223,9 @@ def how_to_join(spec: ClusterSpec, status: pb.ClusterStatus, folder: ClusterFold
         *(f"  sixfold join {address} --az {zone}" for zone in empty),
     ]
     lines.append(
-        f"Each asks for a token that works once, within an hour: `{command('invite', dir=folder.path)}` makes one."
+        f"Each needs a single-use join token, valid for an hour. Create one with `{command('invite', dir=folder.path)}`."
     )
     if console.is_terminal:
         with ControlClient(control_address(folder.path)) as client:
-            lines.append(f"The first: {client.make_join_token()}")
+            lines.append(f"First join token: {client.make_join_token()}")
     return lines

@@ -21,18 +21,24 @@ MasterKeyFile = Annotated[
     Path | None,
     typer.Option(
         metavar="FILE",
-        help="The master key of an encrypted cluster or backup. A new cluster is then encrypted, and a missing file is made.",
+        help="File with the master key of an encrypted deployment or backup. Enables encryption for a"
+        " new deployment, and is created if missing.",
+        rich_help_panel="Encryption",
     ),
 ]
 MasterKeyCommand = Annotated[
     str | None,
-    typer.Option(metavar="COMMAND", help="Instead of a file: a shell command that prints the master key."),
+    typer.Option(
+        metavar="COMMAND",
+        help="A shell command that prints the master key, instead of a file.",
+        rich_help_panel="Encryption",
+    ),
 ]
 
 
 def key_source(file: Path | None, command: str | None) -> KeySource | None:
     if file is not None and command is not None:
-        raise typer.BadParameter("name a file or a command for the master key, not both")
+        raise typer.BadParameter("specify either a file or a command for the master key, not both")
     if command is not None and not command.strip():
         raise typer.BadParameter("the command for the master key is empty")
     if file is not None:
@@ -58,7 +64,7 @@ def use_master_key(folder: ClusterFolder, source: KeySource | None) -> None:
         if not folder.is_encrypted:
             raise not_encrypted(folder)
         found = Encryption.load(folder.encryption_file)
-        found.key.unwrap(source or found.source, f"the cluster in {folder.path}")
+        found.key.unwrap(source or found.source, f"the deployment in {folder.path}")
         if source not in (None, found.source):
             replace(found, source=source).save(folder.encryption_file)
 
@@ -69,7 +75,7 @@ def take_cluster_key(folder: ClusterFolder, source: KeySource | None, wrapped: b
         folder.encryption_file.unlink(missing_ok=True)  # a start that failed may have left it
         return
     key = WrappedKey.decode(wrapped, "the key that the control plane has sent")
-    key.unwrap(source, "the cluster")
+    key.unwrap(source, "the deployment")
     Encryption(source, key).save(folder.encryption_file)
 
 
@@ -81,23 +87,25 @@ def _has_data(folder: ClusterFolder) -> bool:
 
 def not_encrypted(folder: ClusterFolder) -> CommandFailed:
     return CommandFailed(
-        f"{folder.path} is not encrypted, and a plain cluster stays plain."
-        " Make an encrypted copy with `sixfold backup URL --wait`, and then"
-        " `sixfold restore --from URL --dir NEW --master-key-file FILE main`"
+        f"{folder.path} is not encrypted, and cannot be encrypted in place. Create an encrypted copy"
+        " with `sixfold backup URL --wait`, and then `sixfold restore --from URL --dir NEW"
+        " --master-key-file FILE main`"
     )
 
 
 def check_outside(folder: ClusterFolder, source: KeySource | None) -> None:
     if source is not None and source.file and Path(source.file).resolve().is_relative_to(folder.path):
-        raise CommandFailed(f"a key beside its data protects nothing: choose a file outside {folder.path}")
+        raise CommandFailed(
+            f"the master key must not be stored with the data: choose a file outside {folder.path}"
+        )
 
 
 def make_if_missing(source: KeySource) -> None:
     if source.file and not os.path.lexists(source.file):
         write_privately(Path(source.file), f"{secrets.token_hex(KEY_BYTES)}\n".encode(), replace=False)
         typer.echo(
-            f"Made a master key in {source.file}. Keep a copy in a safe place:"
-            " without it, nobody can read the cluster or its backups.",
+            f"Created a master key in {source.file}. Keep a copy in a safe place: without it, the"
+            " deployment and its backups cannot be read.",
             err=True,
         )
 
@@ -109,7 +117,7 @@ def backup_access(url: str, source: KeySource | None) -> Access:
         return access
     if source is None:
         raise CommandFailed(
-            f"the backup at {access.url} is encrypted: name its master key (id {wrapped.master_id})"
+            f"the backup at {access.url} is encrypted: specify its master key (id {wrapped.master_id})"
             " with --master-key-file or --master-key-command"
         )
     key = archive_key(wrapped.unwrap(source, f"the backup at {access.url}"))

@@ -26,38 +26,42 @@ STUCK_S: Final = 3.0
 def add_node(
     dir: Dir = DEFAULT_DIR,
     az: Annotated[
-        str | None, typer.Option(metavar="AZ", help="Its zone; by default the one with fewest nodes.")
+        str | None,
+        typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest storage nodes."),
     ] = None,
-    id: Annotated[str | None, typer.Option(metavar="ID", help="On another machine: the node's name.")] = None,
+    id: Annotated[
+        str | None, typer.Option(metavar="ID", help="For a node on another machine: its name.")
+    ] = None,
     address: Annotated[
-        str | None, typer.Option(metavar="HOST:PORT", help="On another machine: where it listens.")
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="For a node on another machine: its listen address."),
     ] = None,
     control: Control = None,
 ) -> None:
     """Add a storage node.
 
-    This starts one, with the next name and on free ports.
-    It gets segments when the volume grows, when another node fails or is
+    The command starts a node with the next name, on free ports. The node
+    receives segments when the volume grows, when another node fails or is
     drained, and when a node in its zone holds at least two more than it does.
 
-    Where each process is started by hand, start the node yourself. Then add it with
-    --id, --az, --address and --control.
+    If you manage the processes yourself, start the node first. Then register it
+    with --id, --az, --address and --control.
     """
     folder = ClusterFolder(dir)
     if (id, address, control) == (None, None, None) and not folder.load().machine:
         added = _start_node(folder, az)
-        console.out(f"{added.id} runs in {added.az} at {added.address}: segments may be placed on it.")
+        console.out(f"Added storage node {added.id} in {added.az} at {added.address}.")
     elif (id, address) == (None, None) and _has_machines(control_address(dir, control)):
         with ControlClient(control_address(dir, control)) as client:
             placed = client.add_node("", az or "", "")
             wait_until_ready(folder, placed.node, client)
-        console.out(f"{placed.node} runs in {placed.az} at {placed.address}: segments may be placed on it.")
+        console.out(f"Added storage node {placed.node} in {placed.az} at {placed.address}.")
     elif id and az and address and control:
         with ControlClient(control_address(dir, control)) as client:
             client.add_node(id, az, address)
-        console.out(f"{id} has joined in {az}: segments may be placed on it.")
+        console.out(f"Added storage node {id} in {az}.")
     else:
-        raise typer.BadParameter("a node of another machine needs --id, --az, --address and --control")
+        raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
 
 
 def _has_machines(where: ControlPlane) -> bool:
@@ -85,29 +89,32 @@ def _start_node(folder: ClusterFolder, az: str | None) -> ProcessSpec:
 def drain(
     node: Annotated[str, typer.Argument(metavar="NODE", help="A storage node such as s3.")],
     dir: Dir = DEFAULT_DIR,
-    undo: Annotated[bool, typer.Option("--undo", help="Let it take segments again.")] = False,
+    undo: Annotated[
+        bool, typer.Option("--undo", help="Cancel the drain, so that the node accepts segments again.")
+    ] = False,
     control: Control = None,
 ) -> None:
-    """Move all segments of a storage node to other nodes. Clients are not disturbed.
+    """Move all segments of a storage node to other nodes, without downtime.
 
-    Returns when no segment is left there; then `sixfold remove-node` can remove
-    the node. After Ctrl-C the drain goes on. Exit status 1: no other node has room.
+    The command returns when the node is empty, and ready for `sixfold
+    remove-node`. The drain continues after Ctrl-C. Exit status 1 means that no
+    other node has room.
     """
     with ControlClient(control_address(dir, control)) as client:
         left = client.drain(node, undo=undo)
         if undo:
-            console.out(f"{node} takes segments again.")
+            console.out(f"{node} accepts segments again.")
             return
         if left:
-            moves = f"{counted(left, 'segment')} of {node} move{'s' if left == 1 else ''} elsewhere."
-            console.out(f"{moves} After Ctrl-C that goes on.")
+            moves = f"Moving {counted(left, 'segment')} of {node} to other nodes."
+            console.out(f"{moves} The drain continues after Ctrl-C.")
             try:
                 with console.status(f"draining {node}") as spinner:
                     _watch_drain(node, client, spinner)
             except KeyboardInterrupt:
-                console.out(f"The drain goes on; `sixfold drain {node} --undo` ends it.")
+                console.out(f"The drain continues. Cancel it with `sixfold drain {node} --undo`.")
                 raise typer.Exit(INTERRUPTED) from None
-    console.out(f"{node} holds no segment.")
+    console.out(f"Drained {node}: it holds no segments.")
 
 
 def remove_node(
@@ -115,15 +122,15 @@ def remove_node(
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Remove a storage node that holds no segment.
+    """Remove a storage node that holds no segments.
 
-    Use `sixfold drain` first. A node that is lost for good holds none once its
-    segments have been replaced. In a local cluster this ends the node's process
-    and deletes its folder; elsewhere, end it yourself.
+    Run `sixfold drain` first. A lost node holds none once its segments have been
+    replaced. If Sixfold started the node, this stops its process and deletes its
+    directory; otherwise, stop it yourself.
     """
     with ControlClient(control_address(dir, control)) as client:
         client.remove_node(node)
-    console.out(f"{node} is no part of the cluster any more.")
+    console.out(f"Removed {node}.")
 
 
 def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
@@ -141,7 +148,7 @@ def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
             return
         if not own.draining:
             raise CommandFailed(
-                f"the drain of {node} was undone; {counted(own.segments, 'segment')} left there"
+                f"the drain of {node} was cancelled; {counted(own.segments, 'segment')} left there"
             )
         if len(own.stuck) < own.segments:
             stuck_since = time.monotonic()
@@ -165,12 +172,16 @@ def waiting_for(node: str, found: pb.ClusterStatus) -> str:
         for each in found.segments
         if each.group in groups and each.state not in ("ok", "behind")
     ]
-    return f"A copy moves when all copies of its group are well: {', '.join(ill[:3])}" if ill else ""
+    return (
+        f"A segment moves only when all segments of its group are healthy: {', '.join(ill[:3])}"
+        if ill
+        else ""
+    )
 
 
 def nowhere_to_go(own: pb.Node) -> str:
     return (
-        f"nothing can move: for {counted(own.segments, 'segment')} of {own.id} no other node has room, since a"
-        f" node holds one segment of a group and a zone two. `sixfold add-node --az {own.az}` makes room, and the"
-        f" drain then goes on; `sixfold drain {own.id} --undo` ends it"
+        f"cannot move {counted(own.segments, 'segment')} of {own.id}: no other node has room, because a"
+        f" node holds at most one segment of a group, and a zone two. Run `sixfold add-node --az {own.az}`"
+        f" to let the drain continue, or cancel it with `sixfold drain {own.id} --undo`"
     )

@@ -22,7 +22,8 @@ INTERRUPTED: Final = 130
 """The exit status of a command that Ctrl-C has ended, by custom."""
 
 Dir = Annotated[
-    Path, typer.Option(metavar="DIR", envvar="SIXFOLD_DIR", is_eager=True, help="The cluster's folder.")
+    Path,
+    typer.Option(metavar="DIR", envvar="SIXFOLD_DIR", is_eager=True, help="The deployment's data directory."),
 ]
 
 
@@ -39,7 +40,7 @@ Control = Annotated[
         metavar="HOST:PORT",
         envvar="SIXFOLD_CONTROL",
         callback=_unless_dir_is_typed,
-        help="The control plane of a cluster on other machines; SIXFOLD_TOKEN says who asks.",
+        help="Address of a remote control plane. SIXFOLD_TOKEN provides the access token.",
     ),
 ]
 
@@ -60,7 +61,10 @@ def own_name(context: typer.Context, name: str) -> str:
 Cluster = Annotated[
     str,
     typer.Option(
-        metavar="NAME", envvar="SIXFOLD_CLUSTER", callback=own_name, help="The cluster: `main`, or a clone."
+        metavar="NAME",
+        envvar="SIXFOLD_CLUSTER",
+        callback=own_name,
+        help="The cluster: `main`, or another one such as a clone.",
     ),
 ]
 
@@ -73,7 +77,7 @@ def token_in_environment() -> str:
 def control_address(dir: Path, control: str | None = None) -> ControlPlane:
     """The control plane of --control, with the token or certificate of the environment; else that of the folder."""
     if control:
-        tls, silence = os.environ.get("SIXFOLD_TLS"), f"the control plane does not answer at {control}"
+        tls, silence = os.environ.get("SIXFOLD_TLS"), f"the control plane is not responding at {control}"
         addresses = ",".join(_with_port(each) for each in control.split(","))
         return ControlPlane(addresses, Path(tls) if tls else None, token_in_environment(), silence)
     folder = ClusterFolder(dir)
@@ -84,14 +88,15 @@ def control_address(dir: Path, control: str | None = None) -> ControlPlane:
     check_has_not_left(spec)
     check_no_conflict(folder)
     known = folder.control_planes_file.read_text().strip().replace(",", ", ")
-    silence = f"no control plane answers at {known} (`sixfold up` on those machines starts them)"
+    silence = f"no control plane is responding at {known} (start one with `sixfold up` on those machines)"
     return ControlPlane(str(folder.control_planes_file), folder.tls_dir, silence=silence)
 
 
 def check_has_not_left(spec: ClusterSpec) -> None:
     if spec.machine and spec.machine.stage is Stage.LEFT:
         raise CommandFailed(
-            f"{spec.machine.name} has left its cluster: delete this folder, or choose another --dir"
+            f"{spec.machine.name} was removed from its deployment: delete this data directory, or choose"
+            " another --dir"
         )
 
 

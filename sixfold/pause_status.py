@@ -13,20 +13,22 @@ def pause_lines(found: ClusterStatus) -> list[str]:
 
 def _pausing(capacity: CapacityStatus, *, paused: bool) -> list[str]:
     if paused:
-        lines = [f"It is paused since {to_second(capacity.paused_s)}; the next client wakes it."]
+        lines = [
+            f"The cluster has been paused since {to_second(capacity.paused_s)}; the next connection resumes it."
+        ]
     else:
-        why = f" Last put off because {capacity.awake_because}." if capacity.awake_because else ""
-        lines = [f"It pauses after {length_in_words(capacity.pause_after_s)} without use.{why}"]
+        why = f" Last postponed because {capacity.awake_because}." if capacity.awake_because else ""
+        lines = [f"Auto-pause after {length_in_words(capacity.pause_after_s)} of inactivity.{why}"]
     if capacity.woken_by:
-        lines.append(f"It was last woken at {to_second(capacity.woken_s)}, by {capacity.woken_by}.")
+        lines.append(f"Last resumed at {to_second(capacity.woken_s)} by {capacity.woken_by}.")
     if capacity.quiet_clients:
-        lines.append(f"These do not wake it: {', '.join(capacity.quiet_clients)}.")
+        lines.append(f"Clients that do not resume the cluster: {', '.join(capacity.quiet_clients)}.")
     return lines
 
 
 def _gateway(gateway: GatewayStatus) -> str:
     where = "at the cluster endpoint" if gateway.at_endpoint else "on its own port"
     return (
-        f"The gateway {where} has {counted(gateway.sessions, 'session')}, of which {gateway.pinned} cannot move."
-        f" So far {gateway.moved} have moved, and {gateway.ended} ended with their writer."
+        f"The gateway {where} has {counted(gateway.sessions, 'session')} ({gateway.pinned} pinned). So"
+        f" far, {gateway.moved} moved to a new writer, and {gateway.ended} closed with the old one."
     )

@@ -50,7 +50,7 @@ class StartDeadline:
                     f" The snapshot {upgrade.snapshot} keeps the earlier state." if upgrade.snapshot else ""
                 )
                 print(
-                    f"{each.id} upgrades its data from version {upgrade.from_version} to {upgrade.to_version}.{kept}",
+                    f"{each.id} is upgrading its data from version {upgrade.from_version} to {upgrade.to_version}.{kept}",
                     file=sys.stderr,  # stdout may carry the result of `sixfold sql`
                 )
 
@@ -69,7 +69,7 @@ def look(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.ClusterStatus
             raise
         except VolumeError:
             if time.monotonic() > give_up_at:
-                raise CommandFailed("the control plane does not answer any more") from None
+                raise CommandFailed("the control plane stopped responding: see `sixfold status`") from None
             time.sleep(LOOK_EVERY_S)
 
 
@@ -109,7 +109,7 @@ def until_others_serve(folder: ClusterFolder, control: ControlClient) -> None:
             deadline.watch(instances)
             if deadline.has_passed:
                 how = command("status", dir=folder.path, cluster=cluster)
-                console.out(f"{cluster} does not answer yet: `{how}` says why")
+                console.out(f"{cluster} is not available yet: see `{how}`")
                 break
             control.until_news()
 
@@ -151,7 +151,7 @@ def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
             reasons = (
                 f"{each.id}: {each.failure or each.state}" for each in look(control, cluster).instances
             )
-            raise CommandFailed(f"no writer answers clients. {'; '.join(reasons)}")
+            raise CommandFailed(f"no writer is accepting connections. {'; '.join(reasons)}")
         control.until_news()
 
 

@@ -50,17 +50,23 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
     if warning := backup_warning(regions):
         notes.append(Text(warning, style="yellow"))
     if regions.trouble:
-        way_out = "Run `sixfold follow` with an empty --dir, or go on alone with `sixfold leave`."
-        notes.append(Text(f"{regions.own} cannot follow: {regions.trouble}. {way_out}", style="red"))
+        way_out = "Run `sixfold follow` with an empty --dir, or detach this region with `sixfold leave`."
+        notes.append(Text(f"{regions.own} cannot replicate: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
-        why = f"no follower is within {regions.max_lag_s:g} s of {regions.primary}"
+        why = f"no secondary region is within {regions.max_lag_s:g} s of {regions.primary}"
         notes.append(
-            Text(f"Commits wait: {why}. `sixfold regions --max-lag off` lets them go on.", style="red")
+            Text(
+                f"Commits are blocked: {why}. Unblock them with `sixfold regions --max-lag off`.", style="red"
+            )
         )
     for name in regions.lost:
-        how = f"`sixfold restore {name} NEW` opens it, `sixfold delete {name}` frees its space"
+        how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold delete {name}`"
         notes.append(
-            Text(f"The snapshot {name} has what a promotion left behind here: {how}.", style="yellow")
+            Text(
+                f"The snapshot {name} has this region's commits that were not replicated before a"
+                f" promotion: {how}.",
+                style="yellow",
+            )
         )
     return notes
 
@@ -71,7 +77,10 @@ def changes_of_primary(regions: GlobalStatus) -> list[tuple[float, str]]:
     for each in regions.reigns:
         how = f"promoted with all commits up to {exact_time(each.cut_s)}" if each.cut_s else "a switchover"
         lines.append(
-            (each.since_s, f"{each.primary} is the primary: {how if each.term > 1 else 'the first one'}")
+            (
+                each.since_s,
+                f"{each.primary} became the primary: {how if each.term > 1 else 'initial primary'}",
+            )
         )
     return lines
 

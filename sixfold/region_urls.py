@@ -11,7 +11,7 @@ from volume.database import EngineName
 from volume.regions import Region
 
 _SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")
-_NO_PASSWORD: Final = "leave the password out of the URL: SIXFOLD_PASSWORD takes it"
+_NO_PASSWORD: Final = "remove the password from the URL, and put it in SIXFOLD_PASSWORD"
 
 
 def parse_region(name: str, url: str) -> Region:
@@ -33,7 +33,8 @@ def parse_region(name: str, url: str) -> Region:
         host_and_port(control)
     except ValueError:
         raise CommandFailed(
-            "name a cluster as HOST:PORT, or by the URL that `sixfold up` prints: postgresql://sixfold@127.0.0.1:5440/main"
+            "specify a cluster as HOST:PORT, or by the URL that `sixfold up` prints:"
+            " postgresql://sixfold@127.0.0.1:5440/main"
         ) from None
     if "password" in query:
         raise CommandFailed(_NO_PASSWORD)

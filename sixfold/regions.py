@@ -26,14 +26,15 @@ def regions(
     max_lag: Annotated[
         str | None,
         typer.Option(
-            metavar="LENGTH", help="Let commits wait while every follower is further behind: '20 s', or off."
+            metavar="LENGTH",
+            help="Block commits while every secondary region lags by more than this, such as '20 s'; or off.",
         ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Show the primary region, its followers and their lag, or limit the lag."""
+    """Show the primary and secondary regions and their lag, or limit the lag."""
     with ControlClient(control_address(dir, control)) as client:
         if max_lag is not None:
             client.ask_region(pb.LimitLagRequest(max_lag_s=parse_limit(max_lag)))
@@ -41,7 +42,7 @@ def regions(
     if as_json:
         typer.echo(json.dumps(json_object(found)))
     elif not found.members:
-        console.out("This cluster has no other regions; `sixfold follow` starts one.")
+        console.out("This cluster has no other regions. Create one with `sixfold follow`.")
     else:
         console.print(regions_table(found))
         if found.max_lag_s:
@@ -57,37 +58,40 @@ def parse_limit(text: str) -> float:
         return 0.0
     if seconds := parse_length(f"{text} s" if text[-1:].isdecimal() else text).total_seconds():
         return seconds
-    raise CommandFailed("choose a limit of the lag of at least 1 second, or off")
+    raise CommandFailed("the lag limit must be at least 1 second, or off")
 
 
 def switchover(
     to: Annotated[
         str | None,
-        typer.Option(metavar="REGION", help="The new primary; by default this region, or its only follower."),
+        typer.Option(
+            metavar="REGION", help="The new primary. Default: this region, or its only secondary region."
+        ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Make a following region the primary. No commit is lost, and the old primary follows."""
+    """Make a secondary region the primary, without data loss. The old primary becomes a secondary."""
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         reign = _until_begun(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
         warning = backup_warning(look(client).regions)
     console.out(
-        f"{reign.primary} is the primary now, after {time.monotonic() - began_s:.1f} s. No commit is lost."
+        f"Switched over to {reign.primary} in {time.monotonic() - began_s:.1f} s. No commits were lost."
     )
     if warning:
         typer.echo(f"Warning: {warning}", err=True)
 
 
 def promote(
-    force: Annotated[bool, typer.Option("--force", help="Even if the primary answers.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Promote even if the primary is reachable.")] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Make this region the primary, because the old one is lost. Its last commits may be missing.
+    """Promote this region after the primary is lost. The latest commits may be missing.
 
-    When the old primary is back, it keeps those commits in a snapshot, and follows.
+    When the old primary returns, it saves those commits in a snapshot, and
+    becomes a secondary region.
     """
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
@@ -95,16 +99,17 @@ def promote(
         standing = client.ask_region(pb.PromoteRequest(force=force))
         reign = _until_begun(client, standing)
         after = look(client)
-    console.out(f"{reign.primary} is the primary now, after {time.monotonic() - began_s:.1f} s.")
+    console.out(f"Promoted {reign.primary} to primary in {time.monotonic() - began_s:.1f} s.")
     console.out(
-        f"It has all that {before.primary} committed up to {exact_time(reign.cut_s)},"
-        f" {max(0.0, reign.since_s - reign.cut_s):.1f} s before the promotion. Later commits are lost here."
+        f"It has everything that {before.primary} committed up to {exact_time(reign.cut_s)}, {max(0.0, reign.since_s - reign.cut_s):.1f}"
+        " s before the promotion. Later commits are missing here."
     )
     console.out(
-        f"When {before.primary} is back, it keeps them in a snapshot, and follows. Until then, keep clients away from it."
+        f"When {before.primary} returns, it saves them in a snapshot, and becomes a secondary region."
+        " Until then, keep clients away from it."
     )
     if before.max_lag_s and standing.charter and not standing.charter.max_lag_s:
-        console.out("The limit of the lag is off now, because no follower is left.")
+        console.out("Disabled the lag limit, because no secondary region remains.")
     print_disabled(after)
     if warning := backup_warning(after.regions):
         typer.echo(f"Warning: {warning}", err=True)
@@ -115,14 +120,16 @@ def leave_region(client: ControlClient, region: str | None) -> None:
     last = client.ask_region(pb.LeaveRequest(region=region or ""))
     if region and region != last.own:
         console.out(
-            f"{region} is removed. If it still runs, it answers reads with old data until `sixfold leave` there."
+            f"Removed {region}. If it is still running, it serves stale reads until you run `sixfold"
+            " leave` there."
         )
         return
-    console.out(f"{last.own} has left, and accepts writes of its own.")
+    console.out(f"Detached {last.own}. It now accepts writes.")
     print_disabled(look(client))
     if last.charter and last.charter.region(last.own):
         console.out(
-            f"{last.charter.primary.name} did not answer, and still keeps log for it: run `sixfold leave {last.own}` there."
+            f"{last.charter.primary.name} was unreachable, and still retains log for this region: run"
+            f" `sixfold leave {last.own}` there."
         )
 
 
@@ -132,7 +139,7 @@ def _until_begun(client: ControlClient, standing: Standing) -> Reign:
     until_regions(
         client,
         lambda found: any(each.id == reign.id and each.begun for each in found.reigns),
-        f"{reign.primary} is the primary, but does not answer clients yet",
+        f"{reign.primary} is the primary, but is not accepting connections yet",
     )
     return reign
 

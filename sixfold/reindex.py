@@ -15,7 +15,7 @@ from volume.ids import MAIN_VOLUME
 
 
 def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = MAIN_VOLUME) -> None:
-    """Rebuild PostgreSQL's indexes that `status` names after the rules for sorting text have changed.
+    """Rebuild the PostgreSQL indexes that `status` reports after a collation change.
 
     Statements on a table wait while one of its indexes is rebuilt.
     """
@@ -24,20 +24,18 @@ def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = 
         if found.paused and found.engine != EngineName.MYSQL:
             found = awake(client, cluster, "`sixfold reindex`")
     if found.engine == EngineName.MYSQL:
-        raise CommandFailed(
-            "reindex is for PostgreSQL. MySQL needs none: the order of a collation never changes"
-        )
+        raise CommandFailed("reindex applies only to PostgreSQL: MySQL's collations never change")
     reports = [each.report for each in found.instances]
     writer = next((each for each in reports if (each.role, each.state) == ("writer", "ok")), None)
     if writer is None:
-        raise CommandFailed("no writer answers clients; `sixfold status` says why")
+        raise CommandFailed("no writer is accepting connections: see `sixfold status`")
     if control is None:
         use_password(ClusterFolder(dir))
     stale = [StaleIndex(each.database, each.schema, each.name) for each in writer.stale_indexes]
     failed = sum(not _rebuild(writer.sql_address, writer.login.user, index) for index in stale)
     if failed:
         raise CommandFailed(
-            f"{failed} of {len(stale)} indexes are not rebuilt: mend the cause, then try again"
+            f"{failed} of {len(stale)} indexes could not be rebuilt: fix the cause, then try again"
         )
     console.out("Queries use all indexes again." if stale else "No index needs to be rebuilt.")
 
@@ -59,5 +57,5 @@ def _rebuild(address: str, user: str, index: StaleIndex) -> bool:
     except psycopg.Error as error:
         console.out(f"{name}: {' '.join(str(error).split())}")
         return False
-    console.out(f"{name} is rebuilt, after {time.monotonic() - began_s:.1f} s.")
+    console.out(f"Rebuilt {name} in {time.monotonic() - began_s:.1f} s.")
     return True

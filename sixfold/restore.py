@@ -55,14 +55,14 @@ _NO_SETTINGS: Final = Settings()
 def restore(
     names: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[SNAPSHOT] NEW", help="The snapshot's name, and the new cluster's."),
+        typer.Argument(metavar="[SNAPSHOT] NEW", help="The names of the snapshot and of the new cluster."),
     ] = None,
     url: Annotated[
         str | None,
         typer.Option(
             "--from",
             metavar="URL",
-            help="A backup: a folder, s3://, gs:// or az://. Without NEW, show what it has.",
+            help="Backup location: a directory, s3://, gs:// or az://. Without NEW, show its contents.",
         ),
     ] = None,
     at: At = None,
@@ -76,21 +76,22 @@ def restore(
     master_key_command: MasterKeyCommand = None,
     as_json: AsJson = False,
 ) -> None:
-    """Start a new cluster from a snapshot or a backup. Both stay as they are.
+    """Restore a snapshot or a backup into a new cluster. With --at, do a point-in-time restore.
 
-    With --from, the cluster answers at once and fetches its data meanwhile. That
-    also works where no cluster is left: then it starts all processes, and takes
-    --base-port, --set, --postgres and --mysql as `up` does.
+    The snapshot or backup is not modified. With --from, the cluster is
+    available at once, and fetches its data in the background. If the data
+    directory has no deployment, the command starts one, and takes --base-port,
+    --set, --postgres and --mysql as `up` does.
     """
     names = names or []
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port)
     key = key_source(master_key_file, master_key_command)
     if len(names) > 2 or (url is None and (len(names) != 2 or at or key or settings != _NO_SETTINGS)):
-        raise typer.BadParameter("write `restore SNAPSHOT NEW`, or `restore --from URL [--at TIME] NEW`")
+        raise typer.BadParameter("expected `restore SNAPSHOT NEW`, or `restore --from URL [--at TIME] NEW`")
     if at and len(names) == 2:
-        raise typer.BadParameter("a snapshot has only one moment: leave out --at, or the snapshot")
+        raise typer.BadParameter("a snapshot has a fixed point in time: omit either --at or the snapshot")
     if as_json and not names:
-        raise typer.BadParameter("--json reports a restore that has happened: name the new cluster")
+        raise typer.BadParameter("--json requires the name of the new cluster")
     if url is None:
         clone(names[1], dir=dir, cluster=names[0], control=control, as_json=as_json)
     elif not names:
@@ -119,14 +120,16 @@ def restore_from(
     check_name(new, "restore")
     folder, cluster = ClusterFolder(dir), new
     if key and control is None and folder.exists() and not folder.is_encrypted:
-        raise CommandFailed(f"the cluster in {folder.path} is not encrypted: restore into a new --dir")
+        raise CommandFailed(f"the deployment in {folder.path} is not encrypted: restore into a new --dir")
     access = backup_access(url, key or source_of(folder))
     if key and control is not None and ARCHIVE_KEY not in access.keys:
-        raise CommandFailed("this backup needs no master key, and a running cluster takes none: leave it out")
+        raise CommandFailed(
+            "omit the master key: this backup needs none, and a running deployment accepts none"
+        )
     time_us = moment_us(at) if at else None
     if time_us is not None and time_us > 1e6 * time.time():
         raise CommandFailed(
-            f"{to_millisecond(time_us)} has not come yet; without --at, all of the backup is restored"
+            f"{to_millisecond(time_us)} is in the future; omit --at to restore to the latest restorable time"
         )
     if control is None:
         recipe = asyncio.run(_look_into(access, time_us, snapshot))
@@ -135,7 +138,9 @@ def restore_from(
         use_master_key(folder, None if folder.exists() and folder.is_encrypted else key)
         cluster = _start(folder, new, recipe.facts, settings)
     elif settings != _NO_SETTINGS:
-        raise CommandFailed("--base-port, --set, --postgres and --mysql are for a cluster on this machine")
+        raise CommandFailed(
+            "--base-port, --set, --postgres and --mysql apply only to a deployment on this machine"
+        )
     watch = command("status", dir=dir, control=control, cluster=cluster)
     with ControlClient(control_address(dir, control)) as client:
         look(client)  # raises if the control plane is too old for this
@@ -143,7 +148,7 @@ def restore_from(
         try:
             return _until_it_answers(client, folder, cluster, watch)
         except KeyboardInterrupt:
-            console.out(f"The restore goes on: `{watch}` shows it.")
+            console.out(f"The restore continues in the background. `{watch}` shows its progress.")
             raise typer.Exit(INTERRUPTED) from None
         except CommandFailed:
             if control is None and look(client).restore.state == "failed":
@@ -164,15 +169,15 @@ async def _look_into(access: Access, time_us: int | None, snapshot: str) -> Reci
     layers = sum(layer.size_bytes for group in recipe.base.layers for layer in group)
     size = size_text(layers + sum(piece.size_bytes for piece in recipe.pieces))
     moment = to_millisecond(wall_us(recipe.mark.time_us))
-    which = "It ends with the commit of" if recipe.is_end else "The last commit by then is of"
-    console.out(f"{which} {moment}: {size} for each copy.")
+    which = "The latest restorable time is" if recipe.is_end else "The restore point is"
+    console.out(f"{which} {moment}: {size} per copy.")
     return recipe
 
 
 def _tell_contents(url: str, index: ArchiveIndex) -> None:
     first_us = min((earliest_us(span) for span in index.spans if span.bases), default=None)
-    since = f" from {to_millisecond(first_us + 999)} on" if first_us else ""
-    console.out(f"{url} has the backup of {index.cluster}{since}.")
+    since = f", restorable from {to_millisecond(first_us + 999)}" if first_us else ""
+    console.out(f"{url} contains the backup of {index.cluster}{since}.")
     for each in index.snapshots:
         console.out(f"  snapshot {each.name}: {to_millisecond(wall_us(each.base.time_us))}")
 
@@ -209,7 +214,7 @@ def _check_empty(folder: ClusterFolder, spec: ClusterSpec) -> None:
     for process in spec.processes:
         if any((folder.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
             raise CommandFailed(
-                f"{folder.path} has remains of a cluster in {process.id}; choose another --dir"
+                f"{folder.path} contains files of an earlier deployment in {process.id}: choose another --dir"
             )
 
 
@@ -231,25 +236,28 @@ def _until_it_answers(
                     return found
                 problem = problem or next(filter(None, waits), "no instance has started")
             if found.restore.damaged:
-                raise CommandFailed(f"{problem}. Put the object back, or restore another time")
+                raise CommandFailed(f"{problem}. Put the object back, or restore to another point in time")
             if not problem:
                 give_up_at = time.monotonic() + _STUCK_S
             elif time.monotonic() > give_up_at:
-                raise CommandFailed(f"the restore still waits: {problem}. It goes on; `{watch}` shows it")
-            spinner.update(problem.replace("[", r"\[") or "storage nodes read the backup's log")
+                raise CommandFailed(
+                    f"the restore is stalled: {problem}. It keeps retrying; `{watch}` shows its progress"
+                )
+            spinner.update(problem.replace("[", r"\[") or "storage nodes are reading the backup's log")
             client.until_news()
 
 
 def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, control: str | None) -> None:
     cluster, login = found.volume.name, login_of(found.instances)
-    console.out(
-        f"{new} begins as of {to_millisecond(found.restore.time_us)}; it answers after {took_s:.1f} s."
-    )
+    console.out(f"Restored {new} to {to_millisecond(found.restore.time_us)} in {took_s:.1f} s.")
     if found.restore.state != "complete":
         watch = command("status", dir=dir, control=control, cluster=cluster)
-        console.out(f"It fetches the rest meanwhile. Keep the backup while `{watch}` says so.")
+        console.out(
+            f"The remaining data is fetched in the background. Keep the backup until `{watch}` no"
+            " longer shows the restore."
+        )
     console.out(
-        f"It has no backup of its own yet: `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`"
+        f"The new cluster has no backup. Start one with `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`."
     )
     print_disabled(found)
     folder = ClusterFolder(dir)

@@ -18,7 +18,7 @@ from volume.ids import MAIN_VOLUME
 
 _NOT_SAVED: Final = "The new options were not saved."
 _WRITERS_SAVED: Final = (
-    "The new writers stay, because a writer group cannot shrink. No other option was saved."
+    "The new writers were kept, because a multi-writer cluster cannot shrink. No other option was saved."
 )
 _MYSQL_SAVED: Final = "Only --mysql was saved: the upgrade may have begun, and `sixfold up` continues it."
 _ENGINE_SAVED: Final = (

@@ -27,18 +27,18 @@ Replies = dict[str, NodeScrub]
 def scrub(
     dir: Dir = DEFAULT_DIR,
     node: Annotated[
-        list[str] | None, typer.Option(metavar="ID", help="Only this node; may be repeated.")
+        list[str] | None, typer.Option(metavar="ID", help="Scrub only this node. Repeatable.")
     ] = None,
     control: Control = None,
 ) -> None:
-    """Check all data on the disks of storage nodes, and repair what is damaged.
+    """Verify all data on the storage nodes, and repair corruption.
 
-    The nodes compare the checksum of every block while they go on serving
-    clients. Damaged layers are copied from a peer again; damaged log and
-    manifests are written anew from memory. Every node also does this once a day.
+    The nodes verify the checksum of every block while they serve clients.
+    Corrupt layers are copied from a peer; corrupt logs and manifests are
+    rewritten from memory. Every node also scrubs itself once a day.
 
-    Exit status 1: something is damaged and could not be repaired, or a node
-    did not answer. After Ctrl-C the scrub goes on.
+    Exit status 1 means that some corruption could not be repaired, or that a
+    node did not respond. The scrub continues after Ctrl-C.
     """
     bars = Progress(*_COLUMNS, console=console, transient=True, disable=not console.is_terminal)
     try:
@@ -48,7 +48,7 @@ def scrub(
                 raise CommandFailed("there are no storage nodes")
             replies = _until_done(begun, client, bars)
     except KeyboardInterrupt:
-        console.out("The scrub goes on; `sixfold scrub` shows how far it is.")
+        console.out("The scrub continues. `sixfold scrub` shows its progress.")
         raise typer.Exit(INTERRUPTED) from None
     for line in (*lines(replies), summary(replies)):
         console.out(line)
@@ -72,7 +72,7 @@ def _until_done(begun: Replies, control: ControlClient, bars: Progress) -> Repli
                     del heard[node]
                 continue
             if reply.report.number < begun[node].report.number:
-                reply = NodeScrub(error="the node was started again, which has ended its scrub")
+                reply = NodeScrub(error="the node restarted, which aborted its scrub")
             replies[node], heard[node] = reply, now
             if not reply.report.running:
                 del heard[node]
@@ -92,10 +92,10 @@ def lines(replies: Replies) -> list[str]:
     told = []
     for node, reply in sorted(replies.items()):
         if reply.error:
-            told.append(f"{node}  no answer  {reply.error}")
+            told.append(f"{node}  no response  {reply.error}")
             continue
-        told += [f"{node}  damaged  {line}" for line in reply.report.found]
-        told += [f"{node}  mended   {line}" for line in reply.report.mended]
+        told += [f"{node}  corrupt   {line}" for line in reply.report.found]
+        told += [f"{node}  repaired  {line}" for line in reply.report.mended]
     return told
 
 
@@ -107,8 +107,8 @@ def summary(replies: Replies) -> str:
     size = sum(each.bytes_total for each in done)
     silent = len(replies) - len(done)
     what = f"{counted(layers, 'layer')}, {counted(frames, 'frame')}, {size_text(size)} on {counted(len(done), 'node')}"
-    outcome = f"{found} damaged, {mended} mended" if found else "nothing damaged"
-    return f"scrubbed {what}: {outcome}" + (f"; {counted(silent, 'node')} did not answer" if silent else "")
+    outcome = f"{found} corrupt, {mended} repaired" if found else "no corruption found"
+    return f"scrubbed {what}: {outcome}" + (f"; {counted(silent, 'node')} did not respond" if silent else "")
 
 
 def is_sound(replies: Replies) -> bool:
@@ -124,6 +124,6 @@ def _show(replies: Replies, bars: Progress, tasks: Mapping[str, TaskID]) -> None
             continue
         total = reply.report.bytes_total
         done = reply.report.bytes_done if reply.report.running else total
-        note = f"{len(reply.report.found)} damaged" if reply.report.found else size_text(done)
+        note = f"{len(reply.report.found)} corrupt" if reply.report.found else size_text(done)
         bars.update(tasks[node], completed=done or 1, total=total or 1, note=note)
     bars.refresh()

@@ -18,30 +18,35 @@ from sixfold.output import console
 
 
 def certificate(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Of the host or container that will use it.")],
-    folder: Annotated[Path | None, typer.Argument(metavar="[FOLDER]", help="Where to write it.")] = None,
+    name: Annotated[
+        str,
+        typer.Argument(metavar="NAME", help="Name of the host or container that will use the certificate."),
+    ],
+    folder: Annotated[
+        Path | None, typer.Argument(metavar="[FOLDER]", help="Directory to write the certificate to.")
+    ] = None,
     host: Annotated[
         list[str] | None,
-        typer.Option(
-            metavar="ADDRESS", help="An address or DNS name that HTTPS clients use; may be repeated."
-        ),
+        typer.Option(metavar="ADDRESS", help="An address or DNS name that HTTPS clients use. Repeatable."),
     ] = None,
-    revoke: Annotated[bool, typer.Option("--revoke", help="Refuse this name from now on instead.")] = False,
+    revoke: Annotated[
+        bool, typer.Option("--revoke", help="Revoke the certificate with this name instead.")
+    ] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Make a certificate for processes that you start yourself, or replace a machine's expired one."""
+    """Issue a certificate for processes that you start yourself, or replace a machine's expired one."""
     if revoke == (folder is not None):
-        raise CommandFailed("name a FOLDER for a new certificate, or use --revoke without one")
+        raise CommandFailed("specify a FOLDER for a new certificate, or use --revoke without one")
     where = control_address(dir, control)
     with ControlClient(where) as client:
         if folder is None:
             client.ask(TRUST, pb.RevokeRequest(name=name), pb.RevokeReply)
-            console.out(f"Every process refuses {name} within a few seconds.")
+            console.out(f"Revoked {name}. Every process rejects it within a few seconds.")
             return
         reply = _certify(client, pb.CertifyRequest(name=name, hosts=host), folder)
     console.out(
-        f"{folder} has the certificate of {name}. Its authority's hash is {authority_hash(reply.authority)}."
+        f"Wrote the certificate of {name} to {folder}. The CA's hash is {authority_hash(reply.authority)}."
     )
     if not reply.is_machine:
         write_whole(folder / CONTROL_FILE, where.address)
@@ -56,40 +61,48 @@ def _certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) ->
     try:
         request.certificate_request = make_request(key)
     except ValueError:
-        raise CommandFailed(f"{folder / KEY_FILE} is damaged: delete it, and try again") from None
+        raise CommandFailed(f"{folder / KEY_FILE} is corrupt: delete it, and try again") from None
     reply = client.ask(TRUST, request, pb.CertifyReply)
     if (folder / AUTHORITY_FILE).exists() and (folder / AUTHORITY_FILE).read_text() != reply.authority:
-        raise CommandFailed(f"{folder} has the certificates of another cluster: choose an empty folder")
+        raise CommandFailed(
+            f"{folder} contains the certificates of another deployment: choose an empty directory"
+        )
     write_policy(folder, policy_from(reply.policy))
     write_identity(folder, reply.authority, reply.certificate, key)
     return reply
 
 
 def secure(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
-    """Refuse connections without TLS from now on. Every process needs a certificate first."""
+    """Require TLS for all connections. Every process needs a certificate first."""
     with ControlClient(control_address(dir, control)) as client:
         reply = client.ask(TRUST, pb.SecureRequest(), pb.SecureReply)
-    console.out(f"The cluster accepts only TLS. These have a certificate: {', '.join(reply.names)}.")
+    console.out(f"The deployment now requires TLS. Certificates were issued to: {', '.join(reply.names)}.")
 
 
 def region_token(
     region: Annotated[str, typer.Argument(metavar="REGION", help="The other region.")],
-    remove: Annotated[bool, typer.Option("--remove", help="Call it without TLS again.")] = False,
+    remove: Annotated[
+        bool, typer.Option("--remove", help="Remove the token, and connect to the region without TLS.")
+    ] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Give this region a token of another one, which speaks TLS. The token is asked for, or read from a pipe."""
+    """Store an access token for another region that requires TLS.
+
+    The command prompts for the token, or reads it from a pipe.
+    """
     token = ""
     if not remove:
         token = (
-            getpass.getpass(f"A token of {region}: ")
+            getpass.getpass(f"Access token of {region}: ")
             if sys.stdin.isatty()
             else decode_text(chunks_of(sys.stdin.buffer), "the token")
         ).strip()
         if not token:
-            raise CommandFailed(f"no token was given: `sixfold token make` in {region} makes one")
+            raise CommandFailed(f"no token was given: create one with `sixfold token make` in {region}")
     with ControlClient(control_address(dir, control)) as client:
         client.ask(TRUST, pb.SetRegionTokenRequest(region=region, token=token), pb.SetRegionTokenReply)
     console.out(
-        f"{region} is called {'with this token' if token else 'without TLS'} now; `sixfold regions` shows if it answers."
+        f"Now connecting to {region} {'with this token' if token else 'without TLS'}. `sixfold regions`"
+        " shows whether it is reachable."
     )

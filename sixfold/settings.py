@@ -57,8 +57,8 @@ def engine_for(folder: ClusterFolder, settings: Settings) -> EngineName:
     engine = folder.load().engine
     if settings.engine not in (None, engine):
         raise CommandFailed(
-            f"{folder.path} has a {engine.label} cluster, and an engine never changes. Choose another folder with"
-            f" --dir, or add a cluster beside this one: `{command('create', 'NAME', '--engine', str(settings.engine), dir=folder.path)}`"
+            f"{folder.path} contains a {engine.label} cluster, whose engine cannot be changed. Choose"
+            f" another directory with --dir, or add a second cluster: `{command('create', 'NAME', '--engine', str(settings.engine), dir=folder.path)}`"
         )
     return engine
 
@@ -124,12 +124,12 @@ def prepare(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
         raise CommandFailed(CLIENTS[found.engine].OTHER_LOCALE)
     if settings.segment_size not in (None, found.segment_size):
         raise CommandFailed(
-            f"the segment size of a volume never changes: here it is {found.segment_size} bytes"
+            f"the segment size of a volume cannot be changed: it is {found.segment_size} bytes"
         )
     if settings.base_port not in (None, found.base_port) and (alive := running(folder, found)):
         raise CommandFailed(
-            f"{', '.join(alive)} still {'runs' if len(alive) == 1 else 'run'}, on the ports from {found.base_port} on:"
-            " `sixfold down` first, then choose others"
+            f"cannot change the ports while {', '.join(alive)} {'is' if len(alive) == 1 else 'are'}"
+            f" running with base port {found.base_port}: run `sixfold down` first"
         )
     return folder.change(lambda before: _renewed(before, settings))
 
@@ -174,7 +174,7 @@ def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -
 
 def check_ports(spec: ClusterSpec, alive: Collection[str]) -> None:
     """Raise CommandFailed if another program uses an address that the database needs."""
-    advice = "end that program" if spec.machine else "choose other ports with --base-port"
+    advice = "stop that program" if spec.machine else "choose other ports with --base-port"
     for address, id, what in listeners(spec):
         may_be_gateway = what == "cluster endpoint" and "endpoints" in alive
         if id not in alive and what != "api" and not may_be_gateway and is_taken(address):
@@ -190,7 +190,7 @@ def check_api(folder: ClusterFolder, settings: Settings) -> None:
     for address, id, what in listeners(_renewed(before, settings)):
         if what != "api" and host_and_port(address)[1] == port:
             raise CommandFailed(
-                f"the cluster needs port {port} ({what} of {id}): choose another one with --api"
+                f"the deployment needs port {port} ({what} of {id}): choose another one with --api"
             )
     if "api" not in running(folder, before) and is_taken(settings.api):
         raise CommandFailed(f"{settings.api} is in use by another program: choose another address with --api")
@@ -204,5 +204,5 @@ def is_taken(address: str) -> bool:
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 return True
-            raise CommandFailed(f"listen on {address}: {error.strerror}") from error
+            raise CommandFailed(f"cannot listen on {address}: {error.strerror}") from error
     return False

@@ -21,18 +21,23 @@ from volume.ids import MAIN_VOLUME
 
 
 def sql(
-    statement: Annotated[str | None, typer.Argument(metavar="SQL", help="Without it, a prompt.")] = None,
+    statement: Annotated[
+        str | None,
+        typer.Argument(metavar="SQL", help="The statement to run. Omit it for an interactive prompt."),
+    ] = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    instance: Annotated[str | None, typer.Option(metavar="ID", help="Ask this instance.")] = None,
-    reader: Annotated[bool, typer.Option("--reader", help="Ask a reader.")] = False,
-    at: Annotated[str | None, typer.Option(metavar="TIME", help="Read the database as it was then.")] = None,
+    instance: Annotated[str | None, typer.Option(metavar="ID", help="Connect to this instance.")] = None,
+    reader: Annotated[bool, typer.Option("--reader", help="Connect to a reader.")] = False,
+    at: Annotated[
+        str | None, typer.Option(metavar="TIME", help="Query the database as of this point in time.")
+    ] = None,
     control: Control = None,
 ) -> None:
-    """Run a statement, a script from standard input, or a prompt, with psql or mysql.
+    """Run a statement, a script from standard input, or an interactive prompt, with psql or mysql.
 
-    The script may come from pg_dump, pg_dumpall or mysqldump. The few statements
-    that cannot work here are changed or left out, and a line says so.
+    The script may come from pg_dump, pg_dumpall or mysqldump. The few
+    statements that Sixfold cannot run are rewritten or skipped, with a notice.
     """
     folder = ClusterFolder(dir)
     if control is None:
@@ -46,7 +51,7 @@ def sql(
     if at is None:
         done = run(cluster)
     elif instance is not None or reader:
-        raise typer.BadParameter("--at reads from a copy: leave out --instance and --reader")
+        raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
     else:
         from sixfold.clusters import past  # imported only here, so that other statements start quickly
 
@@ -66,13 +71,15 @@ def _server(
         elif found.machines:
             found.endpoint = _nearest(found, folder)
         if not found.endpoint:
-            raise CommandFailed(f"no cluster called {cluster!r} has a writer; `sixfold clusters` lists them")
+            raise CommandFailed(
+                f"no cluster named {cluster!r} has a writer; `sixfold clusters` lists the clusters"
+            )
         instances, endpoint, engine = list(found.instances), found.endpoint, engine_called(found.engine)
         addresses = {each.id: each.report.sql_address for each in instances if each.report.sql_address}
     else:  # this works while the control plane is down
         spec = folder.load()
         if not any(pids.find(folder, each.id) for each in spec.processes):
-            raise CommandFailed("nothing runs: `sixfold up` starts it")
+            raise CommandFailed("the deployment is not running: start it with `sixfold up`")
         try:
             found = _served(folder, cluster, None, with_readers=reader or instance is not None)
         except OlderCluster:
@@ -90,11 +97,11 @@ def _server(
         for each in instances:
             if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
                 return engine, each.report.sql_address, login
-        raise CommandFailed("no reader answers: `sixfold add-reader` starts one")
+        raise CommandFailed("no reader is available: add one with `sixfold add-reader`")
     if instance is None:
         return engine, endpoint, login
     if instance not in addresses:
-        raise CommandFailed(f"no instance is called {instance!r}; there are {', '.join(addresses)}")
+        raise CommandFailed(f"no instance is named {instance!r}; choose one of {', '.join(addresses)}")
     return engine, addresses[instance], login
 
 
@@ -115,8 +122,8 @@ def _check_listener(folder: ClusterFolder, found: ClusterStatus, cluster: str, i
         address = spec.endpoint_of(cluster) if instance is None else spec.process(instance).sql
         if is_taken(address):
             raise CommandFailed(
-                f"{owners[0]} does not run, and another deployment or program listens at {address}."
-                " No statement was sent; `sixfold status` shows what runs"
+                f"{owners[0]} is not running, and another deployment or program is listening on {address}."
+                " No statement was sent; see `sixfold status`"
             )
 
 
@@ -139,7 +146,8 @@ def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:
     spec = folder.load()
     if not any(each.pid for each in found.processes):
         raise CommandFailed(
-            "nothing runs on this machine, and no control plane answers: `sixfold up` starts it"
+            "nothing is running on this machine, and no control plane is responding: start it with"
+            " `sixfold up`"
         )
     found.instances.extend(ask_instances(folder, found.cluster))
     writers = [each.report.sql_address for each in found.instances if each.report.role == "writer"]

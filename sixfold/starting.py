@@ -87,9 +87,9 @@ def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> Star
         ):
             return _start(folder, settings, wait)
     except BlockingIOError as error:
-        raise CommandFailed(f"another `sixfold up` is starting the cluster in {folder.path}") from error
+        raise CommandFailed(f"another `sixfold up` is starting the deployment in {folder.path}") from error
     except OSError as error:
-        raise CommandFailed(f"start a cluster in {folder.path}: {error}") from error
+        raise CommandFailed(f"cannot start a deployment in {folder.path}: {error}") from error
 
 
 def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResult:
@@ -105,7 +105,7 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResul
         same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
         if changes(before, replace(settings, readers=0)) if before.machine else settings != same:
             raise CommandFailed(
-                "the cluster runs already: `sixfold down` first, then `up` with other settings"
+                "the deployment is already running: to change its settings, run `sixfold down` first"
             )
         return StartResult(False, wait(folder, None) or "")
     check_engines(folder, settings)
@@ -144,7 +144,9 @@ def _check_tables_with_one_writer(folder: ClusterFolder, settings: Settings) -> 
         with ControlClient(control_address(folder.path)) as client:
             check_tables(client)
 
-    console.out("Starting with one writer to check the tables. A writer group cannot go back to one writer.")
+    console.out(
+        "Starting with one writer to check the tables. A multi-writer cluster cannot go back to one writer."
+    )
     settings = replace(settings, writers=None, readers=0)
     rollback = OptionRollback(folder, settings)
     with rollback.on_failure():
@@ -178,7 +180,7 @@ def _launch(
         raise
     except KeyboardInterrupt:
         stop(folder, spec)
-        raise CommandFailed("interrupted; the cluster is stopped") from None
+        raise CommandFailed("interrupted; the deployment was stopped") from None
 
 
 def _already_runs(folder: ClusterFolder) -> bool:
@@ -187,7 +189,7 @@ def _already_runs(folder: ClusterFolder) -> bool:
     kill_moved(folder, folder.load())
     alive = pids.search(folder, folder.load().ids[0])
     if alive is not None and alive.paused and not folder.load().machine:
-        raise CommandFailed("the control plane is paused: go on with `sixfold resume control`")
+        raise CommandFailed("the control plane is frozen: resume it with `sixfold resume control`")
     return alive is not None
 
 
@@ -196,7 +198,7 @@ def _wait_for_control(folder: ClusterFolder, control: pids.Child | None) -> None
     with ControlClient(control_address(folder.path)) as client:
         while status_or_none(client) is None:
             if (control is not None and control.poll() is not None) or time.monotonic() >= give_up_at:
-                raise did_not_start(folder, first, "it does not answer")
+                raise did_not_start(folder, first, "it is not responding")
             client.until_news()
 
 
@@ -204,21 +206,22 @@ def _check_restored(folder: ClusterFolder, found: pb.ClusterStatus) -> None:
     if not found.HasField("volume") and found.restore.state != "preparing":
         why = found.restore.problem or "it was interrupted"
         raise CommandFailed(
-            f"{folder.path} has no cluster, because its restore did not finish: {why}."
-            " Repeat `sixfold restore --from`, or delete the folder"
+            f"{folder.path} has no cluster, because its restore did not finish: {why}. Repeat `sixfold"
+            " restore --from`, or delete the directory"
         )
 
 
 def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None:
-    """Show each process once it can be used, and return when a statement runs. Raises CommandFailed if a process does
-    not start. `control`: the control plane's process, if it was started just now.
+    """Return when all processes can be used, and a statement runs. Raises CommandFailed if a process does not start.
+
+    `control`: the control plane's process, if it was started just now.
     """
-    spec, shown = folder.load(), set[str]()
+    spec = folder.load()
     deadline = StartDeadline(READY_S_MAX)
     with ControlClient(control_address(folder.path)) as client, console.status("starting") as spinner:
         while True:
             if control is not None and control.poll() is not None:
-                raise did_not_start(folder, spec.control.id, f"ended with status {control.returncode}")
+                raise did_not_start(folder, spec.control.id, f"exited with status {control.returncode}")
             problems = {spec.control.id: "starting"}
             if (found := status_or_none(client)) is not None:
                 deadline.watch(found.instances)
@@ -229,18 +232,14 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                 started = (each for each in found.processes if each.wanted != Wanted.STOPPED)
                 needed = (each for each in started if each.role != "api" or not each.crashes)
                 problems = {each.id: problem_of(folder, each, found) for each in needed}
-            for process in spec.processes:
-                if problems.get(process.id) == "" and process.id not in shown:
-                    shown.add(process.id)
-                    console.out(f"  {process.id:9} {process.az or '-':4} {process.sql or process.address}")
             may_be_silent = found and (found.idle or follows(found))  # a follower's primary may be away
             if not any(problems.values()) and not may_be_silent:
-                spinner.update("waiting for the first statement")
+                spinner.update("waiting for the database to accept connections")
                 problems = {spec.instances[0].id: _sql_problem(spec, found)}
             waits_for = [f"{id} {problem}" for id, problem in problems.items() if problem]
             if not waits_for:
                 if control is not None:
-                    spinner.update("waiting for further clusters")
+                    spinner.update("waiting for the other clusters")
                     until_others_serve(folder, client)
                 return
             spinner.update(f"waiting for {', '.join(waits_for)}")
@@ -256,4 +255,4 @@ def _sql_problem(spec: ClusterSpec, found: pb.ClusterStatus | None) -> str:
         answers = is_taken(spec.endpoint)
     else:
         answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)
-    return "" if answers else f"does not answer at {spec.endpoint}"
+    return "" if answers else f"not responding at {spec.endpoint}"

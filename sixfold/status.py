@@ -37,7 +37,7 @@ def status(
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     control: Control = None,
 ) -> None:
-    """Show machines, processes, zones, segments, epoch and VDL."""
+    """Show the health of a cluster: its machines, processes, instances, segments and backup."""
     found = status_of(ClusterFolder(dir), cluster, control)
     if as_json:
         typer.echo(json.dumps(status_object(found)))
@@ -124,9 +124,9 @@ def draw(found: pb.ClusterStatus) -> None:
     parts += [_encrypted(found.master_key)] if found.encrypted else []
     console.print("   ".join(parts))
     if not any(process.pid for process in found.processes):
-        console.print("nothing runs: `sixfold up` starts it")
+        console.print("The deployment is not running. Start it with `sixfold up`.")
     elif found.control_plane == "down":
-        console.print("the control plane is down: this comes from pid files and the instances")
+        console.print("The control plane is down. This status comes from pid files and the instances.")
     if found.HasField("volume"):
         console.out(size_of(found.volume))
         console.print(backup_line(found.backup), soft_wrap=True)
@@ -151,7 +151,7 @@ def draw(found: pb.ClusterStatus) -> None:
 
 
 def size_of(volume: pb.VolumeSize) -> str:
-    disks = f"{size_text(volume.disk_bytes)} on disks"
+    disks = f"{size_text(volume.disk_bytes)} on disk"
     if not volume.used_bytes:
         return disks
     return f"{size_text(volume.used_bytes)} used   high-water mark {size_text(volume.used_up_to)}   {disks}"
@@ -163,13 +163,16 @@ def _encrypted(master_id: str) -> str:
 
 def backup_line(backup: BackupStatus) -> Text:
     if not backup.url:
-        return Text("no backup, and six copies are none: `sixfold backup URL` begins one", style="yellow")
+        return Text(
+            "No backup is configured. Replication does not replace one: run `sixfold backup URL`.",
+            style="yellow",
+        )
     parts = [f"backup {backup.url}", *([_encrypted(backup.master_key)] if backup.master_key else [])]
     if backup.restorable:
         gaps = f", with {counted(backup.gaps, 'gap')}" if backup.gaps else ""
         parts.append(f"restorable from {datetime.fromtimestamp(math.ceil(backup.earliest_s))}{gaps}")
     else:
-        parts.append("not restorable yet" if backup.HasField("restorable") else "not read yet")
+        parts.append("not restorable yet" if backup.HasField("restorable") else "status not known yet")
     if backup.HasField("behind_s"):
         parts.append(f"at most {math.ceil(backup.behind_s)} s behind")
     if backup.copy_bytes_total:
@@ -178,4 +181,4 @@ def backup_line(backup: BackupStatus) -> Text:
     if backup.restorable:
         parts.append(size_text(backup.size_bytes))
     line = Text("   ".join(parts), style="" if backup.restorable else "yellow")
-    return line.append(f"\nthe backup is held up: {backup.held_by}", style="red") if backup.held_by else line
+    return line.append(f"\nThe backup is stalled: {backup.held_by}", style="red") if backup.held_by else line

@@ -56,7 +56,7 @@ def instances_table(instances: Sequence[pb.Instance], engine: EngineName) -> Tab
         "SQL",
         "connections",
         "lag",
-        "own changes",
+        "local overlay",
         f"{log} since checkpoint",
     )
     table = Table(*names, "local cache", box=box.SIMPLE_HEAD)
@@ -67,7 +67,7 @@ def instances_table(instances: Sequence[pb.Instance], engine: EngineName) -> Tab
         reads = each.report.role == "reader"
         table.add_row(
             each.id,
-            "follower" if each.report.follows else each.report.role,
+            "secondary" if each.report.follows else each.report.role,
             str(each.tier),
             each.report.sql_address,
             str(each.report.connections),
@@ -95,7 +95,7 @@ def _lag(instance: InstanceReport, engine: EngineName) -> str:
 def _stuck(node: pb.Node) -> str:
     """How many of the node's segments cannot move, because no other node has room."""
     count = len(node.stuck)
-    return f"no room elsewhere for {count} of its segments" if count else ""
+    return f"no other node has room for {count} of its segments" if count else ""
 
 
 def segments_table(segments: Sequence[pb.Segment]) -> Table:

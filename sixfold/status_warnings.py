@@ -18,8 +18,8 @@ from volume.quorum import COPIES
 INDEXES_SHOWN_MAX: Final = 20
 
 _ACCEPTS_PLAIN: Final = (
-    "Whoever reaches this cluster's ports can read and change all data: give each process a certificate"
-    " (`sixfold certificate`), then run `sixfold secure`."
+    "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
+    " change all data. Give each process a certificate (`sixfold certificate`), then run `sixfold secure`."
 )
 
 
@@ -49,20 +49,20 @@ def _failures(found: pb.ClusterStatus) -> list[str]:
 def _crashes(processes: Sequence[pb.Process]) -> Iterator[str]:
     for process in processes:
         if process.role == "etcd" and process.state == "crashed":
-            yield f"etcd does not start on {process.machine}: etcd/log/etcd.stderr in its folder says why."
+            yield f"etcd fails to start on {process.machine}: see etcd/log/etcd.stderr in its data directory."
         if process.role == "api" and process.state == "crashed":
             yield (
-                f"The API and the console are off: api/log/api.stderr says why. If another program uses {process.address},"
-                " choose an address with `sixfold down` and `sixfold up --api PORT`."
+                f"The API and the console are down: see api/log/api.stderr. If another program uses {process.address},"
+                " choose another address with `sixfold down` and `sixfold up --api PORT`."
             )
 
 
 def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
     report = instance.report
     if report.fell_behind:
-        yield Text(f"{instance.id} had to begin again: {report.fell_behind}", style="dim")
+        yield Text(f"{instance.id} had to restart: {report.fell_behind}", style="dim")
     if waiting := ", ".join(report.needs_restart):
-        yield Text(f"{instance.id} applies {waiting} at its next start.", style="dim")
+        yield Text(f"{instance.id} needs a restart to apply {waiting}.", style="dim")
     if report.options_problem:
         yield Text(f"{instance.id}: {report.options_problem}", style="yellow")
     if stale := report.stale_indexes:
@@ -70,9 +70,7 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
             f"{index.database}.{index.schema}.{index.name}" for index in stale[:INDEXES_SHOWN_MAX]
         )
         more = f" and {len(stale) - INDEXES_SHOWN_MAX} more" if len(stale) > INDEXES_SHOWN_MAX else ""
-        line = (
-            f"The rules for sorting text have changed. No query uses {names}{more} until `sixfold reindex`."
-        )
+        line = f"The collation has changed. Queries cannot use {names}{more} until you run `sixfold reindex`."
         yield Text(line, style="yellow")
 
 
@@ -80,9 +78,7 @@ def _short_history(volume: pb.VolumeSize) -> list[Text]:
     if not volume.short_since_s:
         return []
     since = datetime.fromtimestamp(volume.short_since_s)
-    line = (
-        f"history begins at {since:%Y-%m-%d %H:%M:%S}, although {volume.window_s / 3600:g} hours are wanted"
-    )
+    line = f"History goes back only to {since:%Y-%m-%d %H:%M:%S}, although the retention window is {volume.window_s / 3600:g} hours."
     return [Text(line, style="yellow")]
 
 
@@ -90,11 +86,12 @@ def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
     if restore.state in ("", "complete"):
         return []
     how_far = {
-        "preparing": "storage nodes read its log; there is no cluster yet",
-        "failed": "failed; there is no cluster",
+        "preparing": "storage nodes are reading its log; the cluster does not exist yet",
+        "failed": "failed; no cluster was created",
     }.get(
         restore.state,
-        f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} are here; keep that backup",
+        f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} fetched; keep that backup"
+        " until the restore completes",
     )
     problem = [Text(restore.problem, style="red")] if restore.problem else []
     return [Text(f"restore from {restore.url}: {how_far}", style="yellow"), *problem]
@@ -107,15 +104,15 @@ def offer_of_restore(found: pb.ClusterStatus) -> list[str]:
     if is_unfinished or not backup.url or all(each.loss_accepted for each in found.without_read_quorum):
         return []
     return [
-        "If the lost copies never come back, the backup is the safer way, since it has only whole transactions:"
-        f" `sixfold restore --from {shlex.quote(backup.url)} --dir NEW_FOLDER NEW`"
+        "If the missing copies are permanently lost, restoring the backup is safer, because it contains"
+        f" only whole transactions: `sixfold restore --from {shlex.quote(backup.url)} --dir NEW_DIR NEW`"
     ]
 
 
 def without_read_quorum(group: pb.LostGroup) -> str:
     name = f"pg{group.group}"
-    copies = f"{group.copies} of its {COPIES} copies {'is' if group.copies == 1 else 'are'} there"
+    copies = f"{group.copies} of its {COPIES} copies {'is' if group.copies == 1 else 'are'} available"
     line = f"{name} has no read quorum: {copies}, {group.needed} are needed."
     if group.loss_accepted:
-        return f"{line} Its loss is accepted: it is rebuilt from what is left."
-    return f"{line} If the others never come back: `sixfold accept-loss {name}`"
+        return f"{line} The loss was accepted, and the group is being rebuilt from the remaining copies."
+    return f"{line} If the others are permanently lost, run `sixfold accept-loss {name}`."

@@ -14,7 +14,7 @@ from sixfold.stop import running, stop
 
 def stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
     """Show each change of a process, until Ctrl-C or another command stops the cluster."""
-    console.out("Ctrl-C stops it. With --detach it would go on without this command.")
+    console.out("Running in the foreground; Ctrl-C stops it. Use --detach to run in the background.")
     try:
         _watch(folder, spec)
     except KeyboardInterrupt:
@@ -22,7 +22,7 @@ def stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
         stop(folder, folder.load())
     if spec.machine and running(folder, folder.load()):
         stop(folder, folder.load())  # a container's runtime starts it again
-        raise did_not_start(folder, spec.ids[0], "it has crashed, so all other processes were stopped")
+        raise did_not_start(folder, spec.ids[0], "it crashed, so all other processes were stopped")
     check_no_conflict(folder)
     console.out("Stopped.")
 
@@ -43,6 +43,9 @@ def _watch(folder: ClusterFolder, spec: ClusterSpec) -> None:
 
 def _summary(found: pb.ClusterStatus | None) -> str:
     if found is None:
-        return "the control plane does not answer; it restarts by itself, except after `sixfold kill control`"
+        return (
+            "the control plane is not responding; it restarts automatically, except after `sixfold"
+            " kill control`"
+        )
     count = sum(each.state == "running" for each in found.processes)
-    return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops {'this machine' if found.machines else 'the cluster'}"
+    return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops {'this machine' if found.machines else 'the deployment'}"

@@ -29,13 +29,13 @@ _ROUNDS_MAX: Final = 3
 def down(
     dir: Dir = DEFAULT_DIR,
     everywhere: Annotated[
-        bool, typer.Option("--all", help="Stop the cluster's other machines, too.")
+        bool, typer.Option("--all", help="Also stop the deployment's other machines.")
     ] = False,
 ) -> None:
-    """Stop the local cluster, or this machine of a cluster of several. The data stays."""
+    """Stop the deployment, or only this machine if there are several. The data is kept."""
     folder = ClusterFolder(dir)
     if not folder.exists():
-        console.out(f"There is no cluster in {folder.path}, so nothing was stopped.")
+        console.out(f"There is no deployment in {folder.path}, so nothing was stopped.")
         return
     spec = folder.load()
     alive = running(folder, spec)
@@ -45,7 +45,7 @@ def down(
         stop(folder, spec)
         console.out(f"Stopped {', '.join(alive)}.")
     else:
-        console.out(f"The cluster in {folder.path} is not running.")
+        console.out(f"The deployment in {folder.path} is not running.")
 
 
 def _stop_all_machines(folder: ClusterFolder) -> None:
@@ -53,7 +53,9 @@ def _stop_all_machines(folder: ClusterFolder) -> None:
         machines = client.status().machines
         client.shutdown()
     for each in machines:
-        told = "does not answer: if it runs, stop it there" if each.state == "silent" else "stops"
+        told = (
+            "is unreachable: if it is running, stop it on that machine" if each.state == "silent" else "stops"
+        )
         console.out(f"{each.name} {told}.")
 
 

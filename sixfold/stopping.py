@@ -13,17 +13,19 @@ from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, own_name
 from sixfold.output import console
 from sixfold.ready import wait_until_ready
 
-Name = Annotated[str, typer.Argument(metavar="NAME", callback=own_name, help="`main`, or a further cluster.")]
+Name = Annotated[str, typer.Argument(metavar="NAME", callback=own_name, help="`main`, or another cluster.")]
 
 
 def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
-    """End one cluster's instances cleanly. Its data and addresses stay.
+    """Shut down one cluster's instances. Its data and addresses are kept.
 
-    It stays stopped until `start-cluster`, also after `down` and `up`.
+    It stays stopped until `start-cluster`, even after `down` and `up`.
     """
     with ControlClient(control_address(dir, control)) as client:
         client.change_cluster(ChangeClusterRequest(name=name, stopped=True))
-    console.out(f"{name} is stopped; `{command('start-cluster', name, dir=dir, control=control)}` starts it.")
+    console.out(
+        f"Stopped {name}. Start it with `{command('start-cluster', name, dir=dir, control=control)}`."
+    )
 
 
 def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
@@ -37,4 +39,4 @@ def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -
             return
         for each in found.instances:
             found = wait_until_ready(ClusterFolder(dir), each.id, client, name)
-    console.out(f"{name} answers at {found.endpoint}, after {time.monotonic() - began_s:.1f} s.")
+    console.out(f"Started {name} at {found.endpoint} in {time.monotonic() - began_s:.1f} s.")

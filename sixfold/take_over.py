@@ -30,29 +30,36 @@ def take_over(
         typer.Argument(metavar="LOST_MACHINE...", help="The other machines that had a control plane."),
     ],
     dir: Dir = DEFAULT_DIR,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Go on with this machine's control plane alone, when the others are lost for good.
+    """Continue with only this machine's control plane, after the others are permanently lost.
 
-    The lost machines are removed. They must never start again with their folders.
+    The lost machines are removed. They must never start again with their data
+    directories.
     """
     folder = ClusterFolder(dir)
     machine, etcd = folder.load().machine, EtcdFolder(folder.path)
     if machine is None or not (etcd.is_in_charge() and etcd.has_data()):
-        raise CommandFailed("this machine has no copy of the metadata in etcd: run this on one that has")
+        raise CommandFailed(
+            "this machine has no etcd member with a copy of the metadata: run this command on one that has"
+        )
     if machine.name in lost:
-        raise CommandFailed(f"{machine.name} is this machine: name the lost ones")
+        raise CommandFailed(f"{machine.name} is this machine: specify the lost machines")
     if pids.search(folder, MACHINE) is None:
-        raise CommandFailed("this machine is stopped: `sixfold up --detach` first")
+        raise CommandFailed("this machine is stopped: run `sixfold up --detach` first")
     with ControlClient(control_address(dir)) as client:
         if _succeeds(client.status, ELECTION_S_MAX):
-            raise CommandFailed("a control plane leads, so `sixfold leave MACHINE --lost` is enough")
+            raise CommandFailed(
+                "the control plane still has a leader: use `sixfold leave MACHINE --lost` instead"
+            )
         if not yes:
             typer.confirm(
-                "If the others still run, or start again, the cluster splits in two. Go on?", abort=True
+                "If the other machines are still running, or start again, the deployment splits in two"
+                " (split brain). Continue?",
+                abort=True,
             )
         _start_alone(folder, etcd, client)
-        console.out(f"{machine.name} leads alone.")
+        console.out(f"{machine.name} is now the only control plane.")
         for name in lost:
             _remove(client, name)
 
@@ -63,7 +70,7 @@ def _start_alone(folder: ClusterFolder, etcd: EtcdFolder, client: ControlClient)
         if alive := pids.search(folder, ETCD_ID):
             pids.ask_to_end(alive)  # the machine starts it again
         if not _succeeds(client.status, STEP_S_MAX):
-            raise CommandFailed(f"no control plane leads yet: see {folder.stderr_file(ETCD_ID)}")
+            raise CommandFailed(f"the control plane has no leader yet: see {folder.stderr_file(ETCD_ID)}")
     finally:
         etcd.alone.unlink(missing_ok=True)
 
@@ -78,7 +85,7 @@ def _remove(client: ControlClient, name: str) -> None:
             raise CommandFailed(
                 f"{error}. Remove each lost machine with `sixfold leave NAME --lost`"
             ) from error
-    console.out(f"{name} is removed.")
+    console.out(f"Removed {name}.")
 
 
 def _succeeds(ask: Callable[[], object], within_s: float) -> bool:

@@ -44,7 +44,9 @@ _DATES: Final = (
 
 def parse_time(text: str, now: datetime) -> datetime:
     """A text without a time zone means local time. Raises CommandFailed, also for a future time."""
-    out_of_range = CommandFailed(f"{text!r} is out of range: `sixfold window` shows where the history begins")
+    out_of_range = CommandFailed(
+        f"{text!r} is out of range: `sixfold window` shows the earliest restorable time"
+    )
     try:
         found = sorted(_meanings(" ".join(text.split()), now))
     except OverflowError:
@@ -55,15 +57,15 @@ def parse_time(text: str, now: datetime) -> datetime:
         ) from None
     if not found:
         raise CommandFailed(
-            f"the clocks skipped {text!r} when summer time began: add a UTC offset such as +01:00"
+            f"{text!r} does not exist, because daylight saving time began: add a UTC offset such as +01:00"
         )
     if len(found) > 1:
         choices = " or ".join(f"'{each}'" for each in found)
-        raise CommandFailed(f"{text!r} can mean {choices}: type the one that you mean")
+        raise CommandFailed(f"{text!r} is ambiguous: specify {choices}")
     if found[0] <= _EPOCH:
         raise out_of_range
     if found[0] > now:
-        raise CommandFailed(f"{text!r} has not come yet: it is {now:%Y-%m-%d %H:%M:%S %Z}")
+        raise CommandFailed(f"{text!r} is in the future: it is now {now:%Y-%m-%d %H:%M:%S %Z}")
     return found[0]
 
 
@@ -72,9 +74,9 @@ def parse_length(text: str) -> timedelta:
     try:
         return _length(text.strip().lower())
     except OverflowError:
-        raise CommandFailed(f"{text!r} is too long: choose a length such as '3 days' or '10 years'") from None
+        raise CommandFailed(f"{text!r} is too long: use a duration such as '3 days' or '10 years'") from None
     except ValueError:
-        raise CommandFailed(f"{text!r} is not a length of time such as '3 days' or '12 hours'") from None
+        raise CommandFailed(f"{text!r} is not a duration such as '3 days' or '12 hours'") from None
 
 
 def length_in_words(seconds: int) -> str:

@@ -24,30 +24,31 @@ def token(
     action: Annotated[str, typer.Argument(metavar="make|list|revoke", show_default=False)] = "list",
     name: Annotated[
         str,
-        typer.Argument(metavar="NAME", help="The person or program. `revoke` also takes a token, or its id."),
+        typer.Argument(metavar="NAME", help="The user or program. `revoke` also accepts a token or its ID."),
     ] = "",
     right: Annotated[
-        str | None, typer.Option(metavar="look|operate|administer", help="Of a new token; by default look.")
+        str | None,
+        typer.Option(metavar="look|operate|administer", help="Role of a new token. Default: look."),
     ] = None,
     lifetime: Annotated[
         str | None,
         typer.Option(
-            "--lifetime", "--ttl", metavar="LENGTH", help=f"Of a new token; by default {_LIFETIME}."
+            "--lifetime", "--ttl", metavar="LENGTH", help=f"Lifetime of a new token. Default: {_LIFETIME}."
         ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:
-    """Make, list or revoke the tokens with which people use the cluster.
+    """Create, list or revoke access tokens.
 
     Example: sixfold token make jane --right operate --lifetime "8 hours"
     """
     action = "make" if action == "create" else action
     if action not in ("make", "list", "revoke") or bool(name) == (action == "list"):
-        raise typer.BadParameter("type `token make NAME`, `token list` or `token revoke NAME`")
+        raise typer.BadParameter("expected `token make NAME`, `token list` or `token revoke NAME`")
     if action != "make" and (right or lifetime):
-        raise typer.BadParameter("--right and --lifetime belong to `token make NAME`")
+        raise typer.BadParameter("--right and --lifetime apply only to `token make NAME`")
     with ControlClient(control_address(dir, control)) as client:
         if action == "make":
             seconds = min(round(parse_length(lifetime or _LIFETIME).total_seconds()), _SECONDS_MAX)
@@ -71,16 +72,19 @@ def _show_new(reply: pb.MakeTokenReply, as_json: bool) -> None:
         keys = {"token": reply.token, "aws_access_key_id": made.id, "aws_secret_access_key": secret}
         print(json.dumps(json_object(made) | keys, indent=2))
         return
-    print(f"# {made.name} may {made.right} until {to_second(made.ends_s)}. These lines are shown only once.")
+    print(
+        f"# Access token for {made.name}, with the role {made.right}, valid until {to_second(made.ends_s)}."
+        " These lines are shown only once."
+    )
     print(f"export SIXFOLD_TOKEN={reply.token}")
     print(f"export AWS_ACCESS_KEY_ID={made.id} AWS_SECRET_ACCESS_KEY={secret}")
 
 
 def _show_all(found: pb.TokensReply) -> None:
     if not found.token:
-        console.out("There are no tokens. `sixfold token make NAME` makes one.")
+        console.out("There are no access tokens. Create one with `sixfold token make NAME`.")
         return
-    table = Table("name", "right", "ends", "state", "id", box=None, pad_edge=False)
+    table = Table("name", "role", "expires", "state", "id", box=None, pad_edge=False)
     for each in found.token:
         table.add_row(Text(each.name), each.right, to_second(each.ends_s), each.state, each.id)
     console.print(table)

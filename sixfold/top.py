@@ -24,7 +24,7 @@ EVERY_S: Final = 1.0
 
 
 def top(dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None) -> None:
-    """Show the cluster live: zones, processes, instances, lag. Ctrl-C ends it."""
+    """Show a live view of zones, processes, instances and replica lag. Ctrl-C exits."""
     folder = ClusterFolder(dir)
     before_s, before = time.monotonic(), 0
     with (

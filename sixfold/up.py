@@ -52,6 +52,11 @@ from volume.writer_group import MEMBERS_MAX
 
 SEGMENT_BYTES_MIN: Final = 64 * 1024
 
+# Headings of option groups in --help.
+_ENGINE: Final = "Database engine"
+_STORAGE: Final = "Storage"
+_NETWORK: Final = "Network and machines"
+
 
 def _segment_size(text: str) -> int:
     try:
@@ -60,7 +65,7 @@ def _segment_size(text: str) -> int:
         raise typer.BadParameter(str(error)) from error
     if size < SEGMENT_BYTES_MIN or size % PAGE_SIZE_BYTES:
         raise typer.BadParameter(
-            f"{text}: at least {SEGMENT_BYTES_MIN} bytes, in whole pages of {PAGE_SIZE_BYTES}"
+            f"invalid size {text}: it must be at least {SEGMENT_BYTES_MIN} bytes, and a multiple of {PAGE_SIZE_BYTES}"
         )
     return size
 
@@ -71,7 +76,9 @@ def _local_cache_mib(text: str) -> int:
     except ValueError as error:
         raise typer.BadParameter(f"{error}, or off") from error
     if size and not MIB <= size <= LOCAL_CACHE_BYTES_MAX:
-        raise typer.BadParameter(f"{text}: choose from 1MiB to {LOCAL_CACHE_BYTES_MAX // GIB}GiB, or off")
+        raise typer.BadParameter(
+            f"invalid size {text}: choose from 1MiB to {LOCAL_CACHE_BYTES_MAX // GIB}GiB, or off"
+        )
     return size // MIB
 
 
@@ -79,35 +86,47 @@ Set = Annotated[
     list[str] | None,
     typer.Option(
         metavar="NAME=VALUE",
-        help="A setting of PostgreSQL or MySQL; may be repeated. It is remembered until NAME= removes it."
-        " \"NAME=''\" sets an empty value.",
+        help="Set a PostgreSQL or MySQL parameter. Repeatable. It is saved until NAME= removes it; \"NAME=''\" sets an empty value.",
+        rich_help_panel=_ENGINE,
     ),
 ]
 Postgres = Annotated[
     str | None,
-    typer.Option(metavar="BINDIR", help="A folder with other PostgreSQL binaries, version 15 or newer."),
+    typer.Option(
+        metavar="BINDIR",
+        help="Directory with your own PostgreSQL binaries, version 15 or newer.",
+        rich_help_panel=_ENGINE,
+    ),
 ]
 MySql = Annotated[
     str | None,
-    typer.Option(metavar="BINDIR", help="A folder with other MySQL binaries, version 8.4 or newer."),
+    typer.Option(
+        metavar="BINDIR",
+        help="Directory with your own MySQL binaries, version 8.4 or newer.",
+        rich_help_panel=_ENGINE,
+    ),
 ]
 BasePort = Annotated[
     int | None,
     typer.Option(
         min=1024,
         max=BASE_PORT_MAX,
-        help=f"SQL port; all others follow it. {BASE_PORTS[EngineName.POSTGRES]} by default,"
-        f" {BASE_PORTS[EngineName.MYSQL]} for MySQL.",
+        help=f"SQL port; all other ports are offsets from it. Default: {BASE_PORTS[EngineName.POSTGRES]},"
+        f" or {BASE_PORTS[EngineName.MYSQL]} for MySQL.",
+        rich_help_panel=_NETWORK,
     ),
 ]
-Detach = Annotated[bool, typer.Option("--detach", help="Return once the cluster runs.")]
+Detach = Annotated[
+    bool, typer.Option("--detach", help="Run in the background, and return when the database is ready.")
+]
 Api = Annotated[
     str | None,
     typer.Option(
         parser=parse_api,
         metavar="ADDRESS",
-        help="Where AWS's tools and the console are served: a port, or HOST:PORT."
-        " It is remembered; by default on loopback, 17 above the base port.",
+        help="Address of the AWS APIs and the web console: PORT or HOST:PORT. It is saved. Default: the"
+        " base port plus 17, on loopback.",
+        rich_help_panel=_NETWORK,
     ),
 ]
 
@@ -117,7 +136,7 @@ def engine_options(set: list[str] | None, postgres: str | None, mysql: str | Non
     for setting in set or []:
         name, equals, _ = setting.partition("=")
         if not equals or not name.strip():
-            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, as in max_connections=200")
+            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, such as max_connections=200")
     return Settings(
         engine_settings=tuple(set or []),
         postgres=postgres and str(Path(postgres).resolve()),
@@ -128,13 +147,13 @@ def engine_options(set: list[str] | None, postgres: str | None, mysql: str | Non
 def up(
     dir: Dir = DEFAULT_DIR,
     engine: EngineOption = None,
-    readers: Annotated[int, typer.Option(min=0, max=15, help="Have at least this many readers.")] = 0,
+    readers: Annotated[int, typer.Option(min=0, max=15, help="Minimum number of readers.")] = 0,
     writers: Annotated[
         int | None,
         typer.Option(
             min=1,
             max=MEMBERS_MAX,
-            help="MySQL only: let 3 or more instances write, each on a volume of its own. It is remembered.",
+            help="MySQL only: run 3 or more writers, each on its own volume. It is saved.",
         ),
     ] = None,
     detach: Detach = False,
@@ -147,7 +166,10 @@ def up(
     segment_size: Annotated[
         int | None,
         typer.Option(
-            parser=_segment_size, metavar="SIZE", help="Size of a protection group; 10GiB by default."
+            parser=_segment_size,
+            metavar="SIZE",
+            help="Size of a protection group. Default: 10GiB.",
+            rich_help_panel=_STORAGE,
         ),
     ] = None,
     set: Set = None,
@@ -157,7 +179,9 @@ def up(
         str | None,
         typer.Option(
             metavar="NAME",
-            help="How a new PostgreSQL cluster sorts text: as a language does (sv-SE), or by bytes (C). By default as most languages do.",
+            help="Collation of a new PostgreSQL cluster: a language such as sv-SE, or C for byte order."
+            " Default: language-neutral.",
+            rich_help_panel=_ENGINE,
         ),
     ] = None,
     local_cache: Annotated[
@@ -165,8 +189,8 @@ def up(
         typer.Option(
             parser=_local_cache_mib,
             metavar="SIZE",
-            help="Disk space in which each instance keeps pages that it has read, or off."
-            f" It is remembered; {LOCAL_CACHE_BYTES // GIB}GiB by default.",
+            help=f"Size of each instance's page cache on local disk, or off. It is saved. Default: {LOCAL_CACHE_BYTES // GIB}GiB.",
+            rich_help_panel=_STORAGE,
         ),
     ] = None,
     base_port: BasePort = None,
@@ -175,13 +199,18 @@ def up(
         str | None,
         typer.Option(
             metavar="ADDRESS",
-            help="This machine's address or name, so that others can join. It is remembered.",
+            help="This machine's address or host name, which lets other machines join. It is saved.",
+            rich_help_panel=_NETWORK,
         ),
     ] = None,
     az: Annotated[
         str | None,
         typer.Option(
-            "--az", parser=parse_zone, metavar="AZ", help="With --listen: its zone; az1 by default."
+            "--az",
+            parser=parse_zone,
+            metavar="AZ",
+            help="With --listen: this machine's availability zone. Default: az1.",
+            rich_help_panel=_NETWORK,
         ),
     ] = None,
     master_key_file: MasterKeyFile = None,
@@ -192,10 +221,11 @@ def up(
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
 ) -> None:
-    """Start a local cluster: six storage nodes in three zones, a control plane and a writer.
+    """Start a deployment: six storage nodes in three zones, a control plane and a writer.
 
-    The folder remembers its engine, which is fetched at the first use. With
-    --listen, other machines can join. On one of those, it starts that machine.
+    The engine is downloaded on first use, and is fixed for the data directory.
+    With --listen, other machines can join. On a machine that has joined, this
+    command starts that machine.
     """
     if existing:
         check_exists(ClusterFolder(dir))
@@ -223,7 +253,10 @@ def up(
 
 def _port_of_listen(port: int, base_port: int | None) -> int:
     if base_port not in (None, port) or not 1024 <= port <= BASE_PORT_MAX:
-        raise typer.BadParameter(f"the port of --listen is the base port, from 1024 to {BASE_PORT_MAX}")
+        raise typer.BadParameter(
+            "the port in --listen is the base port: it must match --base-port, and be between 1024 and"
+            f" {BASE_PORT_MAX}"
+        )
     return port
 
 
@@ -231,7 +264,7 @@ def _check_wish(wish: Capacity | None, folder: ClusterFolder, writers: int) -> N
     if not folder.exists():
         check_first_wish(wish)
     if wish and capacity_from(wish).has_gateway and writers > 1:
-        raise CommandFailed("several writers can neither have a gateway nor pause")
+        raise CommandFailed("a multi-writer cluster supports neither the gateway nor auto-pause")
 
 
 def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
@@ -242,21 +275,24 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     if capacity is not None:
         _give_capacity(folder, capacity, started=started)
     spec = folder.load()
-    console.out(missing or ("Sixfold runs." if started else f"Sixfold runs already, in {folder.path}."))
-    for process in spec.processes:
-        if process.wanted in (Wanted.KILLED, Wanted.PAUSED):
-            console.out(f"{process.id} is {process.wanted}: `{command('start', process.id, dir=dir)}`")
     found = status_of(folder)
-    for warning in warnings(found):
-        console.print(warning, soft_wrap=True)
-    for line in pause_lines(found)[:1] if found.paused else ():
-        console.out(line)
+    notes = warnings(found)
     if spec.machine and not found.machines:  # no control plane answers
         found.endpoint = spec.endpoint
         found.machines.add(host=spec.machine.host)
+    state = "running" if started else f"already running in {folder.path}"
+    console.out(missing or f"Sixfold is {state}. Connect with:")
     for line in what_next(spec, folder, login_of(found.instances), found):
         console.out(line)
     for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
+        console.out(line)
+    for process in spec.processes:
+        if process.wanted in (Wanted.KILLED, Wanted.PAUSED):
+            start_it = command("start", process.id, dir=dir)
+            console.out(f"{process.id} is {process.wanted}: start it with `{start_it}`")
+    for warning in notes:
+        console.print(warning, soft_wrap=True)
+    for line in pause_lines(found)[:1] if found.paused else ():
         console.out(line)
     if started and not detach:
         stay(folder, spec)

@@ -25,13 +25,15 @@ def check_writers(spec: ClusterSpec, writers: int | None, readers: int) -> None:
     before, instances = writers_of(spec), len(spec.instances_of(MAIN_VOLUME))
     if (writers := writers or before) < before:
         raise CommandFailed(
-            f"this cluster has {before} writers, and cannot have fewer. `sixfold clone NEW` makes a copy with one writer"
+            f"this cluster has {before} writers, and cannot shrink. `sixfold clone NEW` creates a copy"
+            " with one writer"
         )
     if writers == 1:
         return
     if spec.engine is not EngineName.MYSQL:
         raise CommandFailed(
-            f"{spec.engine.label} has only one writer; a new cluster with --engine mysql can have several"
+            f"{spec.engine.label} supports only one writer; for multi-writer, create a cluster with"
+            " --engine mysql"
         )
     if writers < MEMBERS_MIN:
         raise CommandFailed(
@@ -39,7 +41,7 @@ def check_writers(spec: ClusterSpec, writers: int | None, readers: int) -> None:
         )
     if readers >= writers:
         raise CommandFailed(
-            "with several writers every instance also reads: leave out --readers, or raise --writers"
+            "every instance of a multi-writer cluster also serves reads: omit --readers, or raise --writers"
         )
     if instances > writers:
         raise CommandFailed(
@@ -56,18 +58,18 @@ def check_tables(client: ControlClient) -> None:
         )
         if writer is None:
             raise CommandFailed(
-                "Cannot check the tables for several writers: main is stopped or paused. Run `sixfold up`, then"
-                " `sixfold start-cluster main` or `sixfold up --no-gateway`, and try again."
+                "Cannot check the tables for multi-writer mode: main is stopped or paused. Run `sixfold"
+                " up`, then `sixfold start-cluster main` or `sixfold up --no-gateway`, and try again."
             )
         problems = client.incompatible_tables(writer.address)
     except VolumeError as error:
-        raise CommandFailed(f"Cannot check the tables for several writers: {error}") from error
+        raise CommandFailed(f"Cannot check the tables for multi-writer mode: {error}") from error
     if problems:
         more = ["and possibly more"] if len(problems) >= INCOMPATIBLE_TABLES_MAX else []
         raise CommandFailed(
-            f"Cannot add writers, because nobody could change these tables afterwards: {'; '.join([*problems, *more])}."
-            " Start with a plain `sixfold up`, and give each table InnoDB, a primary key, and only foreign keys"
-            " with RESTRICT or NO ACTION. Then try again."
+            f"Cannot add writers, because these tables would become read-only: {'; '.join([*problems, *more])}."
+            " Start with a plain `sixfold up`, and give each table InnoDB, a primary key, and only"
+            " foreign keys with RESTRICT or NO ACTION. Then try again."
         )
 
 
@@ -79,7 +81,14 @@ def who_writes(found: pb.ClusterStatus) -> str:
 
 def members_table(instances: Sequence[pb.Instance]) -> Table:
     table = Table(
-        "writer", "state", "SQL", "connections", "to apply", "conflicts", "left last", box=box.SIMPLE_HEAD
+        "writer",
+        "state",
+        "SQL",
+        "connections",
+        "apply queue",
+        "conflicts",
+        "last left group",
+        box=box.SIMPLE_HEAD,
     )
     for each in instances:
         if not each.report.HasField("member"):

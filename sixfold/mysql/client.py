@@ -17,8 +17,8 @@ from volume.database import Login
 URL_SCHEME: Final = "mysql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM information_schema.tables"
 OTHER_LOCALE: Final = (
-    "--locale is for PostgreSQL. In MySQL, each database has a collation:"
-    " sixfold sql 'ALTER DATABASE main COLLATE utf8mb4_sv_0900_ai_ci'"
+    "--locale applies only to PostgreSQL. In MySQL, each database has a collation: sixfold sql 'ALTER"
+    " DATABASE main COLLATE utf8mb4_sv_0900_ai_ci'"
 )
 
 _FULL_UNICODE: Final = "--default-character-set=utf8mb4"

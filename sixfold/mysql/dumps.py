@@ -69,7 +69,7 @@ class _Dump:
         elif _OTHER_SECTION.match(line):
             self._in_own_schema = False
         if self._in_own_schema:
-            self._tell("the schema `mysql` is left out: make the accounts anew with CREATE USER and GRANT")
+            self._tell("the schema `mysql` is skipped: recreate the accounts with CREATE USER and GRANT")
             return True
         if _LOG_AND_GTIDS.match(line):
             self._tell("SQL_LOG_BIN and GTID_PURGED are left out, so that the rows reach the readers")

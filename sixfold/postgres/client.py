@@ -19,8 +19,8 @@ from volume.database import Login
 URL_SCHEME: Final = "postgresql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM pg_class"
 OTHER_LOCALE: Final = (
-    "--locale is for new clusters. Here, make another database:"
-    " CREATE DATABASE name TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"
+    "--locale applies only to a new cluster. In this one, create another database: CREATE DATABASE name"
+    " TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"
 )
 _FINDS_WRITER: Final = (
     "target_session_attrs=read-write&sslmode=require&connect_timeout=2&tcp_user_timeout=2000"
@@ -76,7 +76,7 @@ def _run_statement(psql: list[str], environment: dict[str, str], statement: str)
         subprocess.run([*psql, "--no-psqlrc", "-c", statement], env=environment, check=False).returncode == 0
     )
     if not done and any(map(makes_tablespace_elsewhere, Script([os.fsencode(statement)]).parts())):
-        tell(f"{WHY_IN_PLACE}; write LOCATION '' to make the tablespace inside the volume")
+        tell(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
     return done
 
 

@@ -10,7 +10,9 @@ from typing import Final
 
 from sixfold.postgres.script_parts import Part, PartKind
 
-WHY_IN_PLACE: Final = "a folder outside the volume would be on one machine only, and a failover would lose it"
+WHY_IN_PLACE: Final = (
+    "a directory outside the volume would exist on one machine only, and a failover would lose it"
+)
 
 _TABLESPACE: Final = re.compile(
     rb"""create\s+tablespace\s*(" *"|\S+).*?\blocation\s*(e?' +'(?:\s+' *')*|\$ +\$)""", re.S
@@ -54,9 +56,7 @@ class DumpAdapter:
 
     def _in_place(self, text: bytes, found: re.Match[bytes]) -> bytes:
         name, place = (text[slice(*found.span(group))] for group in (1, 2))
-        self._tell(
-            f"tablespace {_shown(name)} becomes an in-place one, not at {_shown(place)}: {WHY_IN_PLACE}"
-        )
+        self._tell(f"tablespace {_shown(name)} is created in place, not at {_shown(place)}: {WHY_IN_PLACE}")
         return text[: found.start(2)] + b"''" + b"\n" * place.count(b"\n") + text[found.end(2) :]
 
     def _statement(self, part: Part) -> bytes:
@@ -75,19 +75,19 @@ class DumpAdapter:
             case b"drop role" if name == self._user:
                 return b""
             case b"create role" if name == self._user:
-                self._tell(f"role {_shown(name)} exists already, and is not made again")
+                self._tell(f"role {_shown(name)} already exists, and is skipped")
                 return b""
             case b"alter role" if name == self._user and re.search(rb" no(superuser|login)\b", part.code):
                 self._tell(
-                    f"role {_shown(name)} keeps its rights and its password: the dump would lock it out"
+                    f"role {_shown(name)} keeps its privileges and its password: the dump would lock it out"
                 )
                 return b""
             case b"alter role" if b" with superuser " in part.code:
                 self._superusers.add(written)
             case b"create database" if name == self._database and self._database_exists:
                 self._tell(
-                    f"database {_shown(name)} exists already, and keeps its encoding, sort order and tablespace;"
-                    " a dump made with --clean replaces it"
+                    f"database {_shown(name)} already exists, and keeps its encoding, collation and"
+                    " tablespace; a dump made with --clean replaces it"
                 )
                 return b""
             case b"drop database":

@@ -84,7 +84,7 @@ class Cluster:
         self.wait_for_writer()
         with self.connect() as session:
             os.kill(self.writer()["pid"], signal.SIGKILL)
-            wait_until(lambda: not self._is_writer(session), "the end of the old writer")
+            wait_until(lambda: not self._is_writer(session), "the old writer to exit")
         if wait:
             self.wait_for_writer()
 
@@ -112,5 +112,5 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
     give_up_at = time.monotonic() + _WAIT_S_MAX
     while not condition():
         if time.monotonic() > give_up_at:
-            raise CommandFailed(f"gave up waiting for {what} after {_WAIT_S_MAX:.0f} s")
+            raise CommandFailed(f"timed out waiting for {what} after {_WAIT_S_MAX:.0f} s")
         time.sleep(_LOOK_EVERY_S)

@@ -50,5 +50,5 @@ def url_in(output: str) -> str:
     """The URL that `up` or `clone` has printed."""
     found = re.search(r"(postgresql|mysql)://\S+", output)
     if found is None:
-        raise CommandFailed(f"the command has printed no URL: {output}")
+        raise CommandFailed(f"the command printed no URL: {output}")
     return found[0]

@@ -55,7 +55,7 @@ class SixfoldContainer(DockerContainer):
         self.reload()
         output, errors = self.get_logs()
         if self.status in ("exited", "dead"):
-            raise CommandFailed(f"the container has ended: {errors.decode(errors='replace').strip()}")
+            raise CommandFailed(f"the container exited: {errors.decode(errors='replace').strip()}")
         return b"Sixfold runs:" in output
 
     def get_connection_url(self, *, driver: str | None = None, port: int = _PORT) -> str:
@@ -116,6 +116,6 @@ class _ContainedCluster(Cluster):
         with self.connect() as session:
             self._container.exec(["sh", "-c", f"kill -9 {self.writer()['pid']:d}"])
             with suppress(psycopg.OperationalError):
-                wait_until(lambda: not session.execute("SELECT 1").fetchone(), "the end of the old writer")
+                wait_until(lambda: not session.execute("SELECT 1").fetchone(), "the old writer to exit")
         if wait:
             self.wait_for_writer()

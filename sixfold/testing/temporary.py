@@ -27,7 +27,7 @@ _CLEANER: Final = 'trap "" HUP INT TERM; read -r line; "$@" down --dir "$0" && r
 def temporary_cluster(*options: str) -> Iterator[Cluster]:
     """A new, running cluster. `options` are those of `sixfold up`. Raises CommandFailed if it does not start."""
     if any(option.partition("=")[0] == "--dir" for option in options):
-        raise ValueError("a temporary cluster makes its own folder: set TMPDIR instead of --dir")
+        raise ValueError("a temporary cluster creates its own data directory: set TMPDIR instead of --dir")
     with reserved_ports() as port, temporary_folder() as commands:
         output = commands.run("up", "--detach", "--base-port", str(port), *options)
         yield Cluster(commands, FIRST_CLUSTER, url_in(output))
@@ -47,7 +47,9 @@ def temporary_folder() -> Iterator[Commands]:
         finally:
             cleaner.communicate(b"\n")  # closing is not enough: a fork of this process may hold the pipe
             if cleaner.returncode != 0:
-                raise CommandFailed(f"{folder} is left: run `sixfold down --dir {folder}`, then delete it")
+                raise CommandFailed(
+                    f"{folder} was not removed: run `sixfold down --dir {folder}`, then delete it"
+                )
 
 
 def _start_cleaner(folder: Path, lock: int) -> "subprocess.Popen[bytes]":
@@ -96,5 +98,5 @@ def reserved_ports() -> Iterator[int]:
             yield base
             return
     raise CommandFailed(
-        f"no {_BASE_PORTS.step} ports in a row are free between {_BASE_PORTS.start} and {_BASE_PORTS.stop}"
+        f"no {_BASE_PORTS.step} consecutive ports are free between {_BASE_PORTS.start} and {_BASE_PORTS.stop}"
     )

@@ -43,7 +43,7 @@ def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane
             until(cluster, "db3", "connections", 1)
             first.close()
             until(cluster, "db3", "leaving", True)
-            assert "db3 is leaving" in cluster.run("status")
+            assert "db3 is draining" in cluster.run("status")
             (control,) = (each for each in cluster.status()["processes"] if each["role"] == "control")
             os.kill(control["pid"], signal.SIGKILL)
             cluster.run("up", "--detach")
@@ -62,7 +62,7 @@ def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane
         assert json.loads(cluster.run("autoscale", "--json"))["added"] == []
         cluster.run("start-cluster", "main")
         until(cluster, "db3", "state", "ok")
-        assert "Scaling is off" in cluster.run("autoscale", "off")
+        assert "Auto scaling is disabled" in cluster.run("autoscale", "off")
 
 
 def test_mysql_gets_its_first_reader_by_cpu_and_loses_it_again():

@@ -361,7 +361,7 @@ def test_a_session_outlives_a_pause_and_only_a_login_or_a_statement_wakes(cluste
         session.ping(reconnect=False)
         with socket.create_connection(("127.0.0.1", cluster.port)) as bare:
             assert b"8.4" in bare.recv(100)
-        with pytest.raises(pymysql.OperationalError, match="does not wake"):
+        with pytest.raises(pymysql.OperationalError, match="not to resume"):
             cluster.session(program_name="probe")
         assert is_paused()
         assert ask(session, "SELECT @kept") == [(7,)]

@@ -121,7 +121,7 @@ def test_a_paused_clone_is_deleted(cluster):
 def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
     with cluster.connect() as session:
         session.cursor().execute("CREATE TEMPORARY TABLE mine AS SELECT 5 AS n")
-        until_put_off(cluster, "cannot move")
+        until_put_off(cluster, "is pinned")
         assert cluster.status()["gateway"]["pinned"] == 1
         assert rows(session, "SELECT n FROM mine") == [(5,)]
         (own,) = (each["sql_address"] for each in cluster.status()["instances"] if each["role"] == "writer")
@@ -130,7 +130,7 @@ def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
             with psycopg.connect(direct.info.dsn, replication="true"):
                 until_put_off(cluster, "replication")
     with direct:
-        until_put_off(cluster, "not go through the gateway")
+        until_put_off(cluster, "bypasses the gateway")
         assert rows(direct, "SELECT 1") == [(1,)]
     until_paused(cluster)
 
@@ -152,13 +152,13 @@ def test_the_cluster_endpoint_changes_hands_in_both_directions(cluster):
     with pytest.raises(CommandFailed, match="steps of"):
         cluster.run("capacity", "--min", "0.3")
     until_paused(cluster)
-    assert "No gateway" in cluster.run("capacity", "--min", "0.5")
+    assert "gateway is disabled" in cluster.run("capacity", "--min", "0.5")
     assert ask(cluster, "SELECT 1") == [(1,)]
     cluster.run("capacity", "--gateway")
     with cluster.connect() as session:
         cluster.run("failover")
         assert rows(session, "SELECT 1") == [(1,)]
-    assert "No gateway" in cluster.run("capacity", "--no-gateway")
+    assert "gateway is disabled" in cluster.run("capacity", "--no-gateway")
     assert ask(cluster, "SELECT 1") == [(1,)]
     cluster.run("capacity", *SOON)
 

@@ -21,7 +21,7 @@ def test_both_engines_share_a_folder_and_keep_their_data(tmp_path: Path) -> None
         cluster.must("sql", "--cluster", "shop", "UPDATE t SET n = 2")
         past = cluster.run("sql", "--cluster", "shop", "--at", before, "TABLE t; DELETE FROM t")
         assert past.stdout.split() == ["n", "1"] and "ERROR 1792" in past.stderr
-        assert "MySQL needs none" in cluster.run("reindex", "--cluster", "shop").stderr
+        assert "applies only to PostgreSQL" in cluster.run("reindex", "--cluster", "shop").stderr
 
         cluster.must("down")
         cluster.up()
@@ -32,7 +32,7 @@ def test_both_engines_share_a_folder_and_keep_their_data(tmp_path: Path) -> None
 
         backup = str(tmp_path / "backup")
         cluster.must("backup", "--cluster", "shop", backup, "--wait")
-        assert "has answered a query" in cluster.must("backup", "--cluster", "shop", "verify")
+        assert "answered a query" in cluster.must("backup", "--cluster", "shop", "verify")
         assert "mysql://sixfold@127.0.2.1" in cluster.must("restore", "--from", backup, "again")
     finally:
         cluster.down()

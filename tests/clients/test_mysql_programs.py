@@ -61,7 +61,7 @@ def test_a_dump_of_all_databases_comes_back(mysql) -> None:
     mysql.ask("DROP DATABASE main")
     done = mysql.sixfold_sql(stdin=dump)
     _must(done)
-    assert b"schema `mysql` is left out" in done.stderr
+    assert b"schema `mysql` is skipped" in done.stderr
     assert mysql.ask_reader("TABLE t") == [(7,)]
 
 

@@ -69,14 +69,14 @@ def test_a_backup_outlasts_a_bad_store_and_a_kill_and_shows_no_key(cluster: Clus
 
 
 def test_each_cluster_has_a_place_of_its_own(cluster: Cluster, tmp_path: Path) -> None:
-    assert "six copies are none" in cluster.must("status")
+    assert "No backup is configured" in cluster.must("status")
     cluster.must("backup", "./first")
     cluster.must("clone", "dev")
     for place, words in (
         ("./first", "another cluster"),
-        ("first/dev", "within the backup"),
+        ("first/dev", "inside the backup"),
         (".sixfold/x", "outside"),
-        ("status", "name a URL"),
+        ("status", "expected a URL"),
     ):
         assert words in cluster.run("backup", "--cluster", "dev", place).stderr
     found = json.loads(
@@ -87,5 +87,5 @@ def test_each_cluster_has_a_place_of_its_own(cluster: Cluster, tmp_path: Path) -
     cluster.must("backtrack", "1 second ago")
     _write(cluster)
     assert json.loads(cluster.must("backup", "--wait", "--json"))["gaps"] == 0
-    assert "stays" in cluster.must("backup", "off")
+    assert "was not deleted" in cluster.must("backup", "off")
     assert cluster.status()["backup"] is None

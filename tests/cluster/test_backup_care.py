@@ -34,16 +34,16 @@ def test_a_backup_is_looked_after_without_its_cluster(tmp_path: Path) -> None:
             lambda: json.loads(cluster.run("backup", "snapshots", "--json"))["snapshots"], "the snapshot"
         )
     assert "first" in _backup("snapshots", url)
-    assert "has answered a query" in _backup("verify", url)
+    assert "answered a query" in _backup("verify", url)
     with reserved_ports() as port, temporary_folder() as commands:
         commands.run("restore", "--from", url, "--base-port", str(port), "first", "main")
         assert "early" in commands.run("sql", stdin="TABLE t;")
         wait_until(
             lambda: json.loads(commands.run("status", "--json"))["restore"]["state"] == "complete", "all data"
         )
-    assert "it keeps: first" in _backup("delete-snapshot", url, "second", status=1)
+    assert "it has: first" in _backup("delete-snapshot", url, "second", status=1)
     _backup("delete-snapshot", url, "first")
-    assert "keeps no snapshot" in _backup("snapshots", url)
+    assert "contains no snapshots" in _backup("snapshots", url)
     assert json.loads(_backup("verify", url, "--no-restore", "--json"))["problems"] == []
     for folder in ("log", "layers", "bases"):
         for file in Path(url, folder).glob("*/*"):

@@ -84,7 +84,7 @@ def test_backtrack_leads_there_and_back_again(cluster: Cluster) -> None:
     empty = _now()
     cluster.must("add-reader")
 
-    assert "would go on" in cluster.must("backtrack", full, "--dry-run")
+    assert "Would backtrack" in cluster.must("backtrack", full, "--dry-run")
     assert _ids(cluster.dsn) == []
     cluster.must("backtrack", full)
     assert _ids(cluster.dsn) == [1, 2, 3]
@@ -116,7 +116,7 @@ def test_a_snapshot_keeps_what_was_and_the_past_can_be_read(cluster: Cluster) ->
     assert refused.returncode == 1
     assert "read-only" in refused.stderr
     cluster.must("restore", "monday", "again")
-    assert "for 2 hours" in cluster.must("window", "2 hours")
+    assert "retains 2 hours" in cluster.must("window", "2 hours")
     assert _ids(_dsn(cluster, "again")) == [1]
     assert _ids(cluster.dsn) == [2]
 
@@ -144,7 +144,7 @@ def test_a_time_that_cannot_be_had_is_refused_in_one_line(cluster: Cluster) -> N
         assert len(result.stderr.splitlines()) == 1
     with (
         ControlClient(cluster.spec().control.address) as control,
-        pytest.raises(InvalidRequest, match="not come yet"),
+        pytest.raises(InvalidRequest, match="in the future"),
     ):
         control.backtrack("main", int(1e6 * time.time()) + 60_000_000)
 

@@ -166,7 +166,7 @@ def test_keys_are_changed_and_checked_and_damage_is_mended(tmp_path, clusters) -
     before = cluster.status()["master_key"]
     assert "needs the new key" in cluster.must("change-key", *new)
     assert before != cluster.status()["master_key"] == cluster.status()["backup"]["master_key"]
-    assert "is encrypted: name its master key" in _refused(other, "restore", "--from", backup, "main")
+    assert "is encrypted: specify its master key" in _refused(other, "restore", "--from", backup, "main")
     assert "wrong master key" in _refused(other, "backup", "verify", backup, *old)
     follow = ("follow", f"postgresql://127.0.0.1:{cluster.port}", "--from", backup)
     assert "wrong master key" in _refused(other, *follow, *old)

@@ -1,6 +1,7 @@
 """A reader follows its writer, or it begins again. A planned failover keeps the cluster well. All tests share a cluster."""
 
 import os
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -57,7 +58,7 @@ def test_a_reader_begins_again_when_the_writer_raises_a_limit(cluster: Cluster) 
     _sql(cluster, "ALTER SYSTEM SET max_connections = 550", "COPY (SELECT 1) TO PROGRAM 'kill -9 $PPID'")
     cluster.until(lambda: _sql(cluster, "SHOW max_connections") == [("550",)])
     _until_reader_has(cluster, "raised")
-    assert "had to begin again" in cluster.must("status")
+    assert "had to restart" in cluster.must("status")
 
 
 def test_a_reader_begins_again_when_its_wal_is_deleted(cluster: Cluster) -> None:
@@ -91,7 +92,7 @@ def test_a_planned_failover_tries_the_settings_first_and_keeps_the_statistics(cl
     cluster.kill(reader)
     cluster.start(reader)
     _until_reader_has(cluster, "restarted")
-    assert f"{reader} writes now" in cluster.must("failover")
+    assert f"Promoted {reader} to writer" in cluster.must("failover")
     assert _sql(
         cluster, "SELECT count(*), pg_stat_get_tuples_inserted('counted'::regclass) FROM counted"
     ) == [(30, 30)]
@@ -102,7 +103,7 @@ def test_one_command_rebuilds_the_indexes_that_status_names(cluster: Cluster) ->
     cluster.must("failover")
     cluster.until(lambda: _instance(cluster, "writer").get("stale_indexes"))
     assert "main.public.marks_pkey" in cluster.must("status")
-    assert "marks_pkey is rebuilt" in cluster.must("reindex")
+    assert re.search(r"Rebuilt \S*marks_pkey", cluster.must("reindex"))
     cluster.until(lambda: _instance(cluster, "writer").get("stale_indexes") == [])
 
 

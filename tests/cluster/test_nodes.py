@@ -42,7 +42,9 @@ def ledger(cluster: Cluster) -> Ledger:
 def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         joined = cluster.run("add-node", "--az", "az1")
-        assert (joined.returncode, "s7 runs in az1" in joined.stdout) == (0, True), joined.stderr
+        assert (joined.returncode, "Added storage node s7 in az1" in joined.stdout) == (0, True), (
+            joined.stderr
+        )
         cluster.kill("s1")
         cluster.until(lambda: "s7" in _holders(cluster) and not cluster.status()["changes"])
         assert _health(cluster)["s1"] == "gone"
@@ -65,18 +67,18 @@ def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Clus
 def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         stuck = cluster.run("drain", "s4")
-        assert (stuck.returncode, "nothing can move" in stuck.stderr) == (1, True), stuck.stdout
+        assert (stuck.returncode, "no other node has room" in stuck.stderr) == (1, True), stuck.stdout
         holders, nodes = _holders(cluster), set(_health(cluster))
         cluster.must("add-node", "--az", "az2")
         (spare,) = set(_health(cluster)) - nodes
         drained = cluster.run("drain", "s4")
         assert drained.returncode == 0, drained.stdout + drained.stderr
-        assert "s4 holds no segment" in drained.stdout
+        assert "Drained s4" in drained.stdout
         assert _holders(cluster) == holders - {"s4"} | {spare}
         refused = cluster.run("remove-node", "s5")
-        assert (refused.returncode, "drain it first" in refused.stderr) == (1, True), refused.stdout
+        assert (refused.returncode, "run `sixfold drain" in refused.stderr) == (1, True), refused.stdout
         removed = cluster.run("remove-node", "s4")
-        assert (removed.returncode, removed.stdout) == (0, "s4 is no part of the cluster any more.\n")
+        assert (removed.returncode, removed.stdout) == (0, "Removed s4.\n")
         assert "s4" not in {
             each["id"] for each in [*cluster.status()["nodes"], *cluster.status()["processes"]]
         }
@@ -95,7 +97,7 @@ def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster, led
         scrubbed = cluster.run("scrub", "--node", spare)
         assert scrubbed.returncode == 0, scrubbed.stdout + scrubbed.stderr
         assert f"layer {layer.name}: checksum differs" in scrubbed.stdout
-        assert "on 1 node: 1 damaged, 1 mended" in scrubbed.stdout
+        assert "on 1 node: 1 corrupt, 1 repaired" in scrubbed.stdout
     verdict = ledger.judge()
     assert verdict, verdict
     cluster.until(cluster.all_copies_are_alike)

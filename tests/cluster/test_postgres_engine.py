@@ -199,7 +199,7 @@ async def test_access_rules_that_shut_the_instance_out_are_told(
 
 async def test_another_major_version_is_refused(host: EngineHost) -> None:
     (host.volume / "data" / "PG_VERSION").write_text("16\n")
-    with pytest.raises(EngineError, match="name a folder of version 16 with --postgres BINDIR"):
+    with pytest.raises(EngineError, match="pass the binaries of version 16 with --postgres BINDIR"):
         await host.start()
 
 

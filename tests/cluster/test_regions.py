@@ -20,7 +20,7 @@ def test_switchover_promotion_and_the_way_back(tmp_path: Path) -> None:
     with global_database(tmp_path, 2) as (one, two):
         two.add(1)  # reaches the primary
         one.must("sql", "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false)")
-        assert "region2 is the primary" in two.must("switchover")
+        assert "Switched over to region2" in two.must("switchover")
         assert two.status()["instances"][0]["disabled"] == []
         two.add(2)
         one.until_it_has({1, 2})
@@ -28,7 +28,7 @@ def test_switchover_promotion_and_the_way_back(tmp_path: Path) -> None:
         cut([one, two])
         two.add(3)
         promoted = one.must("promote")
-        assert "all that region2 committed up to" in promoted and "Disabled subscription s" in promoted
+        assert "everything that region2 committed up to" in promoted and "Disabled subscription s" in promoted
         one.add(4)
         cut([one, two], is_cut=False)
         two.until_it_has({1, 2, 4})
@@ -40,7 +40,7 @@ def test_switchover_promotion_and_the_way_back(tmp_path: Path) -> None:
 @each_engine
 def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
     with global_database(tmp_path, 3, engine=engine) as (one, two, three):
-        assert "name one of its followers (region2, region3)" in one.run("switchover").stderr
+        assert "specify one of its secondary regions (region2, region3)" in one.run("switchover").stderr
         three.must("switchover", "--to", "region2")
         three.add(1)
         for each in (one, three):
@@ -62,7 +62,7 @@ def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
             each.until_it_has({1, 3, 4})
         two.must("restore", "lost-4", "old")
         assert two.numbers_in("--cluster", "old") == {1, 2}
-        assert "region1 is the primary: promoted" in two.must("events")
+        assert "region1 became the primary: promoted" in two.must("events")
 
         three.must("leave", "region1")
         one.until(lambda: "removed" in one.regions()["trouble"])
@@ -87,7 +87,7 @@ def test_failovers_copies_a_limit_and_leaving(tmp_path: Path, engine) -> None:
             two.add(number)
         two.until_it_has({1, 2})
         two.until(lambda: two.follows(one))
-        assert "`sixfold switchover` loses nothing" in two.run("promote").stderr
+        assert "`sixfold switchover`, which loses no data" in two.run("promote").stderr
         with urlopen(f"http://{two.spec().control.metrics}/metrics") as metrics:
             assert b'sixfold_region_lag_seconds{region="region2"}' in metrics.read()
         for each in (one, two):
@@ -101,7 +101,7 @@ def test_failovers_copies_a_limit_and_leaving(tmp_path: Path, engine) -> None:
         held = pool.submit(one.add, 4)
         with one.writing() as rows:
             one.until(lambda: rows.waiting_commits(engine) > 0)
-        assert "Commits wait" in one.must("status") and not held.done()
+        assert "Commits are blocked" in one.must("status") and not held.done()
         cut([one, two], is_cut=False)
         held.result()
         two.until_it_has({1, 2, 3, 4})

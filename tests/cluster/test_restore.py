@@ -109,7 +109,7 @@ def test_a_failed_restore_leaves_no_cluster_and_can_be_repeated(
     for piece in _files(backup / "log"):
         _damage(piece)
     failed = empty.run("restore", "--from", str(backup), "--base-port", str(empty.port), "first")
-    assert "damaged" in failed.stderr
+    assert "corrupt" in failed.stderr
     assert "has no cluster" in empty.run("up", "--detach").stderr
     restore(empty, original)
     assert "777" in empty.must("sql", "TABLE t")
@@ -130,16 +130,16 @@ def test_what_is_no_whole_backup_is_refused_before_anything_starts(empty: Cluste
         return empty.run("restore", "--from", str(url), "--base-port", str(empty.port), *words, "new").stderr
 
     assert "there is no backup" in refusal(backup / "layers")
-    assert "does not have" in refusal(backup, "--at", "yesterday 10:00")
-    assert "keeps no snapshot" in refusal(backup, "friday")
+    assert "does not cover" in refusal(backup, "--at", "yesterday 10:00")
+    assert "has no snapshot named" in refusal(backup, "friday")
     first, *later = _files(backup / "index")
     _damage(later[-1])
-    assert "damaged" in refusal(backup)
+    assert "corrupt" in refusal(backup)
     for each in later:
         each.unlink()
     assert "not restorable yet" in refusal(backup)
     first.write_text("the file of another program")
-    assert "no part of a backup" in refusal(backup)
+    assert "not part of a Sixfold backup" in refusal(backup)
     assert not empty.folder.exists()
 
 

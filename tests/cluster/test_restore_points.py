@@ -96,7 +96,7 @@ def test_restores_use_the_binaries_of_the_deployment(tmp_path: Path) -> None:
     url = str(tmp_path / "backup")
     with temporary_cluster("--postgres", str(_OTHER_POSTGRES)) as cluster:
         cluster.run("backup", url, "--wait")
-        assert "has answered a query" in cluster.run("backup", "verify")
+        assert "answered a query" in cluster.run("backup", "verify")
         with reserved_ports() as port, temporary_folder() as new:
             cluster.run("restore", "--from", url, "--dir", str(new.folder), "--base-port", str(port), "main")
             assert " 15." in new.run("sql", "SHOW server_version")

@@ -40,16 +40,16 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def test_the_way_back_from_a_backtrack_can_be_copied(cluster: Cluster) -> None:
     command = [sys.executable, "-m", "sixfold", "backtrack", "--dir", cluster.folder.path, "now"]
     printed = subprocess.check_output(command, text=True)
-    assert printed.startswith("That time is 2")
-    back = shlex.split(printed.partition("where it was: ")[2])
+    assert printed.startswith("Requested time: 2")
+    back = shlex.split(printed.partition("To undo the backtrack: ")[2])
     assert back[:-1] == ["sixfold", "backtrack", "--dir", str(cluster.folder.path)]
-    cluster.until(lambda: "would go on" in cluster.run(*back[1:], "--dry-run").stdout)
+    cluster.until(lambda: "Would backtrack" in cluster.run(*back[1:], "--dry-run").stdout)
 
 
 def test_dumps_of_whole_servers_go_through(cluster: Cluster) -> None:
     main = Database("127.0.0.1", cluster.port)
     first = cluster.run("sql", stdin=_OF_ANOTHER_SERVER)
-    assert first.returncode == 0 and "tablespace fast becomes an in-place one" in first.stderr
+    assert first.returncode == 0 and "tablespace fast is created in place" in first.stderr
     dumps = main.run("pg_dumpall"), main.run("pg_dumpall", "--clean", "--quote-all-identifiers")
     main.psql("DROP TABLE t; DROP TABLESPACE fast; DROP ROLE app, postgres;")
     for dump in dumps:

@@ -126,7 +126,7 @@ def test_an_upgrade_of_mysql_leaves_a_snapshot_that_the_old_version_opens(new_de
     cluster.down()
 
     assert "cannot downgrade" in cluster.run("up", "--detach", "--mysql", old).stderr
-    assert "upgrades its data" not in cluster.run("up", "--detach").stderr
+    assert "upgrading its data" not in cluster.run("up", "--detach").stderr
     cluster.must("stop-cluster", "main")
     cluster.down()
     cluster.up("--mysql", old)

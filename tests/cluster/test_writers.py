@@ -80,8 +80,8 @@ def test_the_group_goes_on_without_the_control_plane(group):
 
 def test_what_needs_one_writer_is_refused(group):
     for command in (["failover"], ["add-reader"], ["remove-reader", "db2"]):
-        assert "`sixfold clone NEW` makes" in " ".join(group.run(*command).stderr.split())
-    assert "the first cluster stays" in group.run("delete", "main@db2").stderr
+        assert "single-writer copy with `sixfold clone NEW`" in " ".join(group.run(*command).stderr.split())
+    assert "cannot delete main" in group.run("delete", "main@db2").stderr
     with group.fresh("db1") as connection:
         connection.execute("CREATE TABLE keyless (a int)")
         with pytest.raises(pymysql.Error, match="3098"):
@@ -157,7 +157,7 @@ def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_goes_on(gro
     group.must("backup", str(tmp_path / "backup"), "--wait")
     west = "--dir", str(tmp_path / "west"), "--base-port", str(free_ports(42))
     refused = group.run("follow", group.spec().endpoint, "--from", str(tmp_path / "backup"), *west)
-    assert "no region can follow" in refused.stderr
+    assert "cannot have secondary regions" in refused.stderr
     group.kill("db1")
     group.until(lambda: "volume of db1" in group.status()["backup"]["held_by"])
     group.write("db2", "purged")
@@ -187,7 +187,7 @@ def test_the_group_waits_only_for_members_that_may_have_the_last_commit(group):
     group.until(lambda: "`sixfold start db2`" in group.status()["trouble"])
     group.start("db3")  # a majority, but not the right one
     group.until(lambda: [each["state"] for each in group.status()["instances"]][::2] == [_WAITING] * 2)
-    assert "may have the last commits" in group.status()["trouble"]
+    assert "may have the latest commits" in group.status()["trouble"]
     assert group.refuses_writes("db1") and not group.writing()
     group.kill("db3")
     group.start("db2")

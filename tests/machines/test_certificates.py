@@ -71,7 +71,7 @@ def test_regions_of_two_authorities_switch_over(tmp_path):
         password = found(east, "--readers", "0")
         east.must("backup", backup)
         follow = ("follow", east.address, "--from", backup, "--own-url", west.address, "--name", "west")
-        assert "needs SIXFOLD_TOKEN" in west.run(*follow).stderr
+        assert "requires SIXFOLD_TOKEN" in west.run(*follow).stderr
         token = _token(east)
         west.must(
             *follow, "--primary-name", "east", env={"SIXFOLD_TOKEN": token, "SIXFOLD_PASSWORD": password}

@@ -22,7 +22,7 @@ def test_commands_work_without_the_first_machine() -> None:
         until(lambda: c.run("sql", "SELECT 1").returncode == 0, "the end of its recovery")
 
         assert "kept" in c.must("sql", "SELECT word FROM t")
-        until(lambda: "m1 does not answer" in b.must("status"), "the warning")
+        until(lambda: "m1 is unreachable" in b.must("status"), "the warning")
         c.must("snapshot", "monday")
         token = c.must("token", "make", "jane", "--json")
         for each in (b, c):  # one of them stands by
@@ -47,7 +47,7 @@ def test_commands_work_without_the_first_machine() -> None:
         (c.folder / "password").write_text("new\n")
         (c.folder / "api/credentials").unlink()
         alone = c.must("join", a.address, "--az", "az3", "--detach")
-        assert "still waits for" in alone and "Sixfold runs" not in alone
+        assert "still waiting for" in alone and "Sixfold is running" not in alone
         assert (c.folder / "api/credentials").read_text() != keys
         for other in (b, a):
             for file in ("password", "api/credentials"):
@@ -58,7 +58,7 @@ def test_commands_work_without_the_first_machine() -> None:
 
         assert "last machine of az3" in c.run("leave").stderr
         left = c.must("leave", "--stand-ins")
-        assert "m3 has left" in left and "rm .sixfold/api/credentials" in left
-        assert not c.pids() and "has left" in c.run("up").stderr
+        assert "Removed m3" in left and "rm .sixfold/api/credentials" in left
+        assert not c.pids() and "was removed" in c.run("up").stderr
         with connect([c, b], "new") as session:
             assert session.execute("SELECT word FROM t").fetchall() == [("kept",)]

@@ -103,7 +103,7 @@ def test_another_machine_takes_the_seat_of_a_leader_that_leaves(four):
 def test_one_machine_takes_over_when_two_are_lost(four):
     *lost, last = four.hosts
     refused = four.hosts[last].run("take-over", *lost, "--yes")
-    assert refused.returncode == 1 and "a control plane leads" in refused.stderr
+    assert refused.returncode == 1 and "still has a leader" in refused.stderr
     for name in lost:
         four.hosts[name].kill()
     until(lambda: not four.metadata(last), "the end of the last leader")

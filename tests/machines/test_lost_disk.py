@@ -38,16 +38,16 @@ def test_the_first_of_three_machines_is_replaced_at_its_address():
         b.must("sql", "CREATE TABLE t AS SELECT 'first' AS word")
         assert "belongs to a machine of its own deployment" in boot_with_empty_disk(a)
         assert c.status()["foreign_hosts"] == [a.address]
-        assert "of its own" in a.run("join", b.address, "--az", "az1").stderr
+        assert "already contains a deployment" in a.run("join", b.address, "--az", "az1").stderr
 
-        steps = b.must(*advised(r"To replace it: `sixfold (leave .*?)`", b.must("status")))
+        steps = b.must(*advised(r"To replace it, run `sixfold (leave .*?)`", b.must("status")))
         shutil.rmtree(a.folder)
         a.must(*advised(r"sixfold (join .*?) #", steps), stdin=b.must("invite"))
         until(lambda: is_settled(b, 3), "the copies to move", again_s=2.0)
         until(lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes", again_s=2.0)
         assert b.status()["foreign_hosts"] == []
         assert "first" in a.must("sql", "SELECT word FROM t")
-        assert "runs already" in a.must("up", "--detach", "--listen", a.address, "--existing")
+        assert "already running" in a.must("up", "--detach", "--listen", a.address, "--existing")
 
 
 def test_a_machine_without_a_control_plane_claims_the_address():

@@ -30,6 +30,6 @@ def test_it_pauses_only_when_no_machine_has_a_busy_client(tmp_path):
             assert session.execute("SHOW work_mem").fetchone() == ("7MB",)
         until(is_paused, "the third pause")
         assert "42" in a.must("sql", "SELECT 42")
-        assert "No gateway" in a.must("capacity", "--min", "0.5")
+        assert "gateway is disabled" in a.must("capacity", "--min", "0.5")
         with psycopg.connect(**usual, host=a.address) as session:
             assert session.execute("SELECT 1").fetchone() == (1,)

@@ -19,10 +19,10 @@ def test_tokens_and_the_audit_log_outlive_the_first_machine():
         until(lambda: len((a.status().get("metadata") or {}).get("members", ())) == 3, "etcd", again_s=1.0)
 
         desk.must("snapshot", "janes", env=jane)
-        assert "jane may only operate" in desk.run("invite", env=jane).stderr
-        assert "not one of this cluster" in desk.run("delete", "janes", env=wrong).stderr
+        assert "jane has the role operate" in desk.run("invite", env=jane).stderr
+        assert "does not belong to this deployment" in desk.run("delete", "janes", env=wrong).stderr
         assert (
-            "token is wrong"
+            "token is invalid"
             in desk.run(
                 "join", a.address, "--az", "az1", env={"SIXFOLD_TOKEN": wrong["SIXFOLD_TOKEN"]}
             ).stderr

@@ -49,5 +49,5 @@ def test_a_taken_port_is_refused_only_if_the_user_has_chosen_it(tmp_path):
         check_ports(cluster_spec(base), ())
         with pytest.raises(CommandFailed, match="in use"):
             check_api(ClusterFolder(tmp_path), Settings(base_port=base, api=f"127.0.0.1:{base + 17}"))
-    with pytest.raises(CommandFailed, match="the cluster needs port"):
+    with pytest.raises(CommandFailed, match="the deployment needs port"):
         check_api(ClusterFolder(tmp_path), Settings(base_port=base, api=f"127.0.0.1:{base + 10}"))

@@ -81,18 +81,18 @@ def test_wrong_usage_is_status_2(sixfold: Run, words: list[str]) -> None:
 @pytest.mark.parametrize(
     ("words", "line"),
     [
-        (["sql", "--at", "now", "SELECT 1"], "no cluster in"),
-        (["status"], "no cluster in"),
-        (["kill", "s1"], "no cluster in"),
-        (["sql", "--instance", "db1", "SELECT 1"], "no cluster in"),
-        (["add-node"], "no cluster in"),
-        (["drain", "s1"], "no cluster in"),
-        (["scrub"], "no cluster in"),
-        (["accept-loss", "pg0"], "no cluster in"),
+        (["sql", "--at", "now", "SELECT 1"], "no deployment in"),
+        (["status"], "no deployment in"),
+        (["kill", "s1"], "no deployment in"),
+        (["sql", "--instance", "db1", "SELECT 1"], "no deployment in"),
+        (["add-node"], "no deployment in"),
+        (["drain", "s1"], "no deployment in"),
+        (["scrub"], "no deployment in"),
+        (["accept-loss", "pg0"], "no deployment in"),
         (["accept-loss", "s1"], "'s1' is not a protection group"),
-        (["drain", "s1", "--control", "127.0.0.1:9"], "the control plane does not answer"),
-        (["scrub", "--control", "127.0.0.1:9"], "the control plane does not answer"),
-        (["accept-loss", "pg0", "--yes", "--control", "127.0.0.1:9"], "the control plane does not answer"),
+        (["drain", "s1", "--control", "127.0.0.1:9"], "the control plane is not responding"),
+        (["scrub", "--control", "127.0.0.1:9"], "the control plane is not responding"),
+        (["accept-loss", "pg0", "--yes", "--control", "127.0.0.1:9"], "the control plane is not responding"),
     ],
     ids=lambda value: value if isinstance(value, str) else " ".join(value),
 )
@@ -118,8 +118,8 @@ def test_help_names_the_commands(sixfold: Run) -> None:
 
 def test_the_help_of_accept_loss_says_what_is_lost(sixfold: Run) -> None:
     told = " ".join(sixfold("accept-loss", "--help").out.split())
-    assert "What is lost" in told
-    assert "There is no way back" in told
+    assert "Acknowledged commits may be missing" in told
+    assert "cannot be undone" in told
 
 
 def test_no_node_is_written_down_that_no_control_plane_would_start(
@@ -127,9 +127,9 @@ def test_no_node_is_written_down_that_no_control_plane_would_start(
 ) -> None:
     before = folder.load()
     ran = sixfold("add-node", "--dir", str(folder.path))
-    assert (ran.status, "the control plane does not answer" in ran.err) == (1, True)
+    assert (ran.status, "the control plane is not responding" in ran.err) == (1, True)
     ran = sixfold("add-node", "--az", "az9", "--dir", str(folder.path))
-    assert "no zone is called 'az9'; there are az1, az2, az3" in ran.err
+    assert "unknown zone 'az9'; choose one of az1, az2, az3" in ran.err
     assert folder.load() == before
 
 
@@ -141,7 +141,7 @@ def test_down_of_a_cluster_that_does_not_run_is_done_already(sixfold: Run, folde
 
 def test_down_without_a_cluster_says_so(sixfold: Run) -> None:
     ran = sixfold("down")
-    assert (ran.status, "no cluster in" in ran.out) == (0, True)
+    assert (ran.status, "no deployment in" in ran.out) == (0, True)
 
 
 def test_status_tells_what_there_is_without_a_control_plane(sixfold: Run, folder: ClusterFolder) -> None:
@@ -154,7 +154,7 @@ def test_status_tells_what_there_is_without_a_control_plane(sixfold: Run, folder
         ("control", "stopped", None),
         ("s1", "stopped", None),
     ]
-    assert "nothing runs" in sixfold("status", "--dir", str(folder.path)).out
+    assert "is not running" in sixfold("status", "--dir", str(folder.path)).out
 
 
 def test_a_fault_is_written_down_when_the_control_plane_is_not_there(
@@ -175,7 +175,7 @@ def test_a_damaged_description_is_told_in_one_line(
     folder.spec_file.write_bytes(folder.spec_file.read_bytes().replace(b"az1", b"az\xb1"))
     ran = sixfold(*words, "--dir", str(folder.path))
     assert (ran.status, ran.err.count("\n")) == (1, 1)
-    assert ran.err.startswith("sixfold: cluster.json is damaged")
+    assert ran.err.startswith("sixfold: cluster.json is corrupt")
 
 
 def test_a_disk_that_takes_no_change_is_told_in_one_line(sixfold: Run, folder: ClusterFolder) -> None:
@@ -196,7 +196,11 @@ def test_an_unknown_target_is_named_with_the_known_ones(sixfold: Run, folder: Cl
 
 def test_sql_says_that_nothing_runs(sixfold: Run, folder: ClusterFolder) -> None:
     ran = sixfold("sql", "--dir", str(folder.path), "SELECT 1")
-    assert (ran.status, ran.out, ran.err) == (1, "", "sixfold: nothing runs: `sixfold up` starts it\n")
+    assert (ran.status, ran.out, ran.err) == (
+        1,
+        "",
+        "sixfold: the deployment is not running: start it with `sixfold up`\n",
+    )
 
 
 def test_up_says_which_port_is_taken(sixfold: Run, folder: ClusterFolder) -> None:
@@ -210,5 +214,5 @@ def test_up_says_which_port_is_taken(sixfold: Run, folder: ClusterFolder) -> Non
 def test_a_volume_keeps_its_segment_size(sixfold: Run, folder: ClusterFolder) -> None:
     ran = sixfold("up", "--detach", "--segment-size", "2MiB", "--dir", str(folder.path))
     assert ran.status == 1
-    assert "never changes" in ran.err
+    assert "cannot be changed" in ran.err
     assert folder.load().segment_size == 1 << 20

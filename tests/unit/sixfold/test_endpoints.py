@@ -21,7 +21,7 @@ def test_a_known_endpoint_can_be_changed_when_no_address_is_free(
     control.known_endpoints = [
         Endpoint(f"e{offset}", f"{HOST}:{60_000 + offset}") for offset in endpoints.ADDED_PORTS
     ] + [Endpoint("reader", f"{HOST}:60001")]
-    with pytest.raises(CommandFailed, match="up to 8 more"):
+    with pytest.raises(CommandFailed, match="at most 8 custom"):
         endpoints.endpoints(folder.path, add="new", only=["db1"])
     endpoints.endpoints(folder.path, add="e2", only=["db1"])
     assert control.told == [("set_endpoint", Endpoint("e2", f"{HOST}:60002", ("db1",)))]

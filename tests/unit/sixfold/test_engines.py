@@ -46,7 +46,7 @@ def test_a_folder_remembers_its_engine_and_refuses_another(tmp_path: Path) -> No
     made = prepare(folder, _MYSQL)
     assert (made.engine, made.instances[0].engine, made.endpoint) == ("mysql", "mysql", "127.0.0.1:3340")
     assert prepare(folder, Settings()) == made
-    with pytest.raises(CommandFailed, match=r"has a MySQL cluster.*sixfold create .*--engine postgres"):
+    with pytest.raises(CommandFailed, match=r"contains a MySQL cluster.*sixfold create .*--engine postgres"):
         start(folder, Settings(engine=EngineName.POSTGRES))
     assert folder.load() == made
 

@@ -31,13 +31,13 @@ def test_addresses(text, host, port) -> None:
 
 @pytest.mark.parametrize("text", ["", ":5440", "a b", "host:0", "host:70000", "host:port", "10.0.0.0/24"])
 def test_what_is_no_address(text) -> None:
-    with pytest.raises(typer.BadParameter, match="is no address"):
+    with pytest.raises(typer.BadParameter, match="invalid address"):
         parse_address(text)
 
 
 def test_zones() -> None:
     assert [parse_zone(each) for each in ("az1", "AZ-2", "3")] == ["az1", "az2", "az3"]
-    with pytest.raises(typer.BadParameter, match="there are az1, az2, az3"):
+    with pytest.raises(typer.BadParameter, match="choose one of az1, az2, az3"):
         parse_zone("az4")
 
 
@@ -52,10 +52,10 @@ def test_others_must_be_able_to_reach_this_machine_there(host) -> None:
     [
         (cluster_spec(), Settings(az="az2"), "add --listen"),
         (cluster_spec(), Settings(listen="203.0.113.77", writers=3), "only on one machine"),
-        (MEMBER, Settings(az="az3"), "has the zone az2"),
-        (MEMBER, Settings(base_port=6000), "has the base port 5440"),
+        (MEMBER, Settings(az="az3"), "zone of m2 is az2"),
+        (MEMBER, Settings(base_port=6000), "base port of m2 is 5440"),
         (MEMBER, Settings(), "no longer has the address 203.0.113.77"),
-        (MEMBER.with_machine(stage=Stage.LEFT), Settings(), "has left"),
+        (MEMBER.with_machine(stage=Stage.LEFT), Settings(), "was removed"),
     ],
 )
 def test_what_a_machine_refuses(spec, settings, message) -> None:

@@ -82,7 +82,7 @@ def test_readers_are_spread_over_the_zones() -> None:
 
 
 def test_a_cluster_has_sixteen_instances_at_most() -> None:
-    with pytest.raises(LocalClusterError, match="up to 16 instances"):
+    with pytest.raises(LocalClusterError, match="at most 16 instances"):
         with_readers(cluster_spec(7000), 16)
 
 
@@ -117,7 +117,7 @@ def test_the_next_storage_node_is_on_free_ports_after_all_others() -> None:
 
 
 def test_without_free_ports_there_is_no_next_node() -> None:
-    with pytest.raises(CommandFailed, match="no two ports above 5480 are free"):
+    with pytest.raises(CommandFailed, match="no two free ports were found above 5480"):
         next_storage(cluster_spec(), "az1", lambda port: port == 5481)
 
 

@@ -22,5 +22,5 @@ def test_locales_are_taken_as_people_write_them() -> None:
 
 @pytest.mark.parametrize("typed", ["german", "xx", "de_DE.ISO-8859-1", "de; ls"])
 def test_other_names_are_refused(typed) -> None:
-    with pytest.raises(CommandFailed, match="name a language"):
+    with pytest.raises(CommandFailed, match="specify a language"):
         parse_locale(typed)

@@ -53,7 +53,7 @@ def process(id: str, state: str, crashes: int = 0) -> dict[str, Any]:
         "role": "storage",
         "state": state,
         "crashes": crashes,
-        "last_exit": "ended with status 1" if crashes else "",
+        "last_exit": "exited with status 1" if crashes else "",
     }
 
 
@@ -68,7 +68,7 @@ def test_a_node_is_written_down_told_and_waited_for(
     nodes.add_node(folder.path, "az2")
     added = folder.load().process("s7")
     assert control.told == [("add_node", "s7", "az2", added.address)]
-    assert capsys.readouterr().out == f"s7 runs in az2 at {added.address}: segments may be placed on it.\n"
+    assert capsys.readouterr().out == f"Added storage node s7 in az2 at {added.address}.\n"
     order = [each.id for each in folder.load().processes]
     assert order == ["control", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "endpoints", "api", "db1"]
 
@@ -82,7 +82,7 @@ def test_a_node_that_does_not_start_fails_the_command(
     folder.stderr_file("s7").parent.mkdir(parents=True)
     folder.stderr_file("s7").write_text("no such disk\n")
     control.statuses = [{"processes": [process("s7", "crashed", crashes=3)]}]
-    with pytest.raises(CommandFailed, match="s7 did not start: ended with status 1"):
+    with pytest.raises(CommandFailed, match="s7 did not start: exited with status 1"):
         nodes.add_node(folder.path)
     assert "no such disk" in capsys.readouterr().out
 
@@ -97,7 +97,7 @@ def test_the_zone_with_fewest_nodes_gets_the_next() -> None:
 def test_a_node_elsewhere_is_only_told(control: FakeControl, capsys: pytest.CaptureFixture[str]) -> None:
     nodes.add_node(az="az1", id="s7", address="host:1", control="control:1")
     assert control.told == [("add_node", "s7", "az1", "host:1")]
-    assert "s7 has joined" in capsys.readouterr().out
+    assert "Added storage node s7" in capsys.readouterr().out
 
 
 # drain
@@ -123,21 +123,21 @@ def test_a_drain_is_over_when_no_segment_is_left(
     nodes.drain("s3", control="h:1")
     assert control.told == [("drain", "s3", False)]
     assert capsys.readouterr().out.splitlines() == [
-        "1 segment of s3 moves elsewhere. After Ctrl-C that goes on.",
+        "Moving 1 segment of s3 to other nodes. The drain continues after Ctrl-C.",
         "  pg0/c  s3 -> s7",
-        "s3 holds no segment.",
+        "Drained s3: it holds no segments.",
     ]
 
 
 def test_a_node_is_removed(control: FakeControl, capsys: pytest.CaptureFixture[str]) -> None:
     nodes.remove_node("s7", control="h:1")
     assert control.told == [("remove_node", "s7")]
-    assert capsys.readouterr().out == "s7 is no part of the cluster any more.\n"
+    assert capsys.readouterr().out == "Removed s7.\n"
 
 
 def test_a_drain_that_can_move_nothing_says_so(control: FakeControl) -> None:
     control.statuses = [found(1, stuck=1)]
-    with pytest.raises(CommandFailed, match=r"nothing can move: for 1 segment of s3 .*add-node --az az2"):
+    with pytest.raises(CommandFailed, match=r"cannot move 1 segment of s3: .*add-node --az az2"):
         nodes.drain("s3", control="h:1")
 
 
@@ -148,7 +148,7 @@ def test_a_drain_waits_while_something_else_can_move(control: FakeControl) -> No
 
 def test_a_drain_that_somebody_undid_ends(control: FakeControl) -> None:
     control.statuses = [found(1), found(1, draining=False)]
-    with pytest.raises(CommandFailed, match="was undone; 1 segment left"):
+    with pytest.raises(CommandFailed, match="was cancelled; 1 segment left"):
         nodes.drain("s3", control="h:1")
 
 
@@ -159,7 +159,7 @@ def test_a_drain_forgives_a_control_plane_that_is_away_for_a_moment(
     nodes.drain("s3", control="h:1")
     monkeypatch.setattr(ready, "SILENCE_S_MAX", 0.02)
     control.statuses = [PeerUnavailable("away")]
-    with pytest.raises(CommandFailed, match="does not answer any more"):
+    with pytest.raises(CommandFailed, match="stopped responding"):
         nodes.drain("s3", control="h:1")
 
 
@@ -184,7 +184,7 @@ def test_what_a_drain_is_doing_or_waiting_for() -> None:
     waiting["segments"].append({"group": 0, "slot": 5, "node": "s6", "state": "unreachable"})
     assert (
         waiting_for("s3", ClusterStatus(**waiting))
-        == "A copy moves when all copies of its group are well: pg0/f on s6 is unreachable"
+        == "A segment moves only when all segments of its group are healthy: pg0/f on s6 is unreachable"
     )
     assert waiting_for("s3", ClusterStatus(**found(1))) == ""
 
@@ -210,15 +210,15 @@ def test_the_groups_name_has_to_be_typed(
 ) -> None:
     control.statuses = [{"without_read_quorum": [LOST]}]
     monkeypatch.setattr("sys.stdin", io.StringIO("yes\npg3\n"))
-    with pytest.raises(CommandFailed, match="nothing was done"):
+    with pytest.raises(CommandFailed, match="nothing was changed"):
         loss.accept_loss("pg3", control="h:1")
     assert control.told == []
     capsys.readouterr()
     loss.accept_loss("pg3", control="h:1")
     assert control.told == [("accept_loss", "main", 3)]
     told = capsys.readouterr().out.splitlines()
-    assert "pg3 has no read quorum: 2 of its 6 copies are there, 3 are needed." in told[0]
-    assert "is lost" in told[1]
+    assert "pg3 has no read quorum: 2 of its 6 copies are available, 3 are needed." in told[0]
+    assert "will be lost" in told[1]
     assert "Type pg3" in told[2]
 
 
@@ -230,8 +230,8 @@ def test_it_is_not_asked_for_with_yes(control: FakeControl) -> None:
 
 @pytest.mark.parametrize(
     ("lost", "why"),
-    [([], "pg3 has its read quorum"), ([{**LOST, "copies": 0}], "no copy of pg3 is there")],
-    ids=["nothing is lost", "all is lost"],
+    [([], "pg3 has a read quorum"), ([{**LOST, "copies": 0}], "cannot rebuild pg3")],
+    ids=["no loss to accept", "all is lost"],
 )
 def test_a_loss_is_accepted_only_where_there_is_one(control: FakeControl, lost: list[Any], why: str) -> None:
     control.statuses = [{"without_read_quorum": lost}]

@@ -103,7 +103,7 @@ def test_sql_sends_nothing_to_a_port_that_its_instances_have_left(folder):
         socket.create_server(("127.0.0.1", folder.load().base_port)),
     ):
         pids.write_pid(folder, "s1", pid)
-        with pytest.raises(CommandFailed, match="db1 does not run, and another deployment or program"):
+        with pytest.raises(CommandFailed, match="db1 is not running, and another deployment or program"):
             sql("DROP TABLE orders", folder.path)
 
 

@@ -48,7 +48,7 @@ def test_it_waits_until_all_are_done(run: Any) -> None:
         {"s2": reply()},
     )
     assert sound
-    assert out == "scrubbed 4 layers, 20 frames, 2.0 KiB on 2 nodes: nothing damaged\n"
+    assert out == "scrubbed 4 layers, 20 frames, 2.0 KiB on 2 nodes: no corruption found\n"
     assert control.told == [
         ("scrub", True),
         ("scrub", "s1", "s2", False),
@@ -68,24 +68,24 @@ def test_what_was_found_is_told_line_by_line(run: Any) -> None:
     sound, out, _ = run({"s1": reply(**found), "s2": reply()})
     assert not sound
     assert out.splitlines() == [
-        "s1  damaged  pg0/a: bad",
-        "s1  damaged  s1: worse; not mended: why",
-        "s1  mended   pg0/a: bad; a peer's",
-        "scrubbed 4 layers, 20 frames, 2.0 KiB on 2 nodes: 2 damaged, 1 mended",
+        "s1  corrupt   pg0/a: bad",
+        "s1  corrupt   s1: worse; not mended: why",
+        "s1  repaired  pg0/a: bad; a peer's",
+        "scrubbed 4 layers, 20 frames, 2.0 KiB on 2 nodes: 2 corrupt, 1 repaired",
     ]
 
 
 def test_one_that_does_not_answer_is_not_waited_for(run: Any) -> None:
     sound, out, _ = run({"s1": reply(), "s2": AWAY})
     assert not sound
-    assert "s2  no answer  PeerUnavailable: away\n" in out
-    assert out.endswith("on 1 node: nothing damaged; 1 node did not answer\n")
+    assert "s2  no response  PeerUnavailable: away\n" in out
+    assert out.endswith("on 1 node: no corruption found; 1 node did not respond\n")
 
 
 def test_one_that_falls_silent_is_given_up_after_a_while(run: Any) -> None:
     sound, out, _ = run({"s1": reply(running=True)}, PeerUnavailable("control is away"), {"s1": AWAY})
     assert not sound
-    assert "s1  no answer" in out
+    assert "s1  no response" in out
 
 
 def test_a_moment_of_silence_is_forgiven(run: Any) -> None:
@@ -96,7 +96,7 @@ def test_a_moment_of_silence_is_forgiven(run: Any) -> None:
 def test_a_node_that_is_started_again_has_lost_its_scrub(run: Any) -> None:
     sound, out, _ = run({"s1": reply(running=True, number=3)}, {"s1": reply(number=0)})
     assert not sound
-    assert "started again" in out
+    assert "restarted" in out
 
 
 def test_what_the_control_plane_refuses_fails_the_command(run: Any) -> None:
@@ -108,6 +108,6 @@ def test_what_the_control_plane_refuses_fails_the_command(run: Any) -> None:
 
 def test_the_summary_counts() -> None:
     replies = {"s1": reply(found=["x"], mended=["x"], bytes_total=3 << 30, layers=1, frames=1)}
-    assert summary(replies) == "scrubbed 1 layer, 1 frame, 3.0 GiB on 1 node: 1 damaged, 1 mended"
+    assert summary(replies) == "scrubbed 1 layer, 1 frame, 3.0 GiB on 1 node: 1 corrupt, 1 repaired"
     assert is_sound(replies)
-    assert lines(replies) == ["s1  damaged  x", "s1  mended   x"]
+    assert lines(replies) == ["s1  corrupt   x", "s1  repaired  x"]

@@ -77,10 +77,10 @@ def test_a_process_and_a_group_are_a_line_each() -> None:
 def test_health_is_told_with_its_reason() -> None:
     found = drawn(
         processes=[process("s1", "killed", "its own story"), process("w1")],
-        nodes=[node("s1", "gone", "no answer for 40 s", stuck=2)],
+        nodes=[node("s1", "gone", "no response for 40 s", stuck=2)],
     )
     assert (
-        "gone     h:1       its own story; no answer for 40 s; no room elsewhere for 2 of its segments"
+        "gone     h:1       its own story; no response for 40 s; no other node has room for 2 of its segments"
         in found
     )
 
@@ -115,9 +115,9 @@ def test_changes_show_how_far_they_are() -> None:
 
 def test_a_group_without_its_read_quorum_has_a_line_of_its_own() -> None:
     group = {"group": 2, "copies": 1, "needed": 3, "loss_accepted": False}
-    line = "pg2 has no read quorum: 1 of its 6 copies is there, 3 are needed. If the others never come back:"
+    line = "pg2 has no read quorum: 1 of its 6 copies is available, 3 are needed. If the others are"
     assert any(each.startswith(line) for each in drawn(without_read_quorum=[group]).splitlines())
-    assert "rebuilt from what is left" in without_read_quorum(LostGroup(loss_accepted=True))
+    assert "rebuilt from the remaining copies" in without_read_quorum(LostGroup(loss_accepted=True))
 
 
 @pytest.mark.parametrize(

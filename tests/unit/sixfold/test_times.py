@@ -56,7 +56,7 @@ def test_what_is_no_time_is_refused_with_examples(text: str) -> None:
 
 
 def test_a_time_to_come_is_refused() -> None:
-    with pytest.raises(CommandFailed, match="has not come yet"):
+    with pytest.raises(CommandFailed, match="is in the future"):
         parse_time("2026-12-17 10:31", _NOW)
 
 
@@ -113,7 +113,7 @@ def test_many_ways_to_write_one_moment(text: str) -> None:
         ("2026-10-25 02:30", "'2026-10-25 02:30:00+02:00' or '2026-10-25 02:30:00+01:00'"),
         ("2026-12-01 10:00 CST", "'2026-12-01 10:00:00+08:00' or '2026-12-01 10:00:00-06:00'"),
         ("yesterday", "'2026-12-16 00:00:00+01:00' or '2026-12-16 10:30:15+01:00'"),
-        ("2026-03-29 02:30", "the clocks skipped"),
+        ("2026-03-29 02:30", "daylight saving time began"),
         *((text, "out of range") for text in ("1969-12-31", "@0", "99999 days ago", "999999999999 days ago")),
         *(
             (text, "not a time")

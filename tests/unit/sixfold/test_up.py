@@ -68,7 +68,7 @@ def test_ports_do_not_change_under_what_still_runs(tmp_path: Path) -> None:
     with idle_process("--id", "s1", "--dir", str(folder.data_dir("s1"))) as pid:
         pids.write_pid(folder, "s1", pid)
         with pytest.raises(
-            CommandFailed, match="s1 still runs, on the ports from 7000 on: `sixfold down` first"
+            CommandFailed, match="while s1 is running with base port 7000: run `sixfold down` first"
         ):
             prepare(folder, Settings(None, 8000))
         assert prepare(folder, Settings(None, 7000)) == made
@@ -140,4 +140,7 @@ def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, mon
         pids.write_pid(folder, MACHINE, pid)
         run(tmp_path, Settings(), detach=True)
     printed = capsys.readouterr().out
-    assert "m1 is not ready: it still waits for a control plane" in printed and "Sixfold runs" not in printed
+    assert (
+        "m1 is not ready: it is still waiting for a reachable control plane" in printed
+        and "Sixfold is running" not in printed
+    )

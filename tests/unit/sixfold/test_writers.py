@@ -20,7 +20,7 @@ _THREE = replace(with_readers(_ONE, 2), is_group=True)
         (_ONE, 2, 0, "from 3 to 9"),
         (with_readers(_ONE, 3), 3, 0, "remove-reader"),
         (_THREE, 1, 0, "sixfold clone"),
-        (_THREE, None, 3, "leave out --readers"),
+        (_THREE, None, 3, "omit --readers"),
     ],
 )
 def test_a_refusal_names_the_way_out(spec, writers, readers, advice):
