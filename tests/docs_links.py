@@ -1,4 +1,4 @@
-"""Finds the links and anchors of Markdown files, as GitHub renders them."""
+"""Finds the links, anchors and commands of Markdown files, as GitHub renders them."""
 
 import re
 import subprocess
@@ -38,6 +38,16 @@ def link_exists(base: Path, link: str, page: Path) -> bool:
     if target.suffix == ".md":
         return target.is_file() and (not anchor or anchor in _anchors(target))
     return target.suffix in (".png", ".svg") and target.is_file()
+
+
+def shell_script(page: Path) -> str:
+    """The page's `sh` blocks, in order."""
+    return "".join(token.content for token in _tokens(page) if token.type == "fence" and token.info == "sh")
+
+
+def inline_code(page: Path) -> list[str]:
+    inline = (child for token in _tokens(page) for child in token.children or ())
+    return [token.content for token in inline if token.type == "code_inline"]
 
 
 def _anchors(page: Path) -> set[str]:

@@ -14,8 +14,8 @@ import pytest
 
 from tests.clients.database import Database
 from tests.cluster.real_cluster import Cluster
-from tests.harness.own_network import OTHER_ADDRESS
-from tests.harness.stored import own_network_or_skip, unpack
+from tests.harness.own_network import OTHER_ADDRESS, own_network_or_skip
+from tests.harness.stored import unpack
 
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can run as the user who owns the stored files"),

@@ -13,7 +13,8 @@ import pytest
 
 from tests.clients.database import Database
 from tests.cluster.real_cluster import Cluster
-from tests.harness.stored import own_network_or_skip, unpack
+from tests.harness.own_network import own_network_or_skip
+from tests.harness.stored import unpack
 
 _STORED: Final = Path(__file__).parents[3] / "shared" / "stored"
 

@@ -6,8 +6,10 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Final
+
+import pytest
 
 OTHER_ADDRESS: Final = "192.0.2.1"
 """An address of the namespace that programs do not take for loopback."""
@@ -34,6 +36,16 @@ def own_network() -> Iterator[None]:
             yield
         finally:
             _check(libc.setns(before.fileno(), _CLONE_NEWNET))
+
+
+@contextmanager
+def own_network_or_skip() -> Iterator[None]:
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(own_network())
+        except PermissionError:
+            pytest.skip("this test needs a network of its own (CAP_SYS_ADMIN and CAP_NET_ADMIN)")
+        yield
 
 
 def _check(result: int) -> None:

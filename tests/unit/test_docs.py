@@ -1,12 +1,15 @@
 """The documents agree with the code."""
 
 import re
+import shlex
 from pathlib import Path
 
 import pytest
+from typer.main import get_command
 
+from sixfold.cli import _app
 from tests.docs_environment import described_variables, variables_in_code
-from tests.docs_links import link_exists, relative_links, tracked_files
+from tests.docs_links import inline_code, link_exists, relative_links, shell_script, tracked_files
 from tests.docs_tables import METRICS_FILES, PLACE, ROOT, TABLES, metric_rows, pages, with_current_tables
 
 
@@ -33,6 +36,19 @@ def test_the_index_links_every_page() -> None:
 @pytest.mark.parametrize("page", sorted({*tracked_files("*.md"), *pages()}), ids=_name)
 def test_relative_links_and_anchors_exist(page: Path) -> None:
     assert [link for link in relative_links(page) if not link_exists(page.parent, link, page)] == []
+
+
+@pytest.mark.parametrize("page", [ROOT / "README.md", *sorted(ROOT.glob("docs/start/*.md"))], ids=_name)
+def test_commands_of_the_first_pages_exist_and_have_their_options(page: Path) -> None:
+    """tests/cluster/test_tutorial.py runs the code blocks. The other examples need buckets or machines."""
+    commands = get_command(_app(typed="")).commands
+    for text in [*shell_script(page).splitlines(), *inline_code(page)]:
+        for name, arguments in re.findall(r"(?:^|until |bin/)sixfold ([a-z][\w-]*)([^;]*)", text):
+            assert name in commands, text
+            known = {flag for each in commands[name].params for flag in (*each.opts, *each.secondary_opts)}
+            assert {
+                word for word in shlex.split(arguments, comments=True) if word.startswith("--")
+            } <= known, text
 
 
 def test_pages_that_source_files_name_exist() -> None:
