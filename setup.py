@@ -3,7 +3,7 @@
 In the repository, `proto`, `volume` and the others are top-level packages. Other projects use such names, too. So the wheel
 has them below `sixfold._parts`, and its imports say so. Line numbers stay the same. An editable installation moves nothing.
 
-Each C file becomes a module of the same name. Without a compiler the build goes on, and Python functions do the work.
+Each C file becomes a module of the same name. Without a compiler the build goes on, and Python code does the work.
 
 Code that names a module in a string asks runtime/installation.py for the name.
 """
@@ -66,7 +66,10 @@ def _use_own_pool(folder: Path) -> None:
 def _extension(source: Path) -> Extension:
     name = ".".join(source.with_suffix("").parts)
     flags = ["-Wall", "-Wextra", "-Werror"]
-    return Extension(name, [str(source)], extra_compile_args=flags, optional=True, py_limited_api=True)
+    shared = {"include_dirs": ["runtime"], "depends": [str(each) for each in Path("runtime").glob("*.h")]}
+    return Extension(
+        name, [str(source)], extra_compile_args=flags, optional=True, py_limited_api=True, **shared
+    )
 
 
 setup(

@@ -1,22 +1,61 @@
-"""The two messages of every commit: ordinary log, and its acknowledgement.
+"""The two messages of every commit: ordinary log, and its acknowledgement."""
 
-These functions come from _log_messages.c if the installation had a compiler. Otherwise they come from
-plain_log_messages.py, which also describes them.
-"""
+from typing import Final
 
-from contextlib import suppress
-from typing import TYPE_CHECKING
+from google.protobuf.message import DecodeError
 
-import google_crc32c
+from proto.storage_pb2 import AppendReply, AppendRequest
+from volume.errors import VolumeError
+from volume.frame import FrameHeader, split_frames
+from volume.ids import Epoch, GroupId, Lsn, VolumeId
 
-from runtime.plain_log_messages import encode_ack, encode_log, read_ack, read_log
-from volume.frame import BODY_BYTES_MAX, FrameHeader
+_FRAMES_KEY: Final = bytes([AppendRequest.FRAMES_FIELD_NUMBER << 3 | 2])
+"""Field number and wire type, as in https://protobuf.dev/programming-guides/encoding."""
 
-__all__ = ["encode_ack", "encode_log", "read_ack", "read_log"]
 
-if not TYPE_CHECKING:
-    with suppress(ImportError):
-        from runtime._log_messages import bind
+def _varint(value: int) -> bytes:
+    found = bytearray()
+    while value > 0x7F:
+        found.append(value & 0x7F | 0x80)
+        value >>= 7
+    found.append(value)
+    return bytes(found)
 
-        bind(FrameHeader, google_crc32c.extend, BODY_BYTES_MAX)
-        from runtime._log_messages import encode_ack, encode_log, read_ack, read_log
+
+def encode_log(volume: VolumeId, epoch: Epoch, vdl: Lsn, frames: list[bytes]) -> bytes:
+    """An AppendRequest whose read floor is the VDL. We encode the field `frames`, since protobuf would copy it twice."""
+    head = AppendRequest(volume=volume, epoch=epoch, vdl=vdl, read_floor=vdl).SerializeToString()
+    return b"".join([head, _FRAMES_KEY, _varint(sum(map(len, frames))), *frames])
+
+
+def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:
+    """The checked frames, the VDL and the read floor of an AppendRequest. None if it says more than this, or is damaged."""
+    try:
+        request = AppendRequest.FromString(message)
+        frames = [] if request.beat or request.membership else split_frames(request.frames)
+    except (DecodeError, VolumeError):
+        return None
+    return (frames, Lsn(request.vdl), Lsn(request.read_floor)) if frames else None
+
+
+def encode_ack(group: GroupId, scl: Lsn) -> bytes:
+    """An AppendReply that tells the SCL of one group."""
+    return AppendReply(group=[group], scl=[scl]).SerializeToString()
+
+
+def read_ack(message: bytes) -> tuple[GroupId, Lsn] | None:
+    """The group and the SCL of an AppendReply. None if it says more than this, or is damaged."""
+    try:
+        reply = AppendReply.FromString(message)
+    except DecodeError:
+        return None
+    groups, scls = reply.group, reply.scl
+    if (
+        reply.beat
+        or reply.newer
+        or reply.failed_group
+        or reply.lacks_room
+        or not len(groups) == len(scls) == 1
+    ):
+        return None
+    return GroupId(groups[0]), Lsn(scls[0])

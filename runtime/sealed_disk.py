@@ -21,6 +21,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from runtime.disk import Disk, File
+from runtime.fast_path import FileEnd
 from runtime.sealed import Key, KeyStream
 from volume.errors import InvalidRequest, UnknownFormat
 
@@ -48,6 +49,12 @@ class FileCipher(KeyStream):
         self.head: Final = head
         self.unused_from: int | None = None
         """No byte from here on was ever encrypted. None: another process has written the file, so nobody knows."""
+
+    def encrypt_next(self, data: bytes) -> bytes:
+        offset = self.unused_from
+        assert offset is not None
+        self.unused_from = offset + len(data)
+        return self.apply(offset, data)
 
 
 class SealedDisk:
@@ -107,12 +114,21 @@ class SealedFile:
         cipher = self._cipher
         if cipher is None or cipher.unused_from != offset:
             raise OSError(errno.EPERM, f"byte {offset} of an encrypted file may have been written before")
-        cipher.unused_from = offset + len(data)
         try:
-            self._file.append(head + cipher.apply(offset, data))
+            self._file.append(head + cipher.encrypt_next(data))
         finally:
             self.size = max(0, self._file.size - HEAD_BYTES)
         return offset
+
+    def lend_end(self) -> FileEnd | None:
+        cipher, end = self._cipher, self._file.lend_end()
+        if end is None or cipher is None or cipher.unused_from != self.size:
+            return None
+        return end._replace(encrypt=cipher.encrypt_next)
+
+    def on_appended(self, size: int, sync_times: Iterable[float]) -> None:
+        self._file.on_appended(size, sync_times)
+        self.size += size
 
     def read(self, offset: int, size: int) -> bytes:
         stored = self._file.read(HEAD_BYTES + offset, size)

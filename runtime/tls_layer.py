@@ -110,9 +110,12 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
             if self._on_ready is None or self._shake_hands():
                 self._pass_up()
         except ssl.SSLError as error:
-            self._failure = error
-            self._flush()  # the alert
-            self._socket.close()
+            self._fail(error)
+
+    def _fail(self, error: ssl.SSLError) -> None:
+        self._failure = error
+        self._flush()  # the alert
+        self._socket.close()
 
     def _shake_hands(self) -> bool:
         try:
@@ -158,6 +161,40 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
     def connection_lost(self, error: Exception | None) -> None:
         self._above.connection_lost(self._failure or error)
 
+    # For a fast path, which reads and writes the socket itself
+
+    @property
+    def below(self) -> asyncio.Transport:
+        return self._socket
+
+    @property
+    def is_drained(self) -> bool:
+        """Has the protocol above got all bytes that have arrived?"""
+        return not (self._incoming.pending or self._tls.pending())
+
+    def decrypt(self, data: bytes) -> bytes | None:
+        """The content of the records that are complete now. None if the connection has ended."""
+        self._incoming.write(data)
+        plain = b""
+        try:
+            while self._incoming.pending:
+                if not (record := self._tls.read(_RECORD_BYTES)):
+                    self._socket.close()
+                    return plain or None
+                plain += record
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            self._fail(error)
+            return None
+        return plain
+
+    def encrypt(self, data: bytes) -> bytes:
+        written = self._tls.write(data)
+        while written < len(data):
+            written += self._tls.write(data[written:])
+        return self._outgoing.read()
+
     # For the protocol above
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
@@ -187,6 +224,9 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._socket.set_write_buffer_limits(high, low)
+
+    def get_write_buffer_size(self) -> int:
+        return self._socket.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)

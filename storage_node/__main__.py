@@ -21,6 +21,7 @@ from runtime.metrics import serve_metrics
 from runtime.socket_transport import SocketTransport
 from runtime.tls import add_tls_option
 from storage_node.metrics import registry_of
+from storage_node.native_append import native_append
 from storage_node.node import StorageNode
 from storage_node.sealing import disk_for
 from storage_node.server import StorageService
@@ -65,6 +66,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
                 RealClock(),
                 random.Random(),
                 Keyring(arguments.dir, key=key),
+                native_append(),
             )
             await node.open()
             server = await transport.serve(arguments.listen, StorageService(node).handlers())

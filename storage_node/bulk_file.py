@@ -12,12 +12,15 @@ from typing import Final
 from storage_node.layers.delta_writing import LoggedRecords
 from volume.frame import HEADER_SIZE
 from volume.ids import Lsn, PageNumber
+from volume.limits import KIB, MIB
 from volume.page import checksum, extend_checksum
 from volume.redo_record import FLAG_CPL, HEADER, NO_COMMIT, commit_of, is_whole
 
-_FRAME_BYTES_MIN: Final = 64 * 1024
-_SMALL_FRAMES_MAX: Final = 500
-"""After this many other frames in a row, the load is over. Small commits are cheaper in the file that segments share."""
+BULK_FRAME_BYTES: Final = 64 * KIB
+
+_LOAD_BYTES: Final = 2 * MIB
+_SMALL_FRAME_WEIGHT: Final = 16 * KIB
+"""A small commit in a bulk file misses the fast path. That costs about as much as writing this many bytes twice."""
 
 _USED_SHARE_MIN: Final = 0.6
 """A file becomes a layer only if the index points at this share of its bytes. The rest wastes space until compaction."""
@@ -25,7 +28,27 @@ _USED_SHARE_MIN: Final = 0.6
 
 def is_bulk(frame: bytes) -> bool:
     """Is the frame large, and does it begin with a whole page?"""
-    return len(frame) >= _FRAME_BYTES_MIN and is_whole(frame[HEADER_SIZE : HEADER_SIZE + HEADER.size])
+    return len(frame) >= BULK_FRAME_BYTES and is_whole(frame[HEADER_SIZE : HEADER_SIZE + HEADER.size])
+
+
+class LoadDetector:
+    """Tells a bulk load from the large frames that checkpoints send among many small commits."""
+
+    def __init__(self) -> None:
+        self.is_loading = False
+        self._balance = 0
+        """Bulk bytes, less the weight of the small frames since."""
+
+    def on_frame(self, frame: bytes) -> None:
+        if is_bulk(frame):
+            self._balance = min(self._balance + len(frame), 2 * _LOAD_BYTES)
+            self.is_loading |= self._balance >= _LOAD_BYTES
+        elif len(frame) < BULK_FRAME_BYTES:
+            self.on_small_frames(1)
+
+    def on_small_frames(self, count: int) -> None:
+        self._balance = max(0, self._balance - count * _SMALL_FRAME_WEIGHT)
+        self.is_loading &= self._balance > 0
 
 
 class BulkFile:
@@ -36,17 +59,11 @@ class BulkFile:
         self._crc = checksum(head)
         self._offsets: dict[bytes, int] = {}
         """By the bytes of a frame's header, which include its checksum."""
-        self._small_frames = 0
-
-    @property
-    def load_is_over(self) -> bool:
-        return self._small_frames >= _SMALL_FRAMES_MAX
 
     def on_appended(self, frame: bytes) -> None:
         self._offsets[frame[:HEADER_SIZE]] = self._size
         self._size += len(frame)
         self._crc = extend_checksum(self._crc, frame)
-        self._small_frames = 0 if len(frame) >= _FRAME_BYTES_MIN else self._small_frames + 1
 
     def records_for_layer(
         self, frames: Iterable[bytes], by_page: Mapping[PageNumber, Sequence[bytes]], up_to: Lsn

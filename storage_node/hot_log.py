@@ -25,7 +25,7 @@ import asyncio
 import errno
 import struct
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Final
@@ -161,7 +161,10 @@ class HotLog:
     # Appending
 
     def append(self, header: FrameHeader, frame: bytes, *, bulk: bool = False) -> None:
-        """Write a frame. It is durable once `synced` returns. After an OSError, every call raises it."""
+        """Write a frame. It is durable once `synced` returns. After an OSError, every call raises it.
+
+        `bulk`: the frame's segment is being loaded.
+        """
         if self.failed is not None:
             raise self.failed
         try:
@@ -183,7 +186,7 @@ class HotLog:
         log = self._bulk.get(key, self._writing)
         try:
             if log is not None and log.bulk is not None:
-                if log.bulk.load_is_over:
+                if not bulk:
                     log = self._writing = self._create(bulk=False)
                     del self._bulk[key]
             elif bulk:
@@ -206,6 +209,30 @@ class HotLog:
         self.files.append(log)
         self._new_names = True
         return log
+
+    def has_bulk_file(self, key: SegmentKey) -> bool:
+        return key in self._bulk
+
+    def synced_file(self) -> File | None:
+        """For the fast path: the file for small frames, if it has room and the whole log is synced."""
+        log = self._writing
+        if log is None or log.file.size >= _FILE_BYTES or self.failed is not None:
+            return None
+        if self._dirty or self._in_sync or self._new_names:
+            return None
+        log.file.write_zeros_ahead()
+        return log.file
+
+    def on_appended(
+        self, last_lsns: Mapping[SegmentKey, Lsn], size: int, sync_times: Sequence[float]
+    ) -> None:
+        """The fast path has appended this many bytes to `synced_file`, and synced them."""
+        assert self._writing is not None
+        for key, lsn in last_lsns.items():
+            self._writing.last_lsn[key] = max(lsn, self._writing.last_lsn.get(key, lsn))
+        self.bytes_appended += size
+        for took_s in sync_times:
+            self._note_sync(took_s, self.bytes_appended)
 
     def end_bulk_file(self, key: SegmentKey) -> BulkFile | None:
         """Append no more frames to the segment's bulk file, and return it; None if there is none."""
@@ -230,7 +257,7 @@ class HotLog:
             self.failed = error
             raise
         self._dirty.clear()
-        self._note_sync(began, self.bytes_appended)
+        self._note_sync(self._now() - began, self.bytes_appended)
         return True
 
     @cached_property
@@ -238,11 +265,11 @@ class HotLog:
         """Looking up the loop costs a system call."""
         return asyncio.get_running_loop().time
 
-    def _note_sync(self, began: float, size: int) -> None:
+    def _note_sync(self, took_s: float, size: int) -> None:
         self.syncs += 1
         self._bytes_synced = size
         self._synced_at = self._now()
-        self.sync_s += _SMOOTHING * (self._synced_at - began - self.sync_s)
+        self.sync_s += _SMOOTHING * (took_s - self.sync_s)
 
     @property
     def recent_sync_s(self) -> float:
@@ -298,7 +325,7 @@ class HotLog:
     def _on_synced(self, began: float, size: int, error: BaseException | None) -> None:
         self._in_sync = []
         if error is None:
-            self._note_sync(began, size)
+            self._note_sync(self._now() - began, size)
         else:
             # Nobody knows what a failed fsync has written, and a second fsync may report success. So the log stops here.
             why = f"not synced: {type(error).__name__}: {error}"

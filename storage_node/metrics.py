@@ -14,10 +14,11 @@ class _NodeCollector:
         self._node = node
 
     def collect(self) -> Iterator[Metric]:
-        node, host = self._node, self._node.host
+        node, host, fast = self._node, self._node.host, self._node.fast_path
         for name, help, value in (
             ("batches", "Batches appended", host.batches),
-            ("acks", "Acknowledgements sent", node.acks_sent),
+            ("fast_path_batches", "Batches appended on the fast path", fast.batches if fast else 0),
+            ("acks", "Acknowledgements sent", node.acks_sent + (fast.batches if fast else 0)),
             ("log_bytes", "Bytes appended to the hot log", host.log.bytes_appended),
             ("log_syncs", "Syncs of the hot log", host.log.syncs),
             ("pages_read", "Pages served", host.pages_read),

@@ -17,6 +17,7 @@ from runtime.transport import Transport
 from runtime.uninterrupted import runs_to_its_end
 from storage_node.backup_reads import BackupReads
 from storage_node.compactor import Compactor
+from storage_node.fast_append import FastAppend, RunAppend
 from storage_node.fetching import LayerFetcher
 from storage_node.flusher import Flusher
 from storage_node.forking import SegmentOrigin, prepare_source
@@ -53,12 +54,14 @@ class StorageNode:
         clock: Clock,
         dice: random.Random,
         keyring: Keyring | None = None,
+        run_append: RunAppend | None = None,
     ) -> None:
         self.id = id
         self.az = az
         self.host = host = SegmentHost(id, disk, clock)
         self.acks_sent = 0
         self.flusher = Flusher(host, dice)
+        self.fast_path = FastAppend(host, self.flusher, run_append) if run_append else None
         self.gossip = Gossip(host, transport, dice)
         self.scrub = Scrub(host, self.flusher, self.gossip.copier, dice)
         self.compactor = Compactor(host, self.flusher)

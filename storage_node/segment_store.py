@@ -19,7 +19,7 @@ from typing import Any
 from runtime.disk import Disk
 from runtime.events import get_logger
 from runtime.uninterrupted import runs_to_its_end
-from storage_node.bulk_file import BulkFile
+from storage_node.bulk_file import BulkFile, LoadDetector
 from storage_node.layers.compaction import Plan, plan
 from storage_node.layers.coverage import LayerInfo, Reach
 from storage_node.layers.layer_file import LayerWriter
@@ -64,6 +64,7 @@ class SegmentStore:
         self.layer_lookups = 0
         """The cost of reads since the last image was made: for each page read, the number of layers searched."""
         self.memory = MemoryTable()
+        self.load_detector = LoadDetector()
         self.lacks_room = False
         """The last copy of a peer's layers found no room on the disk."""
         self.disk = disk
@@ -199,6 +200,19 @@ class SegmentStore:
         for each in taken.chained:
             self.memory.add(each, header if each is frame else read_header(each))
         return taken.frame
+
+    @property
+    def is_settled(self) -> bool:
+        """Is the chain synced and without a gap, and would it take the next frames of its timeline as they are?"""
+        chain = self.chain
+        return chain.is_settled and self._saved_timeline == chain.timeline.epoch
+
+    def on_appended(self, frames: list[bytes], last_lsns: list[Lsn], records: int) -> int:
+        """The fast path has continued the chain with these frames, and synced them. Returns their size."""
+        size = self.memory.extend(frames, last_lsns, records)
+        self.chain.scl = self.chain.durable_scl = last_lsns[-1]
+        self.load_detector.on_small_frames(len(frames))
+        return size
 
     def on_streamed(self, now_s: float) -> None:
         self.streamed_at = now_s

@@ -56,6 +56,14 @@ class Chain:
         return bool(self._held)
 
     @property
+    def is_settled(self) -> bool:
+        """Everything is synced, no frame is held, and no LSN above the SCL is annulled."""
+        annulled = self.timeline.annulled
+        return (
+            self.durable_scl == self.scl and not self._held and (not annulled or annulled[-1][1] < self.scl)
+        )
+
+    @property
     def held_frames(self) -> list[bytes]:
         """Frames above a gap, ascending. They are in the hot log, too."""
         return [held.frame for held in self._held]

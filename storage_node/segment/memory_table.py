@@ -42,6 +42,16 @@ class MemoryTable:
         self.last_lsn = header.last_lsn
         self._ends.append(self.last_lsn)
 
+    def extend(self, frames: list[bytes], last_lsns: list[Lsn], records: int) -> int:
+        """Add the next frames of the chain. Returns their size."""
+        size = sum(map(len, frames))
+        self.frames += frames
+        self.size_bytes += size
+        self.record_count += records
+        self.last_lsn = last_lsns[-1]
+        self._ends += last_lsns
+        return size
+
     def index_some(self) -> Lsn:
         """Index some more frames, for about a millisecond. Returns the last LSN that is indexed."""
         frames = self.frames[self._indexed_frames : self._indexed_frames + _FRAMES_A_STEP]

@@ -121,7 +121,7 @@ PROTO_EDGES: Final = {
     "launcher/machine_processes.py",
     "control_plane/decisions/model.py",
     "control_plane/decisions/status.py",
-    "runtime/plain_log_messages.py",
+    "runtime/log_messages.py",
     "runtime/socket_transport.py",
     "runtime/storage_messages.py",
 }

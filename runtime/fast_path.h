@@ -1,0 +1,288 @@
+/* What the two fast paths share (fast_path.py): checksums, message encodings, lent sockets, and waiting.
+ *
+ * All input is read through `take`, which checks the bounds. A function that returns false or NULL may have set an
+ * exception; the fast path then ends, and raises it.
+ */
+#define PY_SSIZE_T_CLEAN
+#define Py_LIMITED_API 0x030B0000
+#include <Python.h>
+#include <errno.h>
+#include <poll.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+#include <time.h>
+#include <unistd.h>
+
+#if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
+#error "the fast paths need a little-endian machine"
+#endif
+
+typedef unsigned long long u64;
+typedef uint32_t u32;
+typedef uint8_t u8;
+
+static inline u32 get32(const u8 *at) { u32 value; memcpy(&value, at, 4); return value; }
+static inline u64 get64(const u8 *at) { u64 value; memcpy(&value, at, 8); return value; }
+static inline u8 *put32(u8 *to, u32 value) { memcpy(to, &value, 4); return to + 4; }
+static inline u8 *put64(u8 *to, u64 value) { memcpy(to, &value, 8); return to + 8; }
+
+static inline long long clock_us(clockid_t clock) {
+    struct timespec now;
+    clock_gettime(clock, &now);
+    return now.tv_sec * 1000000LL + now.tv_nsec / 1000;
+}
+
+static inline long long now_us(void) { return clock_us(CLOCK_MONOTONIC); }
+
+/* Appends `item`, and drops the caller's reference to it. */
+static inline bool append_new(PyObject *list, PyObject *item) {
+    bool added = item && PyList_Append(list, item) == 0;
+    Py_XDECREF(item);
+    return added;
+}
+
+/* CRC-32C, as volume/page.py computes it */
+
+#if defined(__x86_64__)
+#include <nmmintrin.h>
+#define CRC_TARGET __attribute__((target("sse4.2")))
+#define HAS_CRC_INSTRUCTION() __builtin_cpu_supports("sse4.2")
+#define CRC_OF_WORD(crc, word) (u32) _mm_crc32_u64(crc, word)
+#define CRC_OF_BYTE(crc, byte) _mm_crc32_u8(crc, byte)
+#elif defined(__aarch64__)
+#include <arm_acle.h>
+#include <sys/auxv.h>
+#define CRC_TARGET __attribute__((target("+crc")))
+#define HAS_CRC_INSTRUCTION() (getauxval(AT_HWCAP) & HWCAP_CRC32)
+#define CRC_OF_WORD(crc, word) __crc32cd(crc, word)
+#define CRC_OF_BYTE(crc, byte) __crc32cb(crc, byte)
+#else
+#error "the fast paths need x86-64 or arm64"
+#endif
+
+CRC_TARGET static u32 extend_checksum(u32 before, const u8 *data, size_t size) {
+    u32 crc = ~before;
+    for (; size >= 8; size -= 8, data += 8) crc = CRC_OF_WORD(crc, get64(data));
+    for (; size; size--) crc = CRC_OF_BYTE(crc, *data++);
+    return ~crc;
+}
+
+static inline PyObject *create_module(PyModuleDef *definition) {
+    if (!HAS_CRC_INSTRUCTION()) return PyErr_Format(PyExc_ImportError, "this processor has no CRC-32C instruction");
+    return PyModule_Create(definition);
+}
+
+/* Frames (volume/frame.py): the offsets of the header's fields */
+
+enum {
+    FRAME_VOLUME = 8, FRAME_GROUP = 16, FRAME_RECORDS = 20, FRAME_EPOCH = 24, FRAME_PREV = 32, FRAME_FIRST = 40,
+    FRAME_LAST = 48, FRAME_VDL = 56, FRAME_BODY_SIZE = 64, FRAME_CRC = 68, FRAME_HEADER = 72,
+};
+static const u8 FRAME_BEGIN[8] = {'S', 'X', 'F', 'R', 2, 0, 0, 0};
+
+static inline u32 frame_checksum(const u8 *frame) {
+    return extend_checksum(extend_checksum(0, frame, FRAME_CRC), frame + FRAME_HEADER, get32(frame + FRAME_BODY_SIZE));
+}
+
+/* Messages: packets of stream_format.py around the protobuf encoding that our own processes produce.
+ * The keys are those of AppendRequest and AppendReply: https://protobuf.dev/programming-guides/encoding */
+
+enum { PACKET_HEAD = 5, PACKET_MESSAGE = 0, VARINT_BYTES_MAX = 10 };
+enum { KEY_VOLUME = 1 << 3, KEY_EPOCH = 2 << 3, KEY_VDL = 3 << 3, KEY_READ_FLOOR = 4 << 3, KEY_FRAMES = 5 << 3 | 2 };
+enum { KEY_GROUP = 1 << 3 | 2, KEY_SCL = 2 << 3 | 2 };
+
+typedef struct {
+    const u8 *at;
+    size_t left;
+} Input;
+
+/* The next `size` bytes; NULL if fewer are left. */
+static inline const u8 *take(Input *input, u64 size) {
+    if (size > input->left) return NULL;
+    input->at += size;
+    input->left -= size;
+    return input->at - size;
+}
+
+static inline bool take_key(Input *input, u8 key) { return input->left && *input->at == key && take(input, 1); }
+
+/* Refuses a number that is padded with zeros, or has more than 64 bits. */
+static inline bool take_varint(Input *input, u64 *value) {
+    *value = 0;
+    for (int shift = 0;; shift += 7) {
+        const u8 *byte = take(input, 1);
+        if (!byte || (shift && !*byte) || (shift == 63 && *byte > 1)) return false;
+        *value |= (u64)(*byte & 0x7F) << shift;
+        if (*byte < 0x80) return true;
+    }
+}
+
+static inline bool take_bytes(Input *input, u8 key, Input *field) {
+    u64 size;
+    if (!take_key(input, key) || !take_varint(input, &size)) return false;
+    *field = (Input){take(input, size), size};
+    return field->at != NULL;
+}
+
+/* The payload of the next packet, if that is a complete message. */
+static inline bool take_message(Input *input, Input *message) {
+    const u8 *head = take(input, PACKET_HEAD);
+    if (!head || head[4] != PACKET_MESSAGE) return false;
+    *message = (Input){take(input, get32(head)), get32(head)};
+    return message->at != NULL;
+}
+
+static inline u8 *put_varint(u8 *to, u64 value) {
+    for (; value > 0x7F; value >>= 7) *to++ = (u8)(value | 0x80);
+    *to = (u8)value;
+    return to + 1;
+}
+
+/* Writes the head of the packet that begins at `packet` and ends at `end`. Returns the packet's size. */
+static inline size_t finish_packet(u8 *packet, const u8 *end) {
+    *put32(packet, (u32)(end - packet - PACKET_HEAD)) = PACKET_MESSAGE;
+    return (size_t)(end - packet);
+}
+
+/* A growing array of bytes */
+
+typedef struct {
+    u8 *data;
+    size_t size, capacity;
+} Buffer;
+
+/* Makes room for `more` bytes, and returns where they begin. The caller increases `size`. */
+static inline u8 *reserve(Buffer *buffer, size_t more) {
+    if (buffer->size + more > buffer->capacity) {
+        size_t capacity = 2 * (buffer->size + more);
+        u8 *data = PyMem_Realloc(buffer->data, capacity);
+        if (!data) return (u8 *)PyErr_NoMemory();
+        buffer->data = data;
+        buffer->capacity = capacity;
+    }
+    return buffer->data + buffer->size;
+}
+
+/* A lent socket (fast_path.Channel) */
+
+enum { RECEIVE_BYTES = 64 * 1024 };
+
+typedef struct {
+    int fd;
+    PyObject *decrypt, *encrypt; /* borrowed; None without TLS */
+    PyObject *unread, *unsent;   /* what the stream gets back; NULL if nothing */
+} Channel;
+
+static inline int parse_channel(PyObject *tuple, void *into) {
+    Channel *channel = into;
+    return PyArg_Parse(tuple, "(iOO)", &channel->fd, &channel->decrypt, &channel->encrypt);
+}
+
+static inline bool open_input(PyObject *bytes, Input *input) {
+    char *data;
+    Py_ssize_t size;
+    if (PyBytes_AsStringAndSize(bytes, &data, &size) < 0) return false;
+    *input = (Input){(const u8 *)data, (size_t)size};
+    return true;
+}
+
+/* Reads once, and passes each message to `handle`. False if the connection has ended, or if bytes are left: a message
+ * that `handle` refuses, and all behind it. */
+static inline bool receive(Channel *channel, bool (*handle)(void *, Input), void *context) {
+    u8 buffer[RECEIVE_BYTES];
+    ssize_t size = recv(channel->fd, buffer, sizeof buffer, MSG_DONTWAIT);
+    if (size <= 0) return size < 0 && errno == EAGAIN;
+    Input input = {buffer, (size_t)size}, rest, message;
+    PyObject *plain = NULL;
+    if (channel->decrypt != Py_None) {
+        plain = PyObject_CallFunction(channel->decrypt, "y#", buffer, (Py_ssize_t)size);
+        if (!plain || plain == Py_None || !open_input(plain, &input)) {
+            Py_XDECREF(plain);
+            return false;
+        }
+    }
+    for (rest = input; take_message(&input, &message) && handle(context, message);) rest = input;
+    if (rest.left && !PyErr_Occurred()) channel->unread = PyBytes_FromStringAndSize((const char *)rest.at, (Py_ssize_t)rest.left);
+    Py_XDECREF(plain);
+    return !rest.left;
+}
+
+/* False unless the socket has taken all of it. */
+static inline bool send_packets(Channel *channel, const u8 *data, size_t size) {
+    Input output = {data, size};
+    PyObject *encrypted = NULL;
+    if (channel->encrypt != Py_None) {
+        encrypted = PyObject_CallFunction(channel->encrypt, "y#", data, (Py_ssize_t)size);
+        if (!encrypted || !open_input(encrypted, &output)) {
+            Py_XDECREF(encrypted);
+            return false;
+        }
+    }
+    ssize_t sent = send(channel->fd, output.at, output.left, MSG_DONTWAIT | MSG_NOSIGNAL);
+    if (sent > 0) take(&output, (u64)sent);
+    if (output.left) channel->unsent = PyBytes_FromStringAndSize((const char *)output.at, (Py_ssize_t)output.left);
+    Py_XDECREF(encrypted);
+    return !output.left;
+}
+
+/* (unread, unsent) */
+static inline PyObject *leftovers_of(Channel *channel) {
+    PyObject *empty = PyBytes_FromStringAndSize("", 0);
+    PyObject *found = empty ? PyTuple_Pack(2, channel->unread ?: empty, channel->unsent ?: empty) : NULL;
+    Py_XDECREF(empty);
+    return found;
+}
+
+static inline void clear_channel(Channel *channel) {
+    Py_CLEAR(channel->unread);
+    Py_CLEAR(channel->unsent);
+}
+
+/* Waiting in place of the event loop */
+
+enum { DESCRIPTORS_MAX = 16 };
+
+typedef struct {
+    int epoll_fd; /* the event loop's */
+    long long until_us;
+    struct pollfd lent[DESCRIPTORS_MAX + 1]; /* the last entry in use is `epoll_fd` */
+    int count;
+    bool is_muted;
+} Loop;
+
+/* fast_path.LoopState */
+static inline int parse_loop(PyObject *tuple, void *into) {
+    Loop *loop = into;
+    int idle_ms;
+    if (!PyArg_Parse(tuple, "(ii)", &loop->epoll_fd, &idle_ms)) return 0;
+    loop->until_us = now_us() + 1000LL * idle_ms;
+    return 1;
+}
+
+static inline void watch(Loop *loop, int fd) { loop->lent[loop->count++] = (struct pollfd){fd, POLLIN, 0}; }
+
+/* While the lent descriptors are muted in the event loop's epoll set, that set is readable only if the loop has other work. */
+static inline void set_muted(Loop *loop, bool is_muted) {
+    for (int i = 0; is_muted != loop->is_muted && i < loop->count; i++) {
+        struct epoll_event event = {.events = is_muted ? 0 : EPOLLIN};
+        event.data.fd = loop->lent[i].fd;
+        epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, event.data.fd, &event);
+    }
+    loop->is_muted = is_muted;
+}
+
+/* Waits for input, and sets `revents` in `lent`. False if the event loop has work, a timer is due, or `until_us` is over. */
+static inline bool wait_for_input(Loop *loop, long long until_us) {
+    long long left_us = (until_us < loop->until_us ? until_us : loop->until_us) - now_us();
+    if (left_us <= 0) return false;
+    set_muted(loop, true);
+    loop->lent[loop->count] = (struct pollfd){loop->epoll_fd, POLLIN, 0};
+    int ready;
+    Py_BEGIN_ALLOW_THREADS
+    ready = poll(loop->lent, (nfds_t)loop->count + 1, (int)((left_us + 999) / 1000));
+    Py_END_ALLOW_THREADS
+    return ready > 0 && !loop->lent[loop->count].revents;
+}

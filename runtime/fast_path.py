@@ -1,0 +1,81 @@
+"""What the native fast paths need from the event loop, from streams and from files.
+
+A fast path is a loop in C that repeats the usual steps of a commit: storage_node/fast_append.py in a storage node, and
+db_instance/fast_commit.py in the writer. It has three phases:
+
+    grant   Python checks that the state is the usual one, and describes it in plain values
+    run     C serves requests while they fit the grant, and decides nothing
+    book    Python enters the run's report into its state
+
+A run begins in a callback of the event loop, and waits in the loop's place. It ends as soon as the loop has other work or a
+timer is due. So no other code sees the state between grant and booking, and nothing needs a lock.
+"""
+
+import asyncio
+import ctypes
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import uvloop.loop
+
+_IDLE_MS_MAX: Final = 1000
+
+
+class Channel(NamedTuple):
+    """The socket of a stream, lent to a fast path. The functions are None without TLS."""
+
+    fd: int
+    decrypt: Callable[[bytes], bytes | None] | None = None
+    """Returns None if the connection has ended."""
+    encrypt: Callable[[bytes], bytes] | None = None
+
+
+class FileEnd(NamedTuple):
+    """The end of a file, lent to a fast path that appends and syncs."""
+
+    fd: int
+    offset: int
+    encrypt: Callable[[bytes], bytes] | None = None
+    """Must be called once for all appended bytes, in their order."""
+
+
+class LoopState(NamedTuple):
+    epoll_fd: int
+    idle_ms: int
+    """The time until the next timer; 0 if callbacks are ready."""
+
+
+class LoopMonitor:
+    """Asks libuv, below uvloop, what the event loop waits for."""
+
+    def __init__(self, loop: uvloop.Loop) -> None:
+        pointer_of = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_char_p)
+        capsule = uvloop.loop.libuv_get_loop_t_ptr(loop)  # type: ignore[attr-defined]
+        self._loop = loop
+        self._pointer = ctypes.c_void_p(pointer_of(("PyCapsule_GetPointer", ctypes.pythonapi))(capsule, None))
+        libuv = ctypes.PyDLL(uvloop.loop.__file__)
+        self._timeout, self._update_time = libuv.uv_backend_timeout, libuv.uv_update_time
+        self._epoll_fd: int = libuv.uv_backend_fd(self._pointer)
+
+    @classmethod
+    def of_running_loop(cls) -> "LoopMonitor | None":
+        """None if the loop is not uvloop, or if this build of uvloop hides libuv."""
+        loop = asyncio.get_running_loop()
+        try:
+            return cls(loop) if isinstance(loop, uvloop.Loop) else None
+        except (AttributeError, OSError):
+            return None
+
+    @property
+    def is_idle(self) -> bool:
+        """Would the loop wait now?"""
+        return bool(self._timeout(self._pointer))
+
+    def state(self) -> LoopState:
+        self.update_time()
+        timeout_ms = self._timeout(self._pointer)
+        return LoopState(self._epoll_fd, timeout_ms if 0 <= timeout_ms < _IDLE_MS_MAX else _IDLE_MS_MAX)
+
+    def update_time(self) -> None:
+        """Call this after a run. The loop caches its time, and new timers would be due too early."""
+        self._update_time(self._pointer)

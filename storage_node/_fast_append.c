@@ -1,0 +1,251 @@
+/* The storage node's fast path: receive, verify, append, sync, acknowledge. fast_append.py describes grant and report. */
+#include "fast_path.h"
+
+enum { SEGMENTS_MAX = 8, ACK_BYTES_MAX = PACKET_HEAD + 2 * (2 + VARINT_BYTES_MAX) };
+
+typedef struct {
+    u32 group;
+    u64 scl, acknowledged, records, vdl, read_floor;
+    PyObject *frames, *last_lsns;
+} Segment;
+
+typedef struct Run Run;
+
+typedef struct {
+    Run *run;
+    Channel channel;
+    u64 volume, epoch;
+    Segment segments[SEGMENTS_MAX];
+    int segment_count;
+} Writer;
+
+struct Run {
+    Loop loop;
+    Writer writers[DESCRIPTORS_MAX];
+    int writer_count;
+    int file;
+    long long offset;
+    PyObject *encrypt; /* borrowed; None without encryption at rest */
+    Py_ssize_t room, frame_bytes_max;
+    double slow_sync_s;
+    Buffer unsynced;
+    PyObject *sync_times;
+};
+
+static Segment *segment_of(Writer *writer, u32 group) {
+    for (int i = 0; i < writer->segment_count; i++)
+        if (writer->segments[i].group == group) return &writer->segments[i];
+    return NULL;
+}
+
+/* A field with a number. An absent field is 0. */
+static bool take_number(Input *input, u8 key, u64 *value) {
+    *value = 0;
+    return !take_key(input, key) || take_varint(input, value);
+}
+
+/* Is each frame sound, and does it continue the chain of a granted segment? */
+static bool are_ordinary(Writer *writer, Input frames) {
+    u64 scls[SEGMENTS_MAX];
+    for (int i = 0; i < writer->segment_count; i++) scls[i] = writer->segments[i].scl;
+    while (frames.left) {
+        const u8 *frame = take(&frames, FRAME_HEADER);
+        if (!frame || memcmp(frame, FRAME_BEGIN, sizeof FRAME_BEGIN)) return false;
+        u64 body_size = get32(frame + FRAME_BODY_SIZE), first = get64(frame + FRAME_FIRST), last = get64(frame + FRAME_LAST);
+        if (!body_size || FRAME_HEADER + body_size > (u64)writer->run->frame_bytes_max || !take(&frames, body_size)) return false;
+        Segment *segment = segment_of(writer, get32(frame + FRAME_GROUP));
+        if (!segment || get64(frame + FRAME_VOLUME) != writer->volume || get64(frame + FRAME_EPOCH) != writer->epoch) return false;
+        u64 *scl = &scls[segment - writer->segments];
+        if (get64(frame + FRAME_PREV) != *scl || first <= *scl || last < first) return false;
+        if (frame_checksum(frame) != get32(frame + FRAME_CRC)) return false;
+        *scl = last;
+    }
+    return true;
+}
+
+/* Takes all frames of an AppendRequest, or none. */
+static bool accept_message(void *context, Input message) {
+    Writer *writer = context;
+    Run *run = writer->run;
+    u64 ignored, vdl, read_floor;
+    Input frames;
+    if (!take_number(&message, KEY_VOLUME, &ignored) || !take_number(&message, KEY_EPOCH, &ignored) ||
+        !take_number(&message, KEY_VDL, &vdl) || !take_number(&message, KEY_READ_FLOOR, &read_floor) ||
+        !take_bytes(&message, KEY_FRAMES, &frames) || message.left)
+        return false;
+    if (!frames.left || (Py_ssize_t)frames.left > run->room || !are_ordinary(writer, frames)) return false;
+
+    u8 *to = reserve(&run->unsynced, frames.left);
+    if (!to) return false;
+    memcpy(to, frames.at, frames.left);
+    run->unsynced.size += frames.left;
+    run->room -= (Py_ssize_t)frames.left;
+    while (frames.left) {
+        size_t size = FRAME_HEADER + get32(frames.at + FRAME_BODY_SIZE);
+        const u8 *frame = take(&frames, size);
+        Segment *segment = segment_of(writer, get32(frame + FRAME_GROUP));
+        segment->scl = get64(frame + FRAME_LAST);
+        segment->records += get32(frame + FRAME_RECORDS);
+        if (vdl > segment->vdl) segment->vdl = vdl;
+        if (read_floor > segment->read_floor) segment->read_floor = read_floor;
+        if (!append_new(segment->frames, PyBytes_FromStringAndSize((const char *)frame, (Py_ssize_t)size)) ||
+            !append_new(segment->last_lsns, PyLong_FromUnsignedLongLong(segment->scl)))
+            return false;
+    }
+    return true;
+}
+
+/* Returns 0 or an errno. */
+static int write_and_sync(Run *run, Input data) {
+    while (data.left) {
+        ssize_t written = pwrite(run->file, data.at, data.left, run->offset);
+        if (written < 0 && errno == EINTR) continue;
+        if (written <= 0) return written ? errno : EIO;
+        take(&data, (u64)written);
+        run->offset += written;
+    }
+    while (fdatasync(run->file))
+        if (errno != EINTR) return errno;
+    return 0;
+}
+
+/* Makes the accepted frames durable. Returns how many seconds that took; below 0 with an exception. */
+static double sync_log(Run *run) {
+    Input data = {run->unsynced.data, run->unsynced.size};
+    PyObject *encrypted = NULL;
+    if (run->encrypt != Py_None) {
+        encrypted = PyObject_CallFunction(run->encrypt, "y#", data.at, (Py_ssize_t)data.left);
+        if (!encrypted || !open_input(encrypted, &data)) {
+            Py_XDECREF(encrypted);
+            return -1;
+        }
+    }
+    long long began_us = now_us();
+    int error;
+    Py_BEGIN_ALLOW_THREADS
+    error = write_and_sync(run, data);
+    Py_END_ALLOW_THREADS
+    Py_XDECREF(encrypted);
+    if (error) {
+        errno = error;
+        PyErr_SetFromErrno(PyExc_OSError);
+        return -1;
+    }
+    run->unsynced.size = 0;
+    double took_s = (double)(now_us() - began_us) / 1e6;
+    return append_new(run->sync_times, PyFloat_FromDouble(took_s)) ? took_s : -1;
+}
+
+/* A repeated field with exactly one number. */
+static u8 *put_single(u8 *to, u8 key, u64 value) {
+    u8 *end = put_varint(to + 2, value);
+    to[0] = key;
+    to[1] = (u8)(end - to - 2);
+    return end;
+}
+
+/* One AppendReply for each segment that has got frames. They must be synced. */
+static bool acknowledge(Writer *writer) {
+    u8 packets[SEGMENTS_MAX * ACK_BYTES_MAX];
+    size_t size = 0;
+    for (Segment *segment = writer->segments; segment < writer->segments + writer->segment_count; segment++) {
+        if (segment->acknowledged == segment->scl) continue;
+        segment->acknowledged = segment->scl;
+        u8 *packet = packets + size;
+        size += finish_packet(packet, put_single(put_single(packet + PACKET_HEAD, KEY_GROUP, segment->group), KEY_SCL, segment->scl));
+    }
+    return !size || send_packets(&writer->channel, packets, size);
+}
+
+/* Each turn syncs once for the frames of all writers. */
+static void serve(Run *run) {
+    for (bool goes_on = true;;) {
+        if (run->unsynced.size) {
+            double took_s = sync_log(run);
+            if (took_s < 0) return;
+            goes_on &= took_s < run->slow_sync_s;
+            for (int i = 0; i < run->writer_count && !PyErr_Occurred(); i++) goes_on &= acknowledge(&run->writers[i]);
+        }
+        if (!goes_on || !wait_for_input(&run->loop, run->loop.until_us)) return;
+        for (int i = 0; i < run->writer_count; i++) {
+            if (run->loop.lent[i].revents) goes_on &= receive(&run->writers[i].channel, accept_message, &run->writers[i]);
+            if (PyErr_Occurred()) return;
+        }
+    }
+}
+
+/* Grant and report */
+
+static bool parse_writer(Run *run, PyObject *tuple) {
+    if (run->writer_count == DESCRIPTORS_MAX) return PyErr_Format(PyExc_ValueError, "too many writers");
+    Writer *writer = &run->writers[run->writer_count++];
+    *writer = (Writer){.run = run};
+    PyObject *scls;
+    if (!PyArg_Parse(tuple, "(O&KKO!)", parse_channel, &writer->channel, &writer->volume, &writer->epoch, &PyList_Type, &scls))
+        return false;
+    if (PyList_Size(scls) > SEGMENTS_MAX) return PyErr_Format(PyExc_ValueError, "too many segments");
+    watch(&run->loop, writer->channel.fd);
+    while (writer->segment_count < PyList_Size(scls)) {
+        Segment *segment = &writer->segments[writer->segment_count];
+        if (!PyArg_Parse(PyList_GetItem(scls, writer->segment_count++), "(IK)", &segment->group, &segment->scl)) return false;
+        segment->acknowledged = segment->scl;
+        if (!(segment->frames = PyList_New(0)) || !(segment->last_lsns = PyList_New(0))) return false;
+    }
+    return true;
+}
+
+static PyObject *report(Run *run) {
+    PyObject *appended = PyList_New(0), *leftovers = PyList_New(0), *found = NULL;
+    bool is_complete = appended && leftovers;
+    for (int i = 0; is_complete && i < run->writer_count; i++) {
+        Writer *writer = &run->writers[i];
+        is_complete = append_new(leftovers, leftovers_of(&writer->channel));
+        for (Segment *it = writer->segments; is_complete && it < writer->segments + writer->segment_count; it++)
+            if (PyList_Size(it->frames))
+                is_complete = append_new(appended, Py_BuildValue("(iIOOKKK)", i, it->group, it->frames, it->last_lsns, it->records, it->vdl, it->read_floor));
+    }
+    if (is_complete) found = PyTuple_Pack(3, appended, run->sync_times, leftovers);
+    Py_XDECREF(appended);
+    Py_XDECREF(leftovers);
+    return found;
+}
+
+static void clear_run(Run *run) {
+    for (Writer *writer = run->writers; writer < run->writers + run->writer_count; writer++) {
+        clear_channel(&writer->channel);
+        for (int i = 0; i < writer->segment_count; i++) {
+            Py_XDECREF(writer->segments[i].frames);
+            Py_XDECREF(writer->segments[i].last_lsns);
+        }
+    }
+    Py_XDECREF(run->sync_times);
+    PyMem_Free(run->unsynced.data);
+}
+
+static PyObject *run_append(PyObject *Py_UNUSED(module), PyObject *args) {
+    Run run;
+    run.loop = (Loop){0};
+    run.writer_count = 0;
+    run.unsynced = (Buffer){0};
+    PyObject *message, *writers, *found = NULL;
+    Input first;
+    if (!PyArg_ParseTuple(args, "O&SO!(iLO)nnd", parse_loop, &run.loop, &message, &PyList_Type, &writers, &run.file,
+                          &run.offset, &run.encrypt, &run.room, &run.frame_bytes_max, &run.slow_sync_s))
+        return NULL;
+    bool is_parsed = (run.sync_times = PyList_New(0)) && open_input(message, &first);
+    for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(writers); i++) is_parsed = parse_writer(&run, PyList_GetItem(writers, i));
+    if (is_parsed && run.writer_count && accept_message(run.writers, first)) {
+        serve(&run);
+        set_muted(&run.loop, false);
+        if (!PyErr_Occurred()) found = report(&run);
+    } else if (!PyErr_Occurred()) {
+        found = Py_NewRef(Py_None);
+    }
+    clear_run(&run);
+    return found;
+}
+
+static PyMethodDef functions[] = {{"run_append", run_append, METH_VARARGS, NULL}, {NULL, NULL, 0, NULL}};
+static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_fast_append", .m_size = -1, .m_methods = functions};
+
+PyMODINIT_FUNC PyInit__fast_append(void) { return create_module(&definition); }

@@ -1,0 +1,46 @@
+"""Performs the runs of fast_append.py with _fast_append.c, on the real sockets and the real file."""
+
+from collections.abc import Callable
+from typing import cast
+
+from runtime.disk import QUICK_SYNC_S
+from runtime.fast_path import LoopMonitor
+from runtime.socket_stream import SocketStream
+from storage_node.fast_append import AppendGrant, AppendReport, RunAppend
+
+
+def native_append() -> RunAppend | None:
+    """None if the installation has no C extension."""
+    try:
+        from storage_node._fast_append import run_append  # type: ignore[import-not-found]
+    except ImportError:
+        return None
+    if (loop := LoopMonitor.of_running_loop()) is None:
+        return None
+
+    def run(grant: AppendGrant, book: Callable[[AppendReport | Exception], None]) -> bool:
+        streams = [cast(SocketStream, writer.stream) for writer in grant.writers]
+        channels = [stream.lend() for stream in streams]
+        if channels[0] is None or (end := grant.file.lend_end()) is None:
+            return False
+        lent = [index for index, channel in enumerate(channels) if channel is not None]
+        writers = [(channels[index], *grant.writers[index][1:]) for index in lent]
+        limits = grant.room, grant.frame_bytes_max, QUICK_SYNC_S
+        try:
+            result = run_append(loop.state(), grant.message, writers, end, *limits)
+        except Exception as error:
+            book(error)
+            for index in lent:
+                streams[index].cancel()
+            return True
+        if result is None:
+            return False
+        loop.update_time()
+        appended, sync_times, leftovers = result
+        grant.file.on_appended(sum(sum(map(len, each[2])) for each in appended), sync_times)
+        book(AppendReport([(lent[index], *rest) for index, *rest in appended], sync_times))  # type: ignore[misc]
+        for index, leftover in zip(lent, leftovers, strict=True):
+            streams[index].take_back(*leftover)
+        return True
+
+    return run
