@@ -8,13 +8,22 @@ from volume.ids import Epoch
 from volume_client.page_cache import PageCache
 from volume_client.reading.segment_chooser import SegmentChooser
 from volume_client.writing.log_writer import LogWriter
+from volume_client.writing.thrifty_quorum import ThriftyQuorum
 
 
-def metrics_of(epoch: Epoch, log: LogWriter, reads: SegmentChooser, cache: PageCache) -> Iterator[Metric]:
+def metrics_of(
+    epoch: Epoch, log: LogWriter, quorum: ThriftyQuorum, reads: SegmentChooser, cache: PageCache
+) -> Iterator[Metric]:
     yield GaugeMetricFamily("sixfold_epoch", "Volume epoch", value=epoch)
     yield GaugeMetricFamily("sixfold_vdl", "Volume durable LSN", value=log.frontier.vdl)
     yield GaugeMetricFamily("sixfold_last_lsn", "Last LSN given out", value=log.frontier.last_sent)
     yield CounterMetricFamily("sixfold_commits", "Commits to the volume", value=log.commits)
+    yield CounterMetricFamily(
+        "sixfold_fast_path_commits", "Commits on the fast path", value=log.fast_path_commits
+    )
+    yield CounterMetricFamily(
+        "sixfold_commit_hedges", "Late commits that were sent to all six nodes", value=quorum.hedges
+    )
     yield CounterMetricFamily("sixfold_redo_bytes", "Log written, one copy of it", value=log.bytes_written)
     waiting = log.unacknowledged.size_bytes
     yield GaugeMetricFamily("sixfold_unacknowledged_bytes", "Log that no write quorum has yet", value=waiting)

@@ -18,13 +18,13 @@ class CommitClock:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._correction_s = 0.0
+        self.correction_s = 0.0
         self._compared_s = clock.monotonic()
         self._start_s = clock.now() - clock.monotonic()
         """The wall time at which the monotonic clock began. It changes when the wall clock is set."""
 
     def now(self) -> float:
-        return self._clock.now() + self._correction_s
+        return self._clock.now() + self.correction_s
 
     def note(self, deployment_s: float, asked_s: float) -> None:
         """Take the time in an answer of the control plane. `asked_s`: when it was asked, by the monotonic clock."""
@@ -34,9 +34,9 @@ class CommitClock:
         least_s = deployment_s - self._clock.now()
         most_s = least_s + self._clock.monotonic() - asked_s
         if least_s - SKEW_S <= 0 <= most_s + SKEW_S:
-            self._correction_s = 0.0
-        elif not least_s - SKEW_S / 2 <= self._correction_s <= most_s + SKEW_S / 2:
-            self._correction_s = least_s
+            self.correction_s = 0.0
+        elif not least_s - SKEW_S / 2 <= self.correction_s <= most_s + SKEW_S / 2:
+            self.correction_s = least_s
             events.warning("clock.corrected", by_s=round(least_s, 3))
 
     def is_due(self) -> bool:
@@ -44,7 +44,7 @@ class CommitClock:
         monotonic_s = self._clock.monotonic()
         before_s, self._start_s = self._start_s, self._clock.now() - monotonic_s
         if abs(self._start_s - before_s) > SKEW_S:
-            self._correction_s = 0.0  # it was measured against the clock's old setting
+            self.correction_s = 0.0  # it was measured against the clock's old setting
         elif monotonic_s - self._compared_s < _COMPARE_S:
             return False
         self._compared_s = monotonic_s

@@ -37,7 +37,7 @@ class Framer:
         self._volume = volume
         self._epoch = epoch
         self._pages_per_group = pages_per_group
-        self._next_lsn = next_lsn
+        self.next_lsn = next_lsn
         self._floor = Lsn(next_lsn - 1)
         self._ends: dict[GroupId, Lsn] = {}
         """Each group's last record."""
@@ -48,13 +48,18 @@ class Framer:
 
     def lsns_left(self, vdl: Lsn) -> int:
         """How many LSNs the writer may use now. They end at the allocation limit above the VDL."""
-        return max(vdl, self._floor) + LSN_ALLOCATION_LIMIT - self._next_lsn + 1
+        return max(vdl, self._floor) + LSN_ALLOCATION_LIMIT - self.next_lsn + 1
+
+    def skip_to(self, group: GroupId, end: Lsn) -> None:
+        """The fast path has numbered the next records, all of this group, up to `end`."""
+        assert end >= self.next_lsn
+        self._ends[group], self.next_lsn = end, Lsn(end + 1)
 
     def frames_of(self, changes: Sequence[Change], vdl: Lsn) -> tuple[SentCommit, list[Frame]]:
         """Number the changes of one commit, in order, and put them into frames."""
         assert changes[-1].flags & FLAG_CPL, "a commit's last record says that it is complete"
         assert len(changes) <= self.lsns_left(vdl)
-        lsn, ends, pages_per_group = self._next_lsn, self._ends, self._pages_per_group
+        lsn, ends, pages_per_group = self.next_lsn, self._ends, self._pages_per_group
         records: defaultdict[GroupId, list[bytes]] = defaultdict(list)
         for page, page_prev, crc, flags, payload in changes:
             group = GroupId((page - 1) // pages_per_group)
@@ -62,7 +67,7 @@ class Framer:
             records[group].append(header + payload)
             ends[group] = lsn
             lsn = Lsn(lsn + 1)
-        self._next_lsn = lsn
+        self.next_lsn = lsn
         frames = [
             Frame(group, last_lsn, frame)
             for group, own in records.items()

@@ -14,7 +14,7 @@ from volume.ids import GroupId, Lsn
 from volume.limits import LSN_ALLOCATION_LIMIT, MIB
 from volume.quorum_set import QuorumSet
 from volume_client.opening import Opened
-from volume_client.writing.durable_frontier import DurableFrontier
+from volume_client.writing.durable_frontier import DurableFrontier, SentCommit
 from volume_client.writing.frames import Change, Frame, Framer, Unacknowledged
 
 _UNACKNOWLEDGED_BYTES_MAX: Final = 1 * MIB
@@ -38,6 +38,7 @@ class LogWriter:
         self.bytes_written = 0
         self.write_units = 0
         self.commits = 0
+        self.fast_path_commits = 0
         self.commit_times = Durations()
         self._framer = Framer(layout.volume, layout.epoch, layout.pages_per_group, recovered.next_lsn)
         self._clock = clock
@@ -60,6 +61,15 @@ class LogWriter:
         """How long commits have waited without any progress; zero if no commit waits."""
         return self._clock.monotonic() - self._progress_s if self._sent else 0.0
 
+    @property
+    def oldest_wait_s(self) -> float | None:
+        """How long the oldest commit that is not durable has waited; None if there is none."""
+        return self._clock.monotonic() - self._sent[0][1] if self._sent else None
+
+    @property
+    def next_lsn(self) -> Lsn:
+        return self._framer.next_lsn
+
     def add_group(self, group: GroupId, members: QuorumSet, end: Lsn) -> None:
         self.frontier.add_group(group, members, end)
         self._framer.add_group(group, end)
@@ -81,6 +91,27 @@ class LogWriter:
         self.write_units += -(-size // WRITE_UNIT_BYTES)
         self._send(frames)
         return commit.lsn
+
+    def on_sent(
+        self, frames: Sequence[Frame], sizes: Sequence[int], times: Sequence[float], waited_s: float
+    ) -> None:
+        """The fast path has sent commits of these sizes. `frames` hold them, and each ends with a commit.
+
+        `times`: of those that it has seen become durable. If there is one more, it has waited for `waited_s`.
+        """
+        for group, lsn, _ in frames:
+            self._framer.skip_to(group, lsn)
+            self.frontier.on_sent(SentCommit(lsn, ((group, lsn),)))
+        self.unacknowledged.add(frames)
+        self.commits += len(sizes)
+        self.fast_path_commits += len(sizes)
+        self.bytes_written += sum(sizes)
+        self.write_units += sum([-(-size // WRITE_UNIT_BYTES) for size in sizes])
+        for took_s in times:
+            self.commit_times.observe(took_s)
+        if len(sizes) > len(times):
+            self._progress_s = self._clock.monotonic() - waited_s
+            self._sent.append((self.frontier.last_sent, self._progress_s))
 
     # News from the storage nodes
 

@@ -62,6 +62,10 @@ class SendQueue:
         for frame in self._sent.pop(group, ()):
             self._sent_bytes -= len(frame.data)
 
+    def is_open_for(self, group: GroupId) -> bool:
+        """Would a batch of this group pass?"""
+        return not self._waiting and self._sent_bytes < _WINDOW_BYTES and group in self.groups
+
     def passes(self, batch: Batch) -> bool:
         """May the whole batch be sent now, without waiting in the queue? If so, it counts as sent."""
         if self._waiting or self._sent_bytes >= _WINDOW_BYTES or not self.groups >= batch.groups:

@@ -1,0 +1,138 @@
+"""The volume's part of the writer's fast path (db_instance/fast_commit.py): lends the end of the log, and books new commits."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from runtime.events import get_logger
+from runtime.transport import Stream
+from volume.commit_stamps import make_stamp, next_stamp, period_of
+from volume.errors import Internal
+from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
+from volume_client.lifetime import Lifetime
+from volume_client.opening import Opened
+from volume_client.page_cache import PageCache, Version
+from volume_client.writing.frames import Frame
+from volume_client.writing.log_writer import LogWriter
+from volume_client.writing.node_client import NodeClient
+from volume_client.writing.redo import Redo
+from volume_client.writing.send_queue import Batch
+from volume_client.writing.thrifty_quorum import HEDGE_S, ThriftyQuorum
+
+events = get_logger("volume_client.writing.fast_log")
+
+
+class LogEnd(NamedTuple):
+    """Where the next commit continues the log of one group. All earlier commits are durable."""
+
+    volume: VolumeId
+    epoch: Epoch
+    group: GroupId
+    next_lsn: Lsn
+    last_lsn: Lsn
+    """The group's last record."""
+    vdl: Lsn
+    stamp: int
+    stamp_offset_us: int
+    """A commit's stamp is the wall clock plus this, but not less than the stamp before it, which is `stamp` at first."""
+    size_pages: int
+
+
+class LogGrant(NamedTuple):
+    end: LogEnd
+    clients: Sequence[NodeClient]
+    streams: Sequence[Stream]
+    """Of the four clients. A commit is durable when all of them have acknowledged it."""
+    hedge_s: float
+
+
+class LogReport(NamedTuple):
+    """The commits of a run, one frame each. All but the last one are durable."""
+
+    frames: bytes
+    frame_sizes: Sequence[int]
+    commit_times: Sequence[float]
+    """Of those that are durable."""
+    vdl: Lsn
+    last_lsn: Lsn
+    stamp: int
+    pages: Sequence[tuple[PageNumber, Lsn, bytes]]
+    """The newest version of each page that they have changed."""
+    scls: Sequence[Lsn]
+    """By stream: the highest acknowledgement, or 0."""
+    waited_s: float
+    """How long ago the last commit was sent, if it is not durable."""
+
+
+class FastLog:
+    def __init__(
+        self,
+        opened: Opened,
+        log: LogWriter,
+        redo: Redo,
+        quorum: ThriftyQuorum,
+        cache: PageCache,
+        lifetime: Lifetime,
+        on_committed: Callable[[Iterable[PageNumber]], None],
+    ) -> None:
+        self.version_of = cache.get
+        self._opened = opened
+        self._log = log
+        self._redo = redo
+        self._quorum = quorum
+        self._cache = cache
+        self._lifetime = lifetime
+        self._on_committed = on_committed
+
+    @property
+    def is_open(self) -> bool:
+        """False if `grant` would refuse any group."""
+        frontier = self._log.frontier
+        return (
+            self._quorum.is_thrifty and frontier.vdl == frontier.last_sent and not self._lifetime.ended.done()
+        )
+
+    def group_of(self, page: int) -> GroupId:
+        return GroupId((page - 1) // self._opened.layout.pages_per_group)
+
+    def grant(self, group: GroupId) -> LogGrant | None:
+        clients = self._quorum.chosen(group)
+        streams = [stream for client in clients if (stream := client.free_stream(group)) is not None]
+        if not self.is_open or not clients or len(streams) < len(clients):
+            return None
+        layout, clock, frontier = self._opened.layout, self._opened.commit_clock, self._log.frontier
+        stamp = next_stamp(self._redo.last_stamp, int(1e6 * clock.now()))
+        end = LogEnd(
+            *(
+                layout.volume,
+                layout.epoch,
+                group,
+                self._log.next_lsn,
+                frontier.durable_end[group],
+                frontier.vdl,
+            ),
+            *(stamp, make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s)),
+            len(frontier.groups) * layout.pages_per_group,
+        )
+        return LogGrant(end, clients, streams, HEDGE_S)
+
+    def book(self, grant: LogGrant, report: LogReport) -> None:
+        group = grant.end.group
+        if report.frames:
+            self._redo.last_stamp = report.stamp
+            for page, lsn, data in report.pages:
+                self._cache.commit(page, Version(lsn, data))
+            self._on_committed([page for page, _, _ in report.pages])
+            cut = sum(report.frame_sizes[: len(report.commit_times)])
+            parts = (report.vdl, report.frames[:cut]), (report.last_lsn, report.frames[cut:])
+            batch = Batch([Frame(group, lsn, data) for lsn, data in parts if data])
+            self._log.on_sent(batch.frames, report.frame_sizes, report.commit_times, report.waited_s)
+            for client in grant.clients:
+                client.on_sent(batch)
+            self._quorum.defer(batch, grant.clients)
+        for client, scl in zip(grant.clients, report.scls, strict=True):
+            client.on_acknowledged(group, scl)
+
+    def abandon(self, error: Exception) -> None:
+        """A run has ended without a report. It may have used LSNs, so the volume must be opened again."""
+        events.error("volume.bug", exc_info=error)
+        self._lifetime.end(Internal(f"the fast path failed: {type(error).__name__}: {error}"))

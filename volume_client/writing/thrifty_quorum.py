@@ -1,0 +1,102 @@
+"""Sends small commits at once to only four storage nodes, and to the other two in batches.
+
+A commit first goes to all six nodes. The four that acknowledge it first get the next commits at once, and the others' frames
+are deferred. After BATCH_S, or when a commit is not durable within HEDGE_S, the deferred frames are sent, and the next
+commit goes to all six again. So a lone commit reaches every node at once, and a slow node soon leaves the four.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from volume.ids import GroupId
+from volume.limits import KIB
+from volume.quorum import WRITE_QUORUM
+from volume_client.writing.log_writer import LogWriter
+from volume_client.writing.node_client import NodeClient
+from volume_client.writing.send_queue import Batch
+
+BATCH_S: Final = 0.05
+HEDGE_S: Final = 0.004
+
+_SMALL_BYTES_MAX: Final = 64 * KIB
+"""Deferring saves a wake-up and a sync for each message. For larger messages that is a small part of the cost."""
+
+
+class ThriftyQuorum:
+    def __init__(self, clients: Mapping[str, NodeClient], log: LogWriter) -> None:
+        self.hedges = 0
+        self._clients = clients
+        self._log = log
+        self._loop = asyncio.get_running_loop()
+        self._chosen: dict[GroupId, list[NodeClient]] = {}
+        """By group: the four nodes. A group that is missing sends to all."""
+        self._choosing: set[GroupId] = set()
+        self._batch_timer: asyncio.TimerHandle | None = None
+        self._hedge_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_thrifty(self) -> bool:
+        return bool(self._chosen)
+
+    def chosen(self, group: GroupId) -> Sequence[NodeClient]:
+        """The four nodes that get the group's commits at once; none while all nodes do."""
+        return self._chosen.get(group, ())
+
+    def send(self, batch: Batch) -> None:
+        if batch.size_bytes <= _SMALL_BYTES_MAX and batch.groups <= self._chosen.keys():
+            at_once = [client for group in batch.groups for client in self._chosen[group]]
+            for client in dict.fromkeys(at_once):
+                client.offer(batch)
+            self.defer(batch, at_once)
+            return
+        self._send_deferred()
+        for client in self._clients.values():
+            client.offer(batch)
+        if batch.size_bytes <= _SMALL_BYTES_MAX:
+            self._choosing |= batch.groups - self._chosen.keys()
+
+    def defer(self, batch: Batch, sent_to: Sequence[NodeClient]) -> None:
+        """These nodes have got the batch. The others get it later."""
+        for client in self._clients.values():
+            if client not in sent_to:
+                client.defer(batch)
+        self._watch_oldest_commit()
+
+    def on_progress(self) -> None:
+        """The VDL has moved."""
+        frontier = self._log.frontier
+        for group in self._choosing:
+            if not frontier.groups[group].is_changing:
+                scls = frontier.scl[group]
+                nodes = sorted(scls, key=scls.__getitem__, reverse=True)[:WRITE_QUORUM]
+                self._chosen[group] = [self._clients[node] for node in nodes]
+        self._choosing.clear()
+        if self._chosen and self._batch_timer is None:
+            self._batch_timer = self._loop.call_later(BATCH_S, self.use_all)
+        if self._hedge_timer is not None:
+            self._hedge_timer.cancel()
+            self._hedge_timer = None
+            self._watch_oldest_commit()
+
+    def use_all(self) -> None:
+        """Send the deferred frames, and the next commits to all nodes."""
+        for timer in (self._batch_timer, self._hedge_timer):
+            if timer is not None:
+                timer.cancel()
+        self._batch_timer = self._hedge_timer = None
+        self._send_deferred()
+        self._chosen.clear()
+        self._choosing.clear()
+
+    def _send_deferred(self) -> None:
+        for client in self._clients.values():
+            client.send_deferred()
+
+    def _watch_oldest_commit(self) -> None:
+        if self._hedge_timer is None and (waited_s := self._log.oldest_wait_s) is not None:
+            self._hedge_timer = self._loop.call_later(HEDGE_S - waited_s, self._hedge)
+
+    def _hedge(self) -> None:
+        self.hedges += 1
+        self.use_all()
