@@ -115,6 +115,12 @@ class Body:
         self.changed = False
         return changed
 
+    def on_size_stored(self, size: int) -> None:
+        """A commit contains the stored state with this size."""
+        assert not self.changed
+        self.size = size
+        self.stored = _HEAD.pack(size, *_HEAD.unpack_from(self.stored)[1:]) + self.stored[_HEAD.size :]
+
     def _resize_extent_pages(self, needed: int, space: FreeSpace) -> None:
         numbers = self._extent_pages
         if needed > len(numbers):

@@ -7,19 +7,19 @@ What always holds:
 - A block gets its page in the commit that contains the block. So every page that an extent names was written.
 - No commit contains half an engine's block (`block_pages` pages, aligned in the file).
 - Bytes between the end of a file and the end of its last page mean nothing. They are set to zero when the
-  file grows over them.
+  file grows over them. Whole pages beyond the end (`preallocate`) hold zeros.
 """
 
 import errno
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Mapping
+from typing import Final, cast
 
 from db_instance.files.body import EXTENTS_MAX, Body
 from db_instance.files.extents import BLOCKS_MAX
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.new_blocks import NewBlocks
 from db_instance.files.pages import PAGE, TEMPORARY_FIRST, Pages, PagesMissing
-from volume.ids import LSN_ZERO, PageNumber
+from volume.ids import LSN_ZERO, Lsn, PageNumber
 from volume.page import ZERO_PAGE
 
 NO_BLOCK: Final = -1
@@ -123,7 +123,10 @@ class RegularFile:
         self._place_later(first, first + len(data) // PAGE)
         self._keep(fresh)
         self.size = max(self.size, end)
-        block = last // self._block_pages * self._block_pages
+        self.on_write_end(end)
+
+    def on_write_end(self, end: int) -> None:
+        block = end // PAGE // self._block_pages * self._block_pages
         self.half_block = NO_BLOCK if end == block * PAGE else block
 
     def truncate(self, size: int) -> None:
@@ -178,6 +181,35 @@ class RegularFile:
             self.body.changed = True
         find = self.body.extents.find
         return {find(block)[0]: data for block, data in portion.items()}
+
+    def preallocate(self, first: int, end: int) -> None:
+        """Fill the holes among these blocks with zeros, also beyond the file's end. The size stays."""
+        holes = [block for block in range(first, end) if not self.body.extents.find(block)[0]]
+        zeros = {block: ZERO_PAGE for block in holes if block not in self._unplaced}
+        self._place_later(first, end)
+        self._keep(zeros)
+
+    def pages_from(self, first: int, count: int) -> list[PageNumber]:
+        """The pages of up to `count` blocks, as far as the next hole."""
+        pages: list[int] = []
+        while len(pages) < count:
+            page, length = self.body.extents.find(first + len(pages))
+            if not page:
+                break
+            pages += range(page, page + min(length, count - len(pages)))
+        return cast(list[PageNumber], pages)
+
+    def written_blocks(self) -> Mapping[int, bytes] | None:
+        """The content that no commit contains. None if a sync is under way, or if a commit would change the extents."""
+        return None if self._new.has_frozen or self._unplaced or self.body.changed else self._new.written
+
+    def replace_written(self, blocks: dict[int, bytes], size: int, committed_size: int, lsn: Lsn) -> None:
+        """Commits up to `lsn` were made without `take`. These blocks replace `written_blocks`."""
+        self._new.cut(0)
+        self._keep(blocks)
+        if committed_size != self.body.size:
+            self.body.on_size_stored(committed_size)
+        self.size, self._frozen_size, self.lsn = size, committed_size, max(self.lsn, lsn)
 
     def load_for_cut(self) -> None:
         """Make sure that the file's pages can be freed. May raise PagesMissing."""

@@ -14,7 +14,7 @@ What always holds:
 
 import errno
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from db_instance.files.file import NO_BLOCK, RegularFile
@@ -33,7 +33,7 @@ class FileSystem:
     def __init__(
         self, pages: Pages, now_ns: Callable[[], int], durable: Callable[[], Lsn], file_names: FileNames
     ) -> None:
-        self._file_names = file_names
+        self.file_names: Final = file_names
         self.space: Final = FreeSpace(pages, durable)
         self._inodes = Inodes(pages, self.space, file_names.block_bytes // PAGE)
         self.names: Final = Names(self.space, self._inodes, now_ns, file_names.is_temporary)
@@ -60,11 +60,14 @@ class FileSystem:
 
     def note_name(self, parent: int, name: bytes, ino: int) -> None:
         """A program uses this name, which tells the inode's purpose."""
-        self._inodes.inode(ino).purpose = self._file_names.purpose(self.purpose_of(parent), name)
+        self._inodes.inode(ino).purpose = self.file_names.purpose(self.purpose_of(parent), name)
 
     def purpose_of(self, ino: int) -> Purpose:
         inode = self._inodes.known(ino)
         return Purpose.OTHER if inode is None else inode.purpose
+
+    def is_log(self, ino: int) -> bool:
+        return self.purpose_of(ino) in (Purpose.LOG, Purpose.SECOND_LOG)
 
     def read(self, ino: int, offset: int, size: int) -> bytes:
         return self._file(self._inodes.inode(ino)).read(offset, size)
@@ -80,7 +83,7 @@ class FileSystem:
         file = self._file(inode)
         if data:
             file.write(offset, data := bytes(data))
-            if file.half_block != NO_BLOCK and self._file_names.ends_whole(offset, data):
+            if file.half_block != NO_BLOCK and self.file_names.ends_whole(offset, data):
                 file.half_block = NO_BLOCK
             self._after_write(inode)
 
@@ -134,7 +137,7 @@ class FileSystem:
             inode.content.freeze()
         if inode is not None and not data_only:
             self._inodes.change_touched(inode)
-        order = self._file_names.order
+        order = self.file_names.order
         if inode is None or inode.purpose not in order:
             return Sync(self._inodes, self.space, inode)
         earlier = [self._frozen(each) for each in order[: order.index(inode.purpose)]]
@@ -166,6 +169,36 @@ class FileSystem:
         """What to commit so that all names and attributes are durable."""
         self._inodes.change_all_touched()
         return Sync(self._inodes, self.space, None)
+
+    # For the fast path (db_instance/fast_commit.py)
+
+    def inode_in_memory(self, ino: int) -> Inode | None:
+        return self._inodes.known(ino)
+
+    def syncs_need_only(self, inos: Collection[int]) -> bool:
+        """Would an fdatasync of one of these log files commit nothing but the content and size of these files?"""
+        return not self._inodes.has_changes and not any(
+            ino not in inos and self._file(inode).has_changes and self._inodes.holds(inode)
+            for written in self._goes_first.values()
+            for ino, inode in written.items()
+        )
+
+    def preallocate(self, ino: int, first_block: int, end_block: int) -> None:
+        """Let the next sync give a page to each of these blocks."""
+        inode = self._inodes.inode(ino)
+        self._file(inode).preallocate(first_block, end_block)
+        self._after_write(inode)
+
+    def on_fast_path(
+        self, ino: int, blocks: dict[int, bytes], size: int, committed_size: int, write_end: int, lsn: Lsn
+    ) -> None:
+        """A run has committed the file's new content, except for these blocks. `write_end`: 0 if it wrote nothing."""
+        inode = self._inodes.inode(ino)
+        file = self._file(inode)
+        file.replace_written(blocks, size, committed_size, lsn)
+        if write_end:
+            file.on_write_end(write_end)
+            self._after_write(inode)
 
     def _file(self, inode: Inode) -> RegularFile:
         if isinstance(inode.content, RegularFile):

@@ -56,6 +56,11 @@ class Inodes:
         """Pages of the commits that wait to be taken."""
         return sum(len(commit.pages) for commit in self._waiting)
 
+    @property
+    def has_changes(self) -> bool:
+        """Would the next sync of any file commit metadata?"""
+        return bool(self._changed or self._waiting or self._space.changed)
+
     def inode(self, ino: int) -> Inode:
         inode = self._inodes.get(ino)
         if inode is None:

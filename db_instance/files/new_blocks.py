@@ -5,6 +5,7 @@ that were set aside, portion by portion in the order of the file. A block that i
 the sync gets the older content, and reads see the newer.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
 from db_instance.files.pages import Unsaved
@@ -31,6 +32,11 @@ class NewBlocks:
     def has_frozen(self) -> bool:
         """`take` has more to return."""
         return bool(self._order)
+
+    @property
+    def written(self) -> Mapping[int, bytes]:
+        """The blocks that are not set aside."""
+        return self._written
 
     def put(self, fresh: dict[int, bytes]) -> None:
         before = len(self._written)

@@ -1,0 +1,506 @@
+/* The writer's fast path: FUSE requests for the engine's log files become commits on four storage nodes.
+ * fast_commit.py describes grant and report, mount/protocol.py the requests, and volume/redo_record.py the records.
+ */
+#include "fast_path.h"
+
+enum { PAGE = 4096, WINDOWS_MAX = 2, WINDOW_PAGES_MAX = 128, NODES = 4 };
+enum { RECORD_HEADER = 40, COMMIT_STAMP = 12, FLAG_CPL = 1, FLAG_WHOLE_PAGE = 2, WHOLE_ONE_IN = 256 };
+enum { RECORD_BYTES_MAX = RECORD_HEADER + COMMIT_STAMP + PAGE + 64 };
+enum { MESSAGE_HEAD_MAX = PACKET_HEAD + 5 * (1 + VARINT_BYTES_MAX) };
+enum { INODE_SIZE_AT = 56 };
+
+enum { FUSE_GETATTR = 3, FUSE_READ = 15, FUSE_WRITE = 16, FUSE_FSYNC = 20, FSYNC_DATA_ONLY = 1 };
+enum { REQUEST_OPERATION = 4, REQUEST_UNIQUE = 8, REQUEST_NODE = 16, REQUEST_HEADER = 40 };
+enum { REQUEST_OFFSET = 48, REQUEST_FSYNC_FLAGS = 48, REQUEST_SIZE = 56, REQUEST_DATA = 80 };
+enum { ANSWER_HEADER = 16, ATTRIBUTES_BYTES = 104, ATTRIBUTES_SIZE_AT = 24 };
+
+typedef struct {
+    u32 number;
+    u64 lsn;
+    PyObject *committed; /* NULL if the content is unknown */
+    PyObject *written;   /* content that no commit contains; else NULL */
+    bool has_changed;    /* by a commit of this run */
+} Page;
+
+/* The part of a log file that the run may change. */
+typedef struct {
+    u64 ino, offset, size, committed_size, write_end;
+    Page pages[WINDOW_PAGES_MAX];
+    int page_count;
+    Page inode;
+    PyObject *inode_image, *attributes; /* borrowed */
+} Window;
+
+typedef struct Run Run;
+
+typedef struct {
+    Run *run;
+    Channel channel;
+    u64 scl;
+} Node;
+
+struct Run {
+    Loop loop;
+    int device;
+    Py_buffer request;
+    size_t request_size; /* 0 once the request in the buffer is served */
+    PyObject *serve_other;
+    Window windows[WINDOWS_MAX];
+    int window_count;
+    u64 commit_alignment;
+
+    Node nodes[NODES];
+    u64 volume, epoch, next_lsn, last_lsn, vdl, stamp;
+    u32 group, size_pages;
+    long long stamp_offset_us, hedge_us;
+    Py_ssize_t log_bytes_max, commit_pages_max;
+
+    Buffer log, scratch;
+    size_t durable_bytes;
+    u64 waiting_sync; /* the `unique` of an FSYNC that waits for `last_lsn`; else 0 */
+    long long sent_us;
+    PyObject *frame_sizes, *commit_times;
+};
+
+static u8 *data_of(PyObject *page) { return (u8 *)PyBytes_AsString(page); }
+
+/* Packing. A change is an lz4 block of up to three parts: an unchanged beginning, new bytes, and an end that is unchanged
+ * or zeros. https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md */
+
+enum { MATCH_MIN = 4, LAST_LITERALS = 5, LAST_MATCH_START = PAGE - 16 };
+
+static u8 *put_length(u8 *to, size_t length) {
+    for (; length >= 255; length -= 255) *to++ = 255;
+    *to = (u8)length;
+    return to + 1;
+}
+
+static u8 *put_sequence(u8 *to, const u8 *literals, size_t count, unsigned distance, size_t match) {
+    size_t more = match ? match - MATCH_MIN : 0;
+    *to++ = (u8)((count < 15 ? count : 15) << 4 | (more < 15 ? more : 15));
+    if (count >= 15) to = put_length(to, count - 15);
+    memcpy(to, literals, count);
+    to += count;
+    if (!match) return to;
+    *to++ = (u8)distance;
+    *to++ = (u8)(distance >> 8);
+    return more >= 15 ? put_length(to, more - 15) : to;
+}
+
+/* `before` may be NULL. `is_whole` tells whether the result does without it. */
+static u8 *put_change(u8 *to, const u8 *before, const u8 *after, bool *is_whole) {
+    size_t from = 0, zeros_from = PAGE, same_from = PAGE;
+    while (zeros_from && !get64(after + zeros_from - 8)) zeros_from -= 8;
+    if (before && zeros_from) { /* storage leaves empty pages out of its images, so they must be whole */
+        while (from < zeros_from && from < LAST_MATCH_START && get64(before + from) == get64(after + from)) from += 8;
+        while (same_from > from && get64(before + same_from - 8) == get64(after + same_from - 8)) same_from -= 8;
+    }
+    bool copies_end = same_from < zeros_from;
+    size_t until = copies_end ? same_from : zeros_from + 1; /* a run of zeros repeats its first byte */
+    if (from) to = put_sequence(to, after, 0, PAGE, from);
+    *is_whole = !from && !(copies_end && until <= LAST_MATCH_START);
+    if (until > LAST_MATCH_START) return put_sequence(to, after + from, PAGE - from, 0, 0);
+    to = put_sequence(to, after + from, until - from, copies_end ? PAGE : 1, PAGE - LAST_LITERALS - until);
+    return put_sequence(to, after + PAGE - LAST_LITERALS, LAST_LITERALS, 0, 0);
+}
+
+/* Committing */
+
+static u8 *put_record(Run *run, u8 *record, Page *page, bool is_last) {
+    const u8 *after = data_of(page->written);
+    u32 crc = extend_checksum(0, after, PAGE);
+    u8 *payload = record + RECORD_HEADER, *end = is_last ? put32(put64(payload, run->stamp), run->size_pages) : payload;
+    bool is_whole, has_base = page->lsn && crc % WHOLE_ONE_IN;
+    end = put_change(end, has_base ? data_of(page->committed) : NULL, after, &is_whole);
+    u8 *to = put64(put64(put64(record, run->next_lsn), run->last_lsn), page->lsn);
+    to = put32(put32(put32(to, page->number), crc), (is_last ? FLAG_CPL : 0) | (is_whole ? FLAG_WHOLE_PAGE : 0));
+    put32(to, (u32)(end - payload));
+
+    page->lsn = run->last_lsn = run->next_lsn++;
+    Py_XDECREF(page->committed);
+    page->committed = page->written;
+    page->written = NULL;
+    page->has_changed = true;
+    return end;
+}
+
+/* Adds a frame with these pages to the log. Returns the frame. */
+static const u8 *put_frame(Run *run, Page **pages, int count) {
+    u8 *frame = reserve(&run->log, FRAME_HEADER + (size_t)count * RECORD_BYTES_MAX);
+    if (!frame) return NULL;
+    long long stamp = clock_us(CLOCK_REALTIME) + run->stamp_offset_us;
+    if (stamp > (long long)run->stamp) run->stamp = (u64)stamp;
+    u64 previous = run->last_lsn, first = run->next_lsn;
+    u8 *end = frame + FRAME_HEADER;
+    for (int i = 0; i < count; i++) end = put_record(run, end, pages[i], i == count - 1);
+
+    memcpy(frame, FRAME_BEGIN, sizeof FRAME_BEGIN);
+    u8 *to = put64(put32(put32(put64(frame + FRAME_VOLUME, run->volume), run->group), (u32)count), run->epoch);
+    to = put64(put64(put64(put64(to, previous), first), run->last_lsn), run->vdl);
+    to = put32(to, (u32)(end - frame - FRAME_HEADER));
+    put32(to, frame_checksum(frame));
+    run->log.size += (size_t)(end - frame);
+    return append_new(run->frame_sizes, PyLong_FromSsize_t(end - frame)) ? frame : NULL;
+}
+
+static u8 *put_number(u8 *to, u8 key, u64 value) { return value ? put_varint(put_varint(to, key), value) : to; }
+
+static bool send_frame(Run *run, const u8 *frame) {
+    size_t size = FRAME_HEADER + get32(frame + FRAME_BODY_SIZE);
+    u8 *packet = reserve(&run->scratch, MESSAGE_HEAD_MAX + size);
+    if (!packet) return false;
+    u8 *to = put_number(put_number(packet + PACKET_HEAD, KEY_VOLUME, run->volume), KEY_EPOCH, run->epoch);
+    to = put_number(put_number(put_number(to, KEY_VDL, run->vdl), KEY_READ_FLOOR, run->vdl), KEY_FRAMES, size);
+    memcpy(to, frame, size);
+    size = finish_packet(packet, to + size);
+    bool is_sent = true;
+    for (int i = 0; i < NODES && !PyErr_Occurred(); i++) is_sent &= send_packets(&run->nodes[i].channel, packet, size);
+    return is_sent;
+}
+
+static bool is_waiting(Run *run) { return run->durable_bytes < run->log.size; }
+
+/* The pages that a commit of this window and those before it needs. */
+static int pages_to_commit(Run *run, Window *last, Page **pages) {
+    int count = 0;
+    for (Window *window = run->windows; window <= last; window++) {
+        for (Page *page = window->pages; page < window->pages + window->page_count; page++) {
+            if (page->written && page->committed && !memcmp(data_of(page->written), data_of(page->committed), PAGE))
+                Py_CLEAR(page->written);
+            if (page->written) pages[count++] = page;
+        }
+        if (window->size != window->committed_size) pages[count++] = &window->inode;
+    }
+    return count;
+}
+
+static bool write_new_size(Window *window) {
+    if (window->size == window->committed_size) return true;
+    if (!(window->inode.written = PyBytes_FromStringAndSize(PyBytes_AsString(window->inode_image), PAGE))) return false;
+    put64(data_of(window->inode.written) + INODE_SIZE_AT, window->committed_size = window->size);
+    return true;
+}
+
+typedef enum { REFUSED, DONE, DONE_AND_STOP } Outcome;
+
+/* Sends what was written to this window and those before it. Only one commit is under way at a time. */
+static Outcome commit(Run *run, Window *last) {
+    Page *pages[WINDOWS_MAX * (WINDOW_PAGES_MAX + 1)];
+    int count = pages_to_commit(run, last, pages);
+    if (!count) return DONE;
+    if (is_waiting(run) || count > run->commit_pages_max || (Py_ssize_t)run->log.size >= run->log_bytes_max) return REFUSED;
+    for (Window *window = run->windows; window <= last; window++)
+        if (!write_new_size(window)) return REFUSED;
+    const u8 *frame = put_frame(run, pages, count);
+    run->sent_us = now_us();
+    return frame && send_frame(run, frame) ? DONE : DONE_AND_STOP;
+}
+
+/* A repeated field with exactly one number. */
+static bool take_single(Input *input, u8 key, u64 *value) {
+    Input field;
+    return take_bytes(input, key, &field) && take_varint(&field, value) && !field.left;
+}
+
+static bool accept_acknowledgement(void *context, Input message) {
+    Node *node = context;
+    u64 group, scl;
+    if (!take_single(&message, KEY_GROUP, &group) || !take_single(&message, KEY_SCL, &scl) || message.left) return false;
+    if (group != node->run->group || scl > node->run->last_lsn) return false;
+    if (scl > node->scl) node->scl = scl;
+    return true;
+}
+
+/* Answering the kernel */
+
+/* Room for the payload of an answer. */
+static u8 *begin_answer(Run *run, size_t size) {
+    u8 *header = reserve(&run->scratch, ANSWER_HEADER + size);
+    return header ? header + ANSWER_HEADER : NULL;
+}
+
+/* The kernel refuses an answer only if the program was killed or the mount is gone. The next read reports the latter. */
+static void send_answer(Run *run, u64 unique, size_t size) {
+    put64(put32(put32(run->scratch.data, (u32)(ANSWER_HEADER + size)), 0), unique);
+    while (write(run->device, run->scratch.data, ANSWER_HEADER + size) < 0 && errno == EINTR) {}
+}
+
+/* The content of a page as programs see it; NULL if it is unknown. */
+static const u8 *content_of(Window *window, u64 index) {
+    static const u8 zeros[PAGE];
+    Page *page = &window->pages[index];
+    if (page->written || page->committed) return data_of(page->written ?: page->committed);
+    return window->offset + index * PAGE >= window->size ? zeros : NULL;
+}
+
+static bool covers(Window *window, u64 offset, u64 size) {
+    u64 bytes = (u64)window->page_count * PAGE;
+    return size && size <= bytes && offset >= window->offset && offset - window->offset <= bytes - size;
+}
+
+static Outcome serve_write(Run *run, Window *window, const u8 *request) {
+    if (run->request_size < REQUEST_DATA) return REFUSED;
+    u64 offset = get64(request + REQUEST_OFFSET), size = get32(request + REQUEST_SIZE), end = offset + size;
+    if (size != run->request_size - REQUEST_DATA || !covers(window, offset, size) || offset > window->size) return REFUSED;
+    if (end > window->size && window->inode_image == Py_None) return REFUSED;
+    u64 from = offset - window->offset, until = from + size;
+    if ((from % PAGE && !content_of(window, from / PAGE)) || (until % PAGE && !content_of(window, until / PAGE))) return REFUSED;
+
+    for (u64 at = from, count; at < until; at += count) {
+        Page *page = &window->pages[at / PAGE];
+        count = until - at < PAGE - at % PAGE ? until - at : PAGE - at % PAGE;
+        const u8 *before = count < PAGE ? content_of(window, at / PAGE) : NULL;
+        if (!page->written && !(page->written = PyBytes_FromStringAndSize((const char *)before, PAGE))) return REFUSED;
+        memcpy(data_of(page->written) + at % PAGE, request + REQUEST_DATA + (at - from), count);
+    }
+    if (end > window->size) window->size = end;
+    window->write_end = end;
+
+    bool commits = run->commit_alignment && end % run->commit_alignment == 0;
+    Outcome outcome = commits && commit(run, window) == DONE_AND_STOP ? DONE_AND_STOP : DONE;
+    u8 *payload = PyErr_Occurred() ? NULL : begin_answer(run, 8);
+    if (!payload) return REFUSED;
+    put64(payload, size);
+    send_answer(run, get64(request + REQUEST_UNIQUE), 8);
+    return outcome;
+}
+
+static Outcome serve_sync(Run *run, Window *window, const u8 *request) {
+    if (run->waiting_sync || run->request_size < REQUEST_FSYNC_FLAGS + 4) return REFUSED;
+    if (!(get32(request + REQUEST_FSYNC_FLAGS) & FSYNC_DATA_ONLY)) return REFUSED;
+    Outcome outcome = commit(run, window);
+    if (outcome != REFUSED) run->waiting_sync = get64(request + REQUEST_UNIQUE);
+    return outcome;
+}
+
+static Outcome serve_read(Run *run, Window *window, const u8 *request) {
+    if (run->request_size < REQUEST_DATA) return REFUSED;
+    u64 offset = get64(request + REQUEST_OFFSET), size = get32(request + REQUEST_SIZE);
+    if (offset >= window->size || offset % PAGE) return REFUSED;
+    if (size > window->size - offset) size = window->size - offset;
+    u8 *payload = covers(window, offset, size) ? begin_answer(run, size) : NULL;
+    if (!payload) return REFUSED;
+    for (u64 at = 0; at < size; at += PAGE) {
+        const u8 *content = content_of(window, (offset - window->offset + at) / PAGE);
+        if (!content) return REFUSED;
+        memcpy(payload + at, content, size - at < PAGE ? size - at : PAGE);
+    }
+    send_answer(run, get64(request + REQUEST_UNIQUE), size);
+    return DONE;
+}
+
+static Outcome serve_attributes(Run *run, Window *window, const u8 *request) {
+    u8 *payload = window->attributes == Py_None ? NULL : begin_answer(run, ATTRIBUTES_BYTES);
+    if (!payload) return REFUSED;
+    memcpy(payload, data_of(window->attributes), ATTRIBUTES_BYTES);
+    put64(payload + ATTRIBUTES_SIZE_AT, window->size);
+    send_answer(run, get64(request + REQUEST_UNIQUE), ATTRIBUTES_BYTES);
+    return DONE;
+}
+
+/* Python serves a request for another file, and returns an Outcome. */
+static Outcome serve_other(Run *run) {
+    PyObject *result = PyObject_CallNoArgs(run->serve_other);
+    long outcome = result ? PyLong_AsLong(result) : REFUSED;
+    Py_XDECREF(result);
+    return outcome == DONE || outcome == DONE_AND_STOP ? (Outcome)outcome : REFUSED;
+}
+
+static Outcome serve_request(Run *run) {
+    const u8 *request = run->request.buf;
+    if (run->request_size < REQUEST_HEADER) return REFUSED;
+    for (Window *window = run->windows; window < run->windows + run->window_count; window++) {
+        if (window->ino != get64(request + REQUEST_NODE)) continue;
+        switch (get32(request + REQUEST_OPERATION)) {
+            case FUSE_WRITE: return serve_write(run, window, request);
+            case FUSE_FSYNC: return serve_sync(run, window, request);
+            case FUSE_READ: return serve_read(run, window, request);
+            case FUSE_GETATTR: return serve_attributes(run, window, request);
+            default: return REFUSED;
+        }
+    }
+    return serve_other(run);
+}
+
+/* The loop */
+
+/* The last node that has not acknowledged the commit under way; -1 if there is none. */
+static int awaited_node(Run *run) {
+    int index = is_waiting(run) ? NODES - 1 : -1;
+    while (index >= 0 && run->nodes[index].scl >= run->last_lsn) index--;
+    return index;
+}
+
+/* Call this only when all four nodes have acknowledged. */
+static bool on_durable(Run *run) {
+    if (run->waiting_sync) {
+        if (!begin_answer(run, 0)) return false;
+        send_answer(run, run->waiting_sync, 0);
+        run->waiting_sync = 0;
+    }
+    if (!is_waiting(run)) return true;
+    run->vdl = run->last_lsn;
+    run->durable_bytes = run->log.size;
+    return append_new(run->commit_times, PyFloat_FromDouble((double)(now_us() - run->sent_us) / 1e6));
+}
+
+/* Reads what the awaited nodes have sent, until one of them has not answered yet. */
+static bool receive_acknowledgements(Run *run) {
+    for (int index, before = -1; (index = awaited_node(run)) >= 0 && index != before; before = index)
+        if (!receive(&run->nodes[index].channel, accept_acknowledgement, &run->nodes[index])) return false;
+    return true;
+}
+
+static void serve(Run *run) {
+    struct pollfd *nodes = run->loop.lent, *device = &run->loop.lent[NODES];
+    for (;;) {
+        if (run->request_size) {
+            Outcome outcome = serve_request(run);
+            if (outcome != REFUSED) run->request_size = 0;
+            if (outcome != DONE) return;
+        }
+        int awaited = awaited_node(run);
+        if (awaited < 0 && !on_durable(run)) return;
+        /* All four must answer, so waiting for one at a time saves wake-ups. */
+        for (int i = 0; i < NODES; i++) nodes[i].events = awaited < 0 || i == awaited ? POLLIN : 0;
+        if (!wait_for_input(&run->loop, awaited < 0 ? run->loop.until_us : run->sent_us + run->hedge_us)) return;
+        for (int i = 0; i < NODES; i++)
+            if (nodes[i].revents && i != awaited) return;
+        if (awaited >= 0 && nodes[awaited].revents && !receive_acknowledgements(run)) return;
+        if (awaited >= 0 && awaited_node(run) < 0 && !on_durable(run)) return;
+        if (device->revents) {
+            ssize_t size = read(run->device, run->request.buf, (size_t)run->request.len);
+            if (size <= 0) return;
+            run->request_size = (size_t)size;
+        }
+    }
+}
+
+/* Grant and report */
+
+static bool is_bytes_or_none(PyObject *object, Py_ssize_t size) {
+    return object == Py_None || (PyBytes_Check(object) && PyBytes_Size(object) == size) ||
+           PyErr_Format(PyExc_ValueError, "expected None or %zd bytes", size);
+}
+
+/* fast_commit.KnownPage */
+static bool parse_known_page(Window *window, PyObject *tuple) {
+    u32 number;
+    u64 lsn;
+    PyObject *committed, *written;
+    if (!PyArg_Parse(tuple, "(IKOO)", &number, &lsn, &committed, &written)) return false;
+    if (!is_bytes_or_none(committed, PAGE) || !is_bytes_or_none(written, PAGE)) return false;
+    Page *page = number == window->inode.number && written == Py_None ? &window->inode : NULL;
+    for (int i = 0; !page && i < window->page_count; i++)
+        if (window->pages[i].number == number) page = &window->pages[i];
+    if (!page || page->committed || page->written || (lsn && committed == Py_None))
+        return PyErr_Format(PyExc_ValueError, "page %u does not fit its window", number);
+    page->lsn = lsn;
+    page->committed = committed == Py_None ? NULL : Py_NewRef(committed);
+    return written == Py_None || (page->written = PyBytes_FromStringAndSize(PyBytes_AsString(written), PAGE));
+}
+
+/* fast_commit.Window */
+static bool parse_window(Run *run, PyObject *tuple) {
+    if (run->window_count == WINDOWS_MAX) return PyErr_Format(PyExc_ValueError, "too many windows");
+    Window *window = &run->windows[run->window_count++];
+    PyObject *numbers, *known;
+    if (!PyArg_Parse(tuple, "(KKO!O!KKOO)", &window->ino, &window->offset, &PyList_Type, &numbers, &PyList_Type, &known,
+                     &window->size, &window->committed_size, &window->inode_image, &window->attributes))
+        return false;
+    if (!is_bytes_or_none(window->inode_image, PAGE) || !is_bytes_or_none(window->attributes, ATTRIBUTES_BYTES)) return false;
+    if (PyList_Size(numbers) > WINDOW_PAGES_MAX || window->offset % PAGE ||
+        (window->size != window->committed_size && window->inode_image == Py_None))
+        return PyErr_Format(PyExc_ValueError, "the window of inode %llu is not valid", window->ino);
+    window->inode.number = (u32)window->ino;
+    for (; window->page_count < PyList_Size(numbers); window->page_count++)
+        window->pages[window->page_count] = (Page){.number = (u32)PyLong_AsUnsignedLong(PyList_GetItem(numbers, window->page_count))};
+    if (PyErr_Occurred()) return false;
+    for (Py_ssize_t i = 0; i < PyList_Size(known); i++)
+        if (!parse_known_page(window, PyList_GetItem(known, i))) return false;
+    return true;
+}
+
+static bool report_page(Page *page, PyObject *committed, PyObject *written) {
+    return (!page->has_changed || append_new(committed, Py_BuildValue("(IKO)", page->number, page->lsn, page->committed))) &&
+           (!page->written || append_new(written, Py_BuildValue("(IO)", page->number, page->written)));
+}
+
+/* fast_commit.WindowReport. Adds the window's committed pages to `committed`. */
+static PyObject *report_window(Window *window, PyObject *committed) {
+    PyObject *written = PyList_New(0), *found = NULL;
+    bool is_complete = written && report_page(&window->inode, committed, written);
+    for (int i = 0; is_complete && i < window->page_count; i++) is_complete = report_page(&window->pages[i], committed, written);
+    if (is_complete) found = Py_BuildValue("(OKKK)", written, window->size, window->committed_size, window->write_end);
+    Py_XDECREF(written);
+    return found;
+}
+
+/* (LogReport, windows, waiting_sync, request_size, leftovers) */
+static PyObject *report(Run *run) {
+    PyObject *pages = PyList_New(0), *windows = PyList_New(0), *scls = PyList_New(0), *leftovers = PyList_New(0), *found = NULL;
+    bool is_complete = pages && windows && scls && leftovers;
+    for (int i = 0; is_complete && i < run->window_count; i++) is_complete = append_new(windows, report_window(&run->windows[i], pages));
+    for (Node *node = run->nodes; is_complete && node < run->nodes + NODES; node++)
+        is_complete = append_new(scls, PyLong_FromUnsignedLongLong(node->scl)) && append_new(leftovers, leftovers_of(&node->channel));
+    double waited_s = is_waiting(run) ? (double)(now_us() - run->sent_us) / 1e6 : 0;
+    if (is_complete)
+        found = Py_BuildValue("((y#OOKKKOOd)OKnO)", run->log.data ?: (u8 *)"", (Py_ssize_t)run->log.size, run->frame_sizes, run->commit_times,
+                              run->vdl, run->last_lsn, run->stamp, pages, scls, waited_s, windows, run->waiting_sync,
+                              (Py_ssize_t)run->request_size, leftovers);
+    Py_XDECREF(pages);
+    Py_XDECREF(windows);
+    Py_XDECREF(scls);
+    Py_XDECREF(leftovers);
+    return found;
+}
+
+static void clear_page(Page *page) {
+    Py_XDECREF(page->committed);
+    Py_XDECREF(page->written);
+}
+
+static void clear_run(Run *run) {
+    for (Window *window = run->windows; window < run->windows + run->window_count; window++) {
+        clear_page(&window->inode);
+        for (int i = 0; i < window->page_count; i++) clear_page(&window->pages[i]);
+    }
+    for (int i = 0; i < NODES; i++) clear_channel(&run->nodes[i].channel);
+    Py_XDECREF(run->frame_sizes);
+    Py_XDECREF(run->commit_times);
+    PyMem_Free(run->log.data);
+    PyMem_Free(run->scratch.data);
+    PyBuffer_Release(&run->request);
+}
+
+static PyObject *run_commits(PyObject *Py_UNUSED(module), PyObject *args) {
+    Run run = {0};
+    Node *nodes = run.nodes;
+    Py_ssize_t request_size;
+    PyObject *windows, *found = NULL;
+    if (!PyArg_ParseTuple(args, "O&(iw*nO)(O&O&O&O&)(KKIKKKKLI)LO!Knn", parse_loop, &run.loop, &run.device, &run.request, &request_size,
+                          &run.serve_other, parse_channel, &nodes[0].channel, parse_channel, &nodes[1].channel, parse_channel,
+                          &nodes[2].channel, parse_channel, &nodes[3].channel, &run.volume, &run.epoch, &run.group, &run.next_lsn,
+                          &run.last_lsn, &run.vdl, &run.stamp, &run.stamp_offset_us, &run.size_pages, &run.hedge_us, &PyList_Type,
+                          &windows, &run.commit_alignment, &run.commit_pages_max, &run.log_bytes_max))
+        return NULL;
+    for (int i = 0; i < NODES; i++) {
+        nodes[i].run = &run;
+        watch(&run.loop, nodes[i].channel.fd);
+    }
+    watch(&run.loop, run.device);
+    run.request_size = (size_t)request_size;
+    bool is_parsed = (run.request_size <= (size_t)run.request.len || PyErr_Format(PyExc_ValueError, "the request exceeds its buffer")) &&
+                     (run.frame_sizes = PyList_New(0)) && (run.commit_times = PyList_New(0));
+    for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(windows); i++) is_parsed = parse_window(&run, PyList_GetItem(windows, i));
+    if (is_parsed) serve(&run);
+    set_muted(&run.loop, false);
+    if (!PyErr_Occurred()) found = report(&run);
+    clear_run(&run);
+    return found;
+}
+
+static PyMethodDef functions[] = {{"run_commits", run_commits, METH_VARARGS, NULL}, {NULL, NULL, 0, NULL}};
+static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_fast_commit", .m_size = -1, .m_methods = functions};
+
+PyMODINIT_FUNC PyInit__fast_commit(void) { return create_module(&definition); }

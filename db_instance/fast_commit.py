@@ -1,0 +1,168 @@
+"""Grants and books the writer's fast path (runtime/fast_path.py).
+
+The grant has a window into each of the engine's log files: the pages from its present position on. A run serves writes and
+reads within the windows. At an fdatasync, it commits what was written to that file and to the windows before it, sends the
+frame to four storage nodes, and answers when all four have acknowledged it. Only one commit is under way at a time.
+Requests that do not fit end the run. The general path serves them, and completes a commit that is under way.
+"""
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from db_instance.files import FileSystem, PagesMissing, VolumeTooSmall
+from db_instance.files.file import RegularFile
+from db_instance.files.file_names import Purpose
+from db_instance.files.inode import Inode
+from db_instance.files.pages import PAGE
+from volume.ids import LSN_ZERO, GroupId, Lsn, PageNumber
+from volume.limits import KIB
+from volume_client.writing.fast_log import FastLog, LogGrant, LogReport
+
+_WINDOW_PAGES: Final = 64
+_WINDOW_PAGES_MIN: Final = 16
+_PREALLOCATED_PAGES: Final = 128
+"""A run cannot allocate pages. So a hole this near to a log's position gets this many pages in advance."""
+
+_COMMIT_PAGES_MAX: Final = 15
+"""A frame with more pages may be too large for the storage nodes' fast path."""
+
+_RUN_BYTES_MAX: Final = 128 * KIB
+
+_LOGS: Final = (Purpose.LOG, Purpose.SECOND_LOG)
+
+
+class KnownPage(NamedTuple):
+    page: PageNumber
+    lsn: Lsn
+    """Of the committed content; 0 if the next record must hold the whole page."""
+    committed: bytes | None
+    written: bytes | None
+    """Content that no commit contains yet."""
+
+
+class Window(NamedTuple):
+    ino: int
+    offset: int
+    pages: list[PageNumber]
+    """They hold the file from `offset` on."""
+    known: list[KnownPage]
+    """Those of `pages` whose content is known, and the inode's page. Pages beyond the file's end are zeros."""
+    size: int
+    committed_size: int
+    inode: bytes | None
+    """The inode's page, in which a commit sets the new size. None: the file may not grow."""
+
+
+class CommitGrant(NamedTuple):
+    log: LogGrant
+    windows: list[Window]
+    commit_alignment: int
+    """A write that ends at a multiple of this is committed at once, so storage works while the kernel passes on the
+    fdatasync. 0: only an fdatasync commits."""
+    commit_pages_max: int
+    log_bytes_max: int
+    """No commit begins once the run has made this much log."""
+
+
+class WindowReport(NamedTuple):
+    written: list[tuple[PageNumber, bytes]]
+    """All content that no commit contains."""
+    size: int
+    committed_size: int
+    write_end: int
+    """Where the last write ended; 0 if there was none."""
+
+
+class FastCommit:
+    def __init__(self, tree: FileSystem, log: FastLog) -> None:
+        self._tree = tree
+        self._log = log
+        self._block_bytes = tree.file_names.block_bytes
+        self._positions: dict[Purpose, tuple[int, int]] = {}
+        """For each kind of log: the file that was written last, and the offset of the last byte written."""
+
+    def on_written(self, ino: int, end: int) -> None:
+        """A write to a log file has ended here."""
+        self._positions[self._tree.purpose_of(ino)] = ino, end - 1
+
+    def grant(self, ino: int, offset: int | None) -> CommitGrant | None:
+        """For a write to this log file, or, without an offset, for its fdatasync."""
+        if not self._log.is_open:
+            return None
+        positions = dict(self._positions)
+        if offset is not None:
+            positions[self._tree.purpose_of(ino)] = ino, offset
+        logs = [
+            positions[purpose]
+            for purpose in _LOGS
+            if purpose in positions and self._tree.purpose_of(positions[purpose][0]) is purpose
+        ]
+        inos = [each for each, _ in logs]
+        if ino not in inos or not self._tree.syncs_need_only(inos):
+            return None
+        windows, group = [], None
+        for each, position in logs:
+            if (window := self._window(each, position, group)) is None:
+                return None
+            windows.append(window)
+            group = self._log.group_of(window.pages[0])
+        if group is None or (log := self._log.grant(group)) is None:
+            return None
+        alignment = 0 if self._tree.file_names.order else self._block_bytes
+        return CommitGrant(log, windows, alignment, _COMMIT_PAGES_MAX, _RUN_BYTES_MAX)
+
+    def holds(self, grant: CommitGrant) -> bool:
+        """May the run go on, after the general path has served a read or write of a file that is no log?"""
+        return self._tree.syncs_need_only([window.ino for window in grant.windows])
+
+    def _window(self, ino: int, position: int, group: GroupId | None) -> Window | None:
+        inode = self._tree.inode_in_memory(ino)
+        if inode is None or inode.is_temporary or not isinstance(file := inode.content, RegularFile):
+            return None
+        if (written := file.written_blocks()) is None:
+            return None
+        current = position // self._block_bytes * self._block_bytes // PAGE
+        first = min([current, *written])
+        pages = self._pages(inode, file, first)
+        if not pages or any(block >= first + len(pages) for block in written):
+            return None
+        grows = file.body.size < (first + len(pages)) * PAGE or file.size != file.body.size
+        used = [min(pages), max(pages), *([ino] if grows else ())]
+        if len({*map(self._log.group_of, used), *(() if group is None else (group,))}) > 1:
+            return None
+        blocks = {*range(current, min(current + self._block_bytes // PAGE, first + len(pages))), *written}
+        known = [self._known(pages[block - first], written.get(block)) for block in sorted(blocks)]
+        if grows:
+            known.append(self._known(PageNumber(ino), None))
+        return Window(
+            ino, first * PAGE, pages, known, file.size, file.body.size, inode.encode() if grows else None
+        )
+
+    def _pages(self, inode: Inode, file: RegularFile, first: int) -> list[PageNumber]:
+        """The pages of a window. None of them if the general path must first allocate or move pages."""
+        pages, space = file.pages_from(first, _WINDOW_PAGES), self._tree.space
+        end = first + _PREALLOCATED_PAGES
+        if inode.purpose is not Purpose.SECOND_LOG:  # only MySQL's binary log grows while it is used
+            end = min(end, file.size // PAGE)
+        if len(pages) < min(_WINDOW_PAGES_MIN, end - first):
+            with suppress(PagesMissing, VolumeTooSmall, OSError):
+                self._tree.preallocate(inode.ino, first, end)
+            return []
+        return [] if pages and space.is_far(max(pages)) and space.has_room_to_move(len(pages)) else pages
+
+    def _known(self, page: PageNumber, written: bytes | None) -> KnownPage:
+        lsn, committed = self._log.version_of(page) or (LSN_ZERO, None)
+        return KnownPage(page, lsn, committed, written)
+
+    def book(self, grant: CommitGrant, log: LogReport, windows: list[WindowReport]) -> None:
+        for window, (written, size, committed_size, write_end) in zip(grant.windows, windows, strict=True):
+            first = window.offset // PAGE
+            blocks = {first + window.pages.index(page): data for page, data in written}
+            lsn = log.last_lsn if log.frames else LSN_ZERO
+            self._tree.on_fast_path(window.ino, blocks, size, committed_size, write_end, lsn)
+            if write_end:
+                self.on_written(window.ino, write_end)
+        self._log.book(grant.log, log)
+
+    def abandon(self, error: Exception) -> None:
+        self._log.abandon(error)

@@ -1,0 +1,112 @@
+"""Performs the runs of fast_commit.py with _fast_commit.c, on the real FUSE device and the real sockets."""
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any, Final, NamedTuple, cast
+
+from db_instance.fast_commit import CommitGrant, FastCommit
+from db_instance.files import FileSystem
+from db_instance.mount import protocol
+from db_instance.mount.protocol import HEADER_BYTES, Header, Operation
+from db_instance.volume_files import VolumeFiles
+from runtime.fast_path import LoopMonitor
+from runtime.socket_stream import SocketStream
+from volume_client.volume import Volume
+from volume_client.writing.fast_log import LogReport
+
+_DURING_A_RUN: Final = frozenset({Operation.READ, Operation.WRITE, Operation.GETATTR, Operation.LSEEK})
+"""For a file that is no log, these requests commit nothing and do not look at a log. So they need not end a run."""
+
+
+class _Outcome(IntEnum):
+    REFUSED = 0
+    DONE = 1
+    DONE_AND_STOP = 2
+
+
+class RunEnd(NamedTuple):
+    waiting_sync: int
+    """The `unique` of an fdatasync that must be answered `when_durable`; else 0."""
+    unserved: Header | None
+    """The request that has ended the run. It is in the buffer."""
+
+
+class NativeCommit:
+    def __init__(
+        self, tree: FileSystem, volume: Volume, loop: LoopMonitor, run_commits: Callable[..., Any]
+    ) -> None:
+        self._tree = tree
+        self._volume = volume
+        self._fast = FastCommit(tree, volume.fast_log)
+        self._loop = loop
+        self._run_commits = run_commits
+
+    @classmethod
+    def of(cls, files: VolumeFiles) -> "NativeCommit | None":
+        """None on a reader, and if the installation has no C extension."""
+        try:
+            from db_instance._fast_commit import run_commits  # type: ignore[import-not-found]
+        except ImportError:
+            return None
+        if not isinstance(files.volume, Volume) or (loop := LoopMonitor.of_running_loop()) is None:
+            return None
+        return cls(files.tree, files.volume, loop, run_commits)
+
+    def when_durable(self, call: Callable[[], None]) -> None:
+        self._volume.when_durable(self._volume.last_lsn, call)
+
+    def run(self, device: int, buffer: bytearray, header: Header, serve: Callable[[Header], None]) -> RunEnd:
+        """Serve the WRITE or FSYNC of a log file that is in the buffer, and the requests that follow it.
+
+        `serve` is the general path.
+        """
+        offset = None
+        if header.operation == Operation.WRITE:
+            _, offset, size = protocol.READ.unpack_from(buffer, HEADER_BYTES)
+        grant = self._fast.grant(header.node, offset) if self._loop.is_idle else None
+        if offset is not None:
+            self._fast.on_written(header.node, offset + size)
+        if grant is None:
+            return RunEnd(0, header)
+        try:
+            return self._run(grant, device, buffer, header, serve)
+        except Exception as error:
+            self._fast.abandon(error)
+            return RunEnd(0, None)
+
+    def _run(
+        self,
+        grant: CommitGrant,
+        device: int,
+        buffer: bytearray,
+        header: Header,
+        serve: Callable[[Header], None],
+    ) -> RunEnd:
+        def serve_other() -> _Outcome:
+            other = protocol.decode_header(buffer)
+            if other.operation not in _DURING_A_RUN or self._tree.is_log(other.node):
+                return _Outcome.REFUSED
+            serve(other)
+            return _Outcome.DONE if self._loop.is_idle and self._fast.holds(grant) else _Outcome.DONE_AND_STOP
+
+        streams = cast(list[SocketStream], grant.log.streams)
+        channels = tuple(stream.lend() for stream in streams)
+        if None in channels:
+            return RunEnd(0, header)
+        windows = [
+            (
+                *window,
+                None if window.inode is None else protocol.attributes(self._tree.attributes(window.ino)),
+            )
+            for window in grant.windows
+        ]
+        log, changed, waiting_sync, unserved, leftovers = self._run_commits(
+            *(self._loop.state(), (device, buffer, header.size, serve_other), channels, grant.log.end),
+            *(int(1e6 * grant.log.hedge_s), windows, grant.commit_alignment),
+            *(grant.commit_pages_max, grant.log_bytes_max),
+        )
+        self._loop.update_time()
+        self._fast.book(grant, LogReport._make(log), changed)
+        for stream, leftover in zip(streams, leftovers, strict=True):
+            stream.take_back(*leftover)
+        return RunEnd(waiting_sync, protocol.decode_header(buffer) if unserved else None)
