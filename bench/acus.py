@@ -109,8 +109,8 @@ def main() -> int:
     table = TextTable(("seconds", "selects a second, asked", "answered", "mean ACUs"))
     return report(
         "Capacity and load",
-        table,
-        settings.dir,
+        [table],
+        settings,
         partial(measure, settings.base_port, settings.picture, table),
     )
 

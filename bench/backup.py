@@ -119,7 +119,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=12, help="of a turn; from 40 on it includes bases")
     settings = parser.parse_args()
     table = TextTable(("", "measured", "goal"))
-    return report("Backup", table, settings.dir, lambda folder: measure(settings, table, folder))
+    return report("Backup", [table], settings, lambda folder: measure(settings, table, folder))
 
 
 if __name__ == "__main__":

@@ -197,7 +197,7 @@ def main() -> int:
     parser.add_argument("--code", type=Path, default=REPOSITORY, help="measure another checkout of Sixfold")
     settings = parser.parse_args()
     table = TextTable(COLUMNS)
-    return report("Cold reads", table, settings.dir, lambda folder: measure(settings, table, folder))
+    return report("Cold reads", [table], settings, lambda folder: measure(settings, table, folder))
 
 
 if __name__ == "__main__":

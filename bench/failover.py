@@ -128,7 +128,7 @@ def until(condition: Callable[[], bool]) -> None:
         time.sleep(AGAIN_S)
 
 
-def fail_over(cluster: Cluster, running: Load, fault: Callable[[str], None]) -> tuple[float, float]:
+def fail_over(cluster: Cluster, running: Load, fault: Callable[[str], object]) -> tuple[float, float]:
     """When it began, and the longest time without a commit after that."""
     until(cluster.all_serve)
     time.sleep(LOAD_S)
@@ -268,8 +268,8 @@ def main() -> int:
     table = TextTable(("", "median", "p99", "longest"))
     return report(
         "Readers and failover",
-        table,
-        settings.dir,
+        [table],
+        settings,
         lambda folder: measure(folder, settings.base_port, settings.failovers, sizes, table),
     )
 

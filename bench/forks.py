@@ -226,7 +226,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3, help="of TPC-B (default %(default)s)")
     settings = parser.parse_args()
     table = TextTable(("to the first query", "Sixfold", "CREATE DATABASE TEMPLATE", "cp"))
-    return report("Forks", table, settings.dir, lambda folder: measure(settings, table, folder))
+    return report("Forks", [table], settings, lambda folder: measure(settings, table, folder))
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ import psycopg
 from bench import pgbench
 from bench.commands import run, start
 from bench.errors import BenchFailed
-from bench.processes import exact_cpu_seconds, until_idle
+from bench.processes import cpu_seconds, until_idle
 from bench.rounds import spread, verdict, verdict_below
 from bench.script import parser_of, report, say
 from bench.side import HOST, PROGRAMS
@@ -115,9 +115,9 @@ def cpu(bench: Bench) -> None:
             script.write_text(sql)
             found: dict[str, list[float]] = {each: [] for each in proxies}
             for who in _turns(list(proxies), bench.settings.rounds):
-                before_s = exact_cpu_seconds([proxies[who].pid])
+                before_s = cpu_seconds([proxies[who].pid])
                 tps = bench.pgbench(proxies[who].dsn, CLIENTS, seconds, "-f", str(script))
-                found[who].append(1e6 * (exact_cpu_seconds([proxies[who].pid]) - before_s) / tps / seconds)
+                found[who].append(1e6 * (cpu_seconds([proxies[who].pid]) - before_s) / tps / seconds)
             bench.add(f"CPU of the gateway: {name}", found.pop("the gateway"), goal_us, "µs", digits=0)
             for who, values in found.items():
                 bench.table.add(f"CPU of {who}: {name}", f"{spread(values, 0)} µs", "")
@@ -225,9 +225,9 @@ def pauses(bench: Bench) -> None:
     time.sleep(20 * bench.settings.seconds)  # storage nodes compact, and rest only later
     processes, seconds, found = bench.side.pids(), 5, []  # the meter looks once in five seconds
     for _ in range(bench.settings.rounds):
-        before_s = exact_cpu_seconds(processes)
+        before_s = cpu_seconds(processes)
         time.sleep(seconds)
-        found.append(1000 * (exact_cpu_seconds(processes) - before_s) / seconds)
+        found.append(1000 * (cpu_seconds(processes) - before_s) / seconds)
     bench.add("CPU of all processes while paused", found, 5, "ms/s", digits=1)
     bench.side.command("capacity", "--min", "0.5")
     bench.side.connect().close()
@@ -268,7 +268,7 @@ def main() -> int:
     )
     parser.add_argument("--only", action="append", choices=PARTS)
     settings, table = parser.parse_args(), TextTable(("", "median (range)", "goal"))
-    return report("The gateway, and pauses", table, settings.dir, partial(measure, settings, table))
+    return report("The gateway, and pauses", [table], settings, partial(measure, settings, table))
 
 
 if __name__ == "__main__":

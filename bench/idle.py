@@ -34,7 +34,7 @@ def measure(port: int, table: TextTable, folder: Path) -> None:
 def main() -> int:
     settings = parser_of("bench.idle", __doc__).parse_args()
     table = TextTable(("cluster", "% of one core, all processes"))
-    return report("An idle cluster", table, settings.dir, partial(measure, settings.base_port, table))
+    return report("An idle cluster", [table], settings, partial(measure, settings.base_port, table))
 
 
 if __name__ == "__main__":

@@ -1,15 +1,36 @@
-"""Where and on what a measurement was made: without it a figure says nothing."""
+"""The machine of a measurement: its description, and whether it is idle."""
 
 import os
 import platform
 import sys
 import sysconfig
+import time
 from datetime import datetime
 from pathlib import Path
+from typing import Final
 
 from bench.commands import run
 from bench.errors import BenchFailed
+from bench.processes import machine_cpu_seconds
 from bench.sixfold_side import REPOSITORY
+
+BUSY_CORES: Final = 0.2
+BUSY_LOOK_S: Final = 1.5
+
+
+def used_cores() -> float:
+    """The CPU that other processes use now. The load average would still show work that has finished."""
+    before = machine_cpu_seconds()
+    time.sleep(BUSY_LOOK_S)
+    return (machine_cpu_seconds() - before) / BUSY_LOOK_S
+
+
+def check_idle(cores: float) -> None:
+    if cores > BUSY_CORES:
+        raise BenchFailed(
+            f"the machine is busy: other processes use {cores:.2f} cores, and the limit is {BUSY_CORES}."
+            " Stop them, or pass --allow-busy if the figures do not matter."
+        )
 
 
 def description(server: Path) -> str:
@@ -17,8 +38,7 @@ def description(server: Path) -> str:
     gib = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30)
     return (
         f"- date: {datetime.now().astimezone():%Y-%m-%d %H:%M %Z}\n"
-        f"- machine: {os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()};"
-        f" load average before: {os.getloadavg()[0]:.1f}\n"
+        f"- machine: {os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()}\n"
         f"- Sixfold: {_revision()}, {_python()}\n"
         f"- {run([server, '--version']).strip().removeprefix(f'{server.parent}/')}\n"
     )

@@ -139,7 +139,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=3, help="of each turn (default %(default)s)")
     parser.add_argument("--keep-logs", type=Path, metavar="DIR", help="copy the three machines' logs there")
     options, table = parser.parse_args(), TextTable(("", "median (range)", "goal"))
-    return report("Several machines", table, options.dir, partial(measure, options, table))
+    return report("Several machines", [table], options, partial(measure, options, table))
 
 
 if __name__ == "__main__":

@@ -1,12 +1,11 @@
-"""Sixfold's MySQL beside a plain MySQL with two semi-synchronous replicas: the same work for both, in one run.
+"""Compares Sixfold's MySQL with a plain MySQL that has two semi-synchronous replicas. It needs sysbench.
 
-    make bench-mysql                                   everything, in about 5 minutes; needs sysbench
-    make bench-mysql ARGS="--quick --only write-only"  to see that it works
-    make bench-mysql ARGS="--before ../older"          also measures the Sixfold of another checkout
+    make bench-mysql                                           everything, in about 5 minutes
+    make bench-mysql ARGS="--quick --only write-only"          a smoke test
+    make bench-mysql ARGS="--keep /var/tmp/kept --only write"  reuses the filled databases
+    make bench-mysql ARGS="--before ../older"                  also measures another checkout
 
-Sixfold runs as `make up ENGINE=mysql` starts it, with one reader. The plain servers have the same programs and settings
-(mysql_plain.py), and all clients use TCP on loopback. The databases take turns in each round. A ratio above 1 means that
-Sixfold does better. Waits have goals of their own; a plain MySQL has no failover, clone or backtrack.
+A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
 """
 
 import argparse
@@ -16,81 +15,71 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Final
 
 from bench import mysql_waits, sysbench
+from bench.comparison import Comparison
 from bench.errors import BenchFailed
 from bench.mysql_plain import PlainMySql, plain_mysql, settings_of
-from bench.mysql_side import MySqlSide, SixfoldMySql, fetched_server
-from bench.rounds import spread, verdict_below
-from bench.script import parser_of, report, say
-from bench.tables import TextTable
-from bench.turns import compared, take_turns
+from bench.mysql_side import MySqlSide, SixfoldMySql, fetched_server, first_answer
+from bench.rounds import percentile, spread
+from bench.sample import Sample, observe
+from bench.script import add_comparison_options, data_folder, parser_of, positive, report, say
+from bench.side import HOST
+from bench.turns import take_turns
+from runtime.addresses import host_and_port
 
 PORT_STEP: Final = 100
-WAIT_GOAL_S: Final = 3
-LAG_95_GOAL_MS: Final = 20
-_COLUMNS: Final = ("work", "ratio (range)", "goal", "Sixfold", "MySQL", "CPU: Sixfold", "CPU: MySQL")
 
 
-class Comparison:
-    """Each public method measures one work, and adds its lines to the table."""
+class Measurements:
+    """Each public method measures one workload, and adds its rows to the tables."""
 
     def __init__(
-        self, settings: argparse.Namespace, table: TextTable, plain: PlainMySql, ours: Sequence[SixfoldMySql]
+        self,
+        settings: argparse.Namespace,
+        tables: Comparison,
+        plain: PlainMySql,
+        ours: Sequence[SixfoldMySql],
     ) -> None:
         self._settings = settings
-        self._table = table
+        self._tables = tables
         self._ours = ours
         self._sides: list[MySqlSide] = [plain, *ours]
 
-    def throughput(self, name: str, workload: str, threads: int, goal: float) -> None:
-        sample = partial(sysbench.measure, workload, threads, self._settings.seconds)
-        theirs, *versions = take_turns(self._sides, self._settings.rounds, sample)
-        self._add(name, [compared(ours, theirs, "tps", goal) for ours in versions])
+    def throughput(self, name: str, workload: str, threads: int) -> None:
+        def sample(side: MySqlSide) -> Sample:
+            load = partial(sysbench.work, side, workload, threads, self._settings.seconds)
+            found = observe(side, self._sides, load, probes_lag=workload == sysbench.WRITE_ONLY)
+            say(f"{name}: {side.name}: {found.value:,.0f} tps")
+            return found
 
-    def lag(self, name: str, writers: int, goal_ms: float) -> None:
-        sample = partial(mysql_waits.lags_ms, writers, self._settings.seconds)
+        self._tables.add(name, "tps", take_turns(self._sides, self._settings.rounds, sample))
+
+    def lag(self, name: str) -> None:
+        sample = partial(mysql_waits.lags_ms, self._settings.seconds)
         sides = take_turns(self._sides, self._settings.waits, sample)
-        for label, figure, goal in (("median", median, goal_ms), ("95 %", _p95, LAG_95_GOAL_MS)):
-            theirs, *versions = ([figure(lags) for lags in rounds] for rounds in sides)
-            self._add(f"{name}, {label}", [_waited(ours, goal, "ms", theirs) for ours in versions])
+        for percent in (50, 95):
+            theirs, *versions = ([percentile(lags, percent) for lags in rounds] for rounds in sides)
+            self._add_waits(f"{name}, p{percent}", "ms", versions, f"{spread(theirs, 1)} ms")
 
     def wait(self, name: str, seconds: Callable[[SixfoldMySql], float]) -> None:
-        versions = take_turns(self._ours, self._settings.waits, seconds)
-        self._add(name, [_waited(ours, WAIT_GOAL_S, "s") for ours in versions])
+        self._add_waits(name, "s", take_turns(self._ours, self._settings.waits, seconds))
 
-    def _add(self, name: str, versions: Sequence[Sequence[str]]) -> None:
-        for label, cells in zip((name, "... before"), versions, strict=False):
-            self._table.add(label, *cells)
-            say("   ".join(self._table.rows[-1]))
-
-
-def _p95(values: Sequence[float]) -> float:
-    return sorted(values)[len(values) * 95 // 100]
+    def _add_waits(self, name: str, unit: str, versions: Sequence[Sequence[float]], theirs: str = "") -> None:
+        for label, ours in zip((name, "... before"), versions, strict=False):
+            self._tables.results.add(label, "", f"{spread(ours, 1)} {unit}", theirs)
+            say(f"{label}: {spread(ours, 1)} {unit}")
 
 
-def _waited(ours: Sequence[float], goal: float, unit: str, theirs: Sequence[float] = ()) -> list[str]:
-    values = [f"{spread(side, 1)} {unit}" if side else "" for side in (ours, theirs)]
-    return ["", verdict_below(ours, goal, unit), *values, "", ""]
-
-
-Measure = Callable[[Comparison, str], None]
-
-WORKS: Final[dict[str, Measure]] = {
-    "write-only, 1 thread": partial(Comparison.throughput, workload=sysbench.WRITE_ONLY, threads=1, goal=1.2),
-    "write-only, 16 threads": partial(
-        Comparison.throughput, workload=sysbench.WRITE_ONLY, threads=16, goal=1.5
-    ),
-    "point selects, 8 threads": partial(
-        Comparison.throughput, workload=sysbench.POINT_SELECT, threads=8, goal=1
-    ),
-    "lag of a reader, quiet": partial(Comparison.lag, writers=0, goal_ms=3),
-    "lag of a reader beside 4 writing clients": partial(Comparison.lag, writers=4, goal_ms=5),
-    "writer killed to the next commit": partial(Comparison.wait, seconds=mysql_waits.failover_s),
-    "clone to the first query": partial(Comparison.wait, seconds=mysql_waits.clone_s),
-    "backtrack to the first query": partial(Comparison.wait, seconds=mysql_waits.backtrack_s),
+WORKS: Final[dict[str, Callable[[Measurements, str], None]]] = {
+    "write-only, 1 thread": partial(Measurements.throughput, workload=sysbench.WRITE_ONLY, threads=1),
+    "write-only, 16 threads": partial(Measurements.throughput, workload=sysbench.WRITE_ONLY, threads=16),
+    "point selects, 8 threads": partial(Measurements.throughput, workload=sysbench.POINT_SELECT, threads=8),
+    "reader lag without load": Measurements.lag,
+    "writer killed to the next commit": partial(Measurements.wait, seconds=mysql_waits.failover_s),
+    "clone to the first query": partial(Measurements.wait, seconds=mysql_waits.clone_s),
+    "backtrack to the first query": partial(Measurements.wait, seconds=mysql_waits.backtrack_s),
 }
 
 
@@ -100,12 +89,13 @@ def _sixfolds(settings: argparse.Namespace, folder: Path) -> Iterator[SixfoldMyS
         yield SixfoldMySql(folder / "before", settings.base_port + 2 * PORT_STEP, settings.before.resolve())
 
 
-def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
+def measure(settings: argparse.Namespace, tables: Comparison, temporary: Path) -> None:
     if not (chosen := [name for name in WORKS if re.search(settings.only, name)]):
         raise BenchFailed(f"--only matches none of these: {'; '.join(WORKS)}")
     sysbench.check_installed()
+    folder = data_folder(settings.keep, temporary, "sysbench")
     with ExitStack() as stack:
-        say("the databases start")
+        say("starting the databases")
         ours = list(_sixfolds(settings, folder))
         for each in ours:
             stack.callback(each.down)
@@ -113,40 +103,48 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
         options = settings_of(ours[0].port)
         say(f"settings of both: {' '.join(options)}")
         port = settings.base_port + PORT_STEP
-        plain = stack.enter_context(plain_mysql(folder / "mysql", port, fetched_server(), options))
+        plain = stack.enter_context(
+            plain_mysql(folder / "mysql", port, fetched_server(), options, keeps_data=bool(settings.keep))
+        )
         sides: list[MySqlSide] = [plain, *ours]
         for side in sides:
-            _fill(side)
+            _prepare(side)
         os.sync()
         for name in chosen:
-            WORKS[name](Comparison(settings, table, plain, ours), name)
+            WORKS[name](Measurements(settings, tables, plain, ours), name)
         if not plain.waits_for_replicas():
-            raise BenchFailed("the plain MySQL has committed without its replicas: its figures do not count")
+            raise BenchFailed(
+                "the plain MySQL has committed without its replicas, so the results are invalid"
+            )
 
 
-def _fill(side: MySqlSide) -> None:
-    say(f"filling sysbench's table: {side.name}")
-    sysbench.fill(side)
+def _prepare(side: MySqlSide) -> None:
+    if not mysql_waits.is_set_up(side):
+        say(f"filling sysbench's table: {side.name}")
+        sysbench.fill(side)
     mysql_waits.set_up(side)
     mysql_waits.until_level(side)
+    host, port = host_and_port(side.reader())
+    for server in ((side.port, HOST), (port, host)):
+        for warm_up in ("sum(length(c)) FROM sbtest1", "sum(k) FROM sbtest1 FORCE INDEX (k_1)"):
+            first_answer(f"SELECT {warm_up}", *server)
 
 
 def main() -> int:
     parser = parser_of("bench.mysql", __doc__)
-    parser.add_argument("--only", metavar="REGEX", default="", help="works whose name matches")
-    parser.add_argument("--seconds", type=int, default=3, help="of each turn (default %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="of each workload (default %(default)s)")
-    parser.add_argument("--waits", type=int, default=3, help="rounds of each wait (default %(default)s)")
-    parser.add_argument(
-        "--before", type=Path, metavar="FOLDER", help="a checkout of another version of Sixfold"
-    )
-    parser.add_argument("--quick", action="store_true", help="one round of 2 s each")
-    settings = parser.parse_args()
-    if settings.quick:
-        settings.seconds, settings.rounds, settings.waits = 2, 1, 1
-    table = TextTable(_COLUMNS)
+    add_comparison_options(parser)
+    parser.add_argument("--waits", type=positive, default=3, help="rounds of each wait (default %(default)s)")
+    parser.add_argument("--quick", action="store_true", help="one round of 2 s")
+    parser.set_defaults(seconds=3, rounds=5)
+    if parser.parse_args().quick:
+        parser.set_defaults(seconds=2, rounds=1, waits=1)
+    settings, comparison = parser.parse_args(), Comparison("MySQL")
     return report(
-        "Sixfold beside MySQL", table, settings.dir, partial(measure, settings, table), fetched_server
+        "Sixfold beside MySQL",
+        comparison.tables,
+        settings,
+        partial(measure, settings, comparison),
+        fetched_server,
     )
 
 

@@ -5,15 +5,18 @@ not a disk stays at MySQL's default: so doublewrite is on, and each commit syncs
 """
 
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
 from bench.commands import run, start
 from bench.failover import until
-from bench.mysql_side import first_answer
+from bench.lag import Replication
+from bench.mysql_side import first_answer, gtid_replication
+from bench.processes import ProcessClass
 from bench.side import HOST
 
 REPLICAS: Final = 2
@@ -40,9 +43,13 @@ _PRIMARY: Final = (
     "--plugin_load_add=semisync_source.so",
     "--rpl_semi_sync_source_enabled=ON",
     f"--rpl_semi_sync_source_wait_for_replica_count={REPLICAS}",
-    "--rpl_semi_sync_source_timeout=4000000000",  # it never goes on without the replicas
+    "--rpl_semi_sync_source_timeout=4000000000",  # it never falls back to asynchronous replication
 )
-_REPLICA: Final = ("--plugin_load_add=semisync_replica.so", "--rpl_semi_sync_replica_enabled=ON")
+_REPLICA: Final = (
+    "--plugin_load_add=semisync_replica.so",
+    "--rpl_semi_sync_replica_enabled=ON",
+    "--skip_replica_start",
+)
 
 
 def settings_of(port: int) -> list[str]:
@@ -56,6 +63,8 @@ def settings_of(port: int) -> list[str]:
 
 
 class PlainMySql:
+    """A primary on `port`, and its replicas on the following ports."""
+
     name = "MySQL"
 
     def __init__(self, folder: Path, port: int, server: Path, settings: Sequence[str]) -> None:
@@ -82,6 +91,16 @@ class PlainMySql:
     def pids(self) -> list[int]:
         return [server.pid for server in self._servers]
 
+    def classes(self) -> dict[int, ProcessClass]:
+        primary, *replicas = self.pids()
+        return {primary: ProcessClass.WRITER_ENGINE} | dict.fromkeys(replicas, ProcessClass.STANDBYS)
+
+    def commits(self) -> None:
+        return None
+
+    def replication(self) -> AbstractContextManager[Replication]:
+        return gtid_replication(self)
+
     def reader(self) -> str:
         return f"{HOST}:{self.port + 1}"
 
@@ -95,18 +114,23 @@ class PlainMySql:
             shutil.copytree(data, self._folder / str(number))
 
     @contextmanager
-    def running(self) -> Iterator[None]:
-        """All servers, until the block is left."""
+    def running(self, *, keeps_data: bool) -> Iterator[None]:
+        """Run all servers until the block is left. With `keeps_data`, they then shut down cleanly."""
         source = f"SOURCE_HOST = '{HOST}', SOURCE_PORT = {self.port}, SOURCE_USER = 'sixfold', SOURCE_AUTO_POSITION = 1"
-        with ExitStack() as stack:
+        try:
             for number in range(REPLICAS + 1):
-                stack.enter_context(self._server(number, _REPLICA if number else _PRIMARY))
+                self._start(number, _REPLICA if number else _PRIMARY)
             first_answer("SELECT 1", self.port)
             for port in range(self.port + 1, self.port + REPLICAS + 1):
                 first_answer(f"CHANGE REPLICATION SOURCE TO {source}", port)
                 first_answer("START REPLICA", port)
             until(self.waits_for_replicas)
             yield
+        finally:
+            for server in self._servers:
+                server.send_signal(signal.SIGTERM if keeps_data else signal.SIGKILL)
+            for server in self._servers:
+                server.wait()
 
     def waits_for_replicas(self) -> bool:
         found = {
@@ -115,25 +139,21 @@ class PlainMySql:
         wanted = {"status": "ON", "clients": str(REPLICAS), "no_tx": "0"}
         return all(found[f"Rpl_semi_sync_source_{name}"] == value for name, value in wanted.items())
 
-    @contextmanager
-    def _server(self, number: int, options: Sequence[str]) -> Iterator[None]:
+    def _start(self, number: int, options: Sequence[str]) -> None:
         words = [*self._words, *options, f"--datadir={self._folder / str(number)}", "--socket=mysql.sock"]
         words += [f"--server_id={number + 1}", f"--port={self.port + number}", f"--bind_address={HOST}"]
         with (self._folder / f"{number}.log").open("w") as log:
-            server = start(words, output=log)
-        self._servers.append(server)
-        try:
-            yield
-        finally:
-            server.kill()  # at once: nobody needs the data any more
-            server.wait()
+            self._servers.append(start(words, output=log))
 
 
 @contextmanager
-def plain_mysql(folder: Path, port: int, server: Path, settings: Sequence[str]) -> Iterator[PlainMySql]:
-    """A new primary and its replicas in `folder`, on `port` and those after it."""
-    folder.mkdir()
+def plain_mysql(
+    folder: Path, port: int, server: Path, settings: Sequence[str], *, keeps_data: bool
+) -> Iterator[PlainMySql]:
+    """Run a primary and its replicas in `folder`. They are created if the folder does not exist."""
     side = PlainMySql(folder, port, server, settings)
-    side.make()
-    with side.running():
+    if not folder.exists():
+        folder.mkdir()
+        side.make()
+    with side.running(keeps_data=keeps_data):
         yield side

@@ -2,6 +2,9 @@
 
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -10,20 +13,23 @@ import pymysql
 from bench.commands import run
 from bench.errors import BenchFailed
 from bench.failover import Cluster
+from bench.lag import Replication
+from bench.sample import Observed
 from bench.side import HOST
 from bench.sixfold_side import ANSWER_S_MAX, LOOK_EVERY_S, REPOSITORY, SixfoldSide
 from db_instance.engines import programs
+from runtime.addresses import host_and_port
 from volume.database import Login
 
 Connection = pymysql.connections.Connection
 
 
-class MySqlSide(Protocol):
+class MySqlSide(Observed, Protocol):
+    """One of the databases that are compared."""
+
     name: str
     port: int
     """The writer's, on HOST."""
-
-    def pids(self) -> list[int]: ...
 
     def reader(self) -> str:
         """HOST:PORT of a server that follows the writer."""
@@ -31,7 +37,7 @@ class MySqlSide(Protocol):
 
 
 class SixfoldMySql(SixfoldSide):
-    """With the default settings."""
+    """A Sixfold cluster that runs MySQL with the default settings."""
 
     def __init__(self, folder: Path, port: int, code: Path = REPOSITORY) -> None:
         super().__init__(folder, port, "", code)
@@ -42,6 +48,30 @@ class SixfoldMySql(SixfoldSide):
         return str(
             next(each["sql_address"] for each in Cluster(self).instances() if each["role"] == "reader")
         )
+
+    def replication(self) -> AbstractContextManager[Replication]:
+        return gtid_replication(self)
+
+
+@dataclass(frozen=True, slots=True)
+class GtidReplication:
+    """Connections to a MySQL source and to one of its replicas."""
+
+    writer: "Connection[Any]"
+    reader: "Connection[Any]"
+
+    def position(self) -> str:
+        return str(ask(self.writer, "SELECT @@gtid_executed")[0][0])
+
+    def has_replayed(self, position: str) -> bool:
+        return bool(ask(self.reader, f"SELECT GTID_SUBSET('{position}', @@gtid_executed)")[0][0])
+
+
+@contextmanager
+def gtid_replication(side: MySqlSide) -> Iterator[GtidReplication]:
+    host, port = host_and_port(side.reader())
+    with connect(side.port) as writer, connect(port, host) as reader:
+        yield GtidReplication(writer, reader)
 
 
 def fetched_server() -> Path:

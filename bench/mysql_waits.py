@@ -3,11 +3,9 @@
 import os
 import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from typing import Final
 
-from bench import sysbench
 from bench.errors import BenchFailed
 from bench.failover import Cluster, until
 from bench.mysql_side import MySqlSide, SixfoldMySql, ask, connect, first_answer
@@ -17,16 +15,20 @@ from launcher import pids
 from runtime.addresses import host_and_port
 
 LOOK_EVERY_S: Final = 0.01
-HEAD_START_S: Final = 0.5
-"""Of the writing clients, before the first look at the reader."""
 
 _COUNT: Final = "UPDATE bench_seen SET number = number + 1"
 _READ: Final = "SELECT number FROM bench_seen"
 
 
 def set_up(side: MySqlSide) -> None:
-    first_answer("CREATE TABLE bench_seen (id int PRIMARY KEY, number bigint NOT NULL)", side.port)
-    first_answer("INSERT INTO bench_seen VALUES (1, 0)", side.port)
+    first_answer(
+        "CREATE TABLE IF NOT EXISTS bench_seen (id int PRIMARY KEY, number bigint NOT NULL)", side.port
+    )
+    first_answer("REPLACE INTO bench_seen VALUES (1, 0)", side.port)
+
+
+def is_set_up(side: MySqlSide) -> bool:
+    return bool(first_answer("SHOW TABLES LIKE 'bench_seen'", side.port))
 
 
 def until_level(side: MySqlSide) -> None:
@@ -35,20 +37,9 @@ def until_level(side: MySqlSide) -> None:
     until(lambda: first_answer(gtids, port, host) == first_answer(gtids, side.port))
 
 
-def lags_ms(writers: int, seconds: int, side: MySqlSide) -> list[float]:
-    """From the acknowledgement of commits until the reader shows them, while so many other clients write."""
+def lags_ms(seconds: int, side: MySqlSide) -> list[float]:
+    """The times from the acknowledgement of a commit until the reader shows it, without other load."""
     until_level(side)
-    if not writers:
-        return _lags_ms(side, seconds)
-    with ThreadPoolExecutor() as pool:
-        load = pool.submit(sysbench.work, sysbench.WRITE_ONLY, writers, seconds, side)
-        time.sleep(HEAD_START_S)
-        found = _lags_ms(side, seconds - HEAD_START_S)
-        load.result()
-    return found
-
-
-def _lags_ms(side: MySqlSide, seconds: float) -> list[float]:
     host, port = host_and_port(side.reader())
     found, end_s = list[float](), time.monotonic() + seconds
     with connect(side.port) as writer, connect(port, host) as reader:
@@ -108,6 +99,6 @@ def backtrack_s(side: SixfoldMySql) -> float:
     found = first_answer(_READ, side.port)
     took_s = time.monotonic() - began_s
     if found != expected:
-        raise BenchFailed(f"the backtrack to {before} did not lead there")
+        raise BenchFailed(f"the backtrack to {before} did not restore the earlier value")
     _until_quiet(side)
     return took_s

@@ -1,19 +1,26 @@
-"""pgbench's workloads, and what one run of pgbench says."""
+"""pgbench's workloads, and the results of one run."""
 
 import re
+import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import psycopg
+
 from bench.commands import run
 from bench.errors import BenchFailed
 from bench.processes import cpu_seconds, until_idle
-from bench.side import PROGRAMS, Side
+from bench.rounds import PERCENTILES, percentile
+from bench.sample import Run
+from bench.side import PROGRAMS, Side, value_of
 
 SCALE: Final = 10
 """A million accounts, some 150 MB."""
 
+ROWS_PER_PAGE: Final = 61
+FILL_S_MAX: Final = 1800.0
 THREADS_MAX: Final = 2
 LATE_S_MAX: Final = 90.0
 """After its time pgbench waits for its clients' last answers."""
@@ -27,19 +34,21 @@ _FAILED: Final = re.compile(r"^number of failed transactions: ([1-9]\d*)", re.MU
 class Workload:
     name: str
     clients: int
-    goal: float
-    """The ratio to PostgreSQL that Sixfold aims at."""
     options: tuple[str, ...] = ()
 
+    @property
+    def writes(self) -> bool:
+        return "-S" not in self.options
 
-TPCB_16: Final = Workload("TPC-B, 16 clients", 16, 1.6)
+
+TPCB_16: Final = Workload("TPC-B, 16 clients", 16)
 WORKLOADS: Final = (
-    Workload("TPC-B, 1 client", 1, 1.4),
+    Workload("TPC-B, 1 client", 1),
     TPCB_16,
-    Workload("TPC-B, 64 clients", 64, 1.6),
-    Workload("TPC-B -N, 1 client", 1, 1.5, ("-N",)),
-    Workload("TPC-B -N, 16 clients", 16, 1.7, ("-N",)),
-    Workload("selects -S, 8 clients", 8, 1.0, ("-S",)),
+    Workload("TPC-B, 64 clients", 64),
+    Workload("TPC-B -N, 1 client", 1, ("-N",)),
+    Workload("TPC-B -N, 16 clients", 16, ("-N",)),
+    Workload("selects -S, 8 clients", 8, ("-S",)),
 )
 
 
@@ -51,30 +60,70 @@ class Reported:
     """CPU time of all the database's processes for a transaction, without pgbench's."""
 
 
-def fill(side: Side, inside: Sequence[str] = ()) -> None:
+def fill(side: Side, inside: Sequence[str] = (), scale: int = SCALE) -> None:
     """Create pgbench's tables. `inside`: the command that runs a program on the database's host."""
-    run([*inside, PROGRAMS / "pgbench", "-i", "-q", "-s", str(SCALE), side.dsn])
+    run([*inside, PROGRAMS / "pgbench", "-i", "-q", "-s", str(scale), side.dsn], timeout_s=FILL_S_MAX)
+
+
+def is_filled(side: Side) -> bool:
+    with psycopg.connect(side.dsn) as connection:
+        # pgbench creates this index last.
+        return value_of(connection, "SELECT to_regclass('pgbench_accounts_pkey')") is not None
+
+
+def warm_up(side: Side) -> None:
+    """Read all accounts, and change each of their pages once.
+
+    Afterwards, the pages are in shared_buffers, and PostgreSQL has logged its full-page images.
+    """
+    with psycopg.connect(side.dsn, autocommit=True) as connection:
+        connection.execute("SET enable_seqscan = off")  # a sequential scan leaves little in shared_buffers
+        connection.execute(
+            f"UPDATE pgbench_accounts SET abalance = abalance WHERE aid > 0 AND aid % {ROWS_PER_PAGE} = 0"
+        )
+
+
+def work(side: Side, workload: Workload, seconds: int) -> Run:
+    """Run the workload, and record the latency of every transaction."""
+    with tempfile.TemporaryDirectory(prefix="sixfold-pgbench-") as folder:
+        done = _run(side, workload, seconds, options=("--log", f"--log-prefix={folder}/log"))
+        logs = (log.read_text() for log in Path(folder).iterdir())
+        return done._replace(latencies_ms=latencies_of("".join(logs)))
+
+
+def latencies_of(log: str) -> list[float]:
+    """PERCENTILES of the latencies in a log of pgbench, in milliseconds."""
+    latencies_us = sorted(int(line.split()[2]) for line in log.splitlines())
+    return [percentile(latencies_us, each) / 1000 for each in PERCENTILES]
 
 
 def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] = ()) -> Reported:
-    """Raises BenchFailed unless every transaction was answered."""
-    words: list[str | Path] = [PROGRAMS / "pgbench", "-M", "prepared", "-T", str(seconds), *workload.options]
-    words += ["-c", str(workload.clients), "-j", str(min(workload.clients, THREADS_MAX)), side.dsn]
+    """Run the workload, and record the database's CPU time."""
     before = cpu_seconds(side.pids())
-    text = run([*inside, *words], timeout_s=seconds + LATE_S_MAX)
+    done = _run(side, workload, seconds, inside)
     until_idle(side.pids(), longest_s=3, look_s=0.2)  # copies that are behind still work for this run
-    cpu_s = cpu_seconds(side.pids()) - before
+    return Reported(
+        done.transactions, done.tps, 1000 * (cpu_seconds(side.pids()) - before) / done.transactions
+    )
+
+
+def _run(
+    side: Side, workload: Workload, seconds: int, inside: Sequence[str] = (), options: Sequence[str] = ()
+) -> Run:
+    """Raises BenchFailed unless every transaction has succeeded."""
+    words: list[str | Path] = [PROGRAMS / "pgbench", "-M", "prepared", "-T", str(seconds), *workload.options]
+    words += [*options, "-c", str(workload.clients), "-j", str(min(workload.clients, THREADS_MAX)), side.dsn]
+    text = run([*inside, *words], timeout_s=seconds + LATE_S_MAX)
     if failed := _FAILED.search(text):
         raise BenchFailed(f"pgbench: {failed[1]} transactions failed")
     processed = _PROCESSED.search(text)
     if processed is None or processed[1] == "0":
-        raise BenchFailed("pgbench: no transaction was answered")
-    transactions = int(processed[1])
-    return Reported(transactions, tps_of(text), 1000 * cpu_s / transactions)
+        raise BenchFailed("pgbench: no transaction completed")
+    return Run(int(processed[1]), tps_of(text))
 
 
 def tps_of(text: str) -> float:
     """Transactions a second, from what pgbench printed."""
     if (tps := _TPS.search(text)) is None:
-        raise BenchFailed("pgbench: it did not say how many transactions it made")
+        raise BenchFailed("pgbench: its output has no throughput")
     return float(tps[1])

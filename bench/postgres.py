@@ -9,16 +9,18 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
 import psycopg
 
-from bench.commands import run, start
+from bench.commands import run, start, telling_line
 from bench.errors import BenchFailed
-from bench.side import HOST, PROGRAMS, dsn_of
+from bench.lag import Replication
+from bench.processes import ProcessClass
+from bench.side import HOST, PROGRAMS, dsn_of, wal_replication
 
 STANDBYS: Final = tuple(f"s{number}" for number in range(1, 7))
 WRITE_QUORUM: Final = 4
@@ -31,16 +33,42 @@ INITDB: Final = (
     *("--locale-provider=icu", "--icu-locale=und"),
     *("--auth=trust", "--data-checksums", "--no-sync", "--no-instructions"),
 )
-"""As an instance of Sixfold makes its database."""
+"""The options with which Sixfold creates its database."""
+
+_CERTIFICATE: Final = (
+    *(
+        "req",
+        "-config",
+        "/dev/null",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+    ),
+    *("-subj", "/CN=bench", "-keyout", "primary/server.key", "-out", "primary/server.crt"),
+)
 
 
 class PostgresSide:
+    """A primary on `port`, and its standbys on the following ports."""
+
     name = "PostgreSQL"
 
     def __init__(
-        self, folder: Path, port: int, shared_buffers: str, standbys: tuple[str, ...] = STANDBYS
+        self,
+        folder: Path,
+        port: int,
+        shared_buffers: str,
+        standbys: tuple[str, ...] = STANDBYS,
+        *,
+        tls: bool = False,
     ) -> None:
-        self.dsn = dsn_of(port, USER, "postgres")
+        self._tls = tls
+        # The standbys may not read root's home, where libpq looks for a client certificate.
+        self._sslmode = "sslmode=require sslcertmode=disable" if tls else "sslmode=disable"
+        self.dsn = self._dsn_of(port)
         self._folder = folder
         self._port = port
         self._shared_buffers = shared_buffers
@@ -50,6 +78,19 @@ class PostgresSide:
 
     def pids(self) -> list[int]:
         return [server.pid for server in self._servers]
+
+    def _dsn_of(self, port: int) -> str:
+        return f"{dsn_of(port, USER, 'postgres')} {self._sslmode}"
+
+    def classes(self) -> dict[int, ProcessClass]:
+        primary, *standbys = self.pids()
+        return {primary: ProcessClass.WRITER_ENGINE} | dict.fromkeys(standbys, ProcessClass.STANDBYS)
+
+    def commits(self) -> None:
+        return None
+
+    def replication(self) -> AbstractContextManager[Replication | None]:
+        return wal_replication(self.dsn, self._dsn_of(self._port + 1) if self._standbys else None)
 
     def log_bytes(self) -> float:
         with psycopg.connect(self.dsn) as connection:
@@ -61,6 +102,8 @@ class PostgresSide:
         if self._user is not None:
             shutil.chown(self._folder, self._user)
         self._run(PROGRAMS / "initdb", "-D", "primary", *INITDB)
+        if self._tls:
+            self._run(PROGRAMS / "openssl", *_CERTIFICATE)
         for name in self._standbys:
             self._run("cp", "-r", "--preserve=mode", "primary", name)
             self._run("touch", f"{name}/standby.signal")
@@ -69,55 +112,55 @@ class PostgresSide:
         run(words, cwd=self._folder, user=self._user)
 
     @contextmanager
-    def running(self) -> Iterator[None]:
-        """All servers, until the block is left."""
-        with ExitStack() as stack:
-            names = f"ANY {WRITE_QUORUM} ({', '.join(self._standbys)})" if self._standbys else ""
-            quorum = f"synchronous_standby_names={names}"
-            stack.enter_context(self._server("primary", self._port, quorum))
-            for port, name in enumerate(self._standbys, self._port + 1):
-                primary = f"host={HOST} port={self._port} user={USER} application_name={name}"
-                stack.enter_context(self._server(name, port, f"primary_conninfo={primary}"))
-            self._wait_for_standbys()
-            yield
-
-    @contextmanager
-    def _server(self, name: str, port: int, setting: str) -> Iterator[None]:
-        words: list[str | Path] = [
-            PROGRAMS / "postgres",
-            "-D",
-            name,
-            "-c",
-            setting,
-            "-c",
-            f"port={port}",
-        ]
-        words += ["-c", f"listen_addresses={HOST}", "-c", "unix_socket_directories="]
-        words += ["-c", f"shared_buffers={self._shared_buffers}", "-c", "max_connections=500"]
-        with (self._folder / f"{name}.log").open("w") as log:
-            server = start(words, cwd=self._folder, user=self._user, output=log)
-        self._servers.append(server)
+    def running(self, settings: Sequence[str] = (), *, keeps_data: bool = False) -> Iterator[None]:
+        """Run all servers until the block is left. With `keeps_data`, they then shut down cleanly."""
+        names = f"ANY {WRITE_QUORUM} ({', '.join(self._standbys)})" if self._standbys else ""
         try:
+            self._start("primary", self._port, f"synchronous_standby_names={names}", *settings)
+            self._wait_for_standbys(0)  # a standby that is refused waits 5 s for its next attempt
+            for port, name in enumerate(self._standbys, self._port + 1):
+                self._start(name, port, f"primary_conninfo={self.dsn} application_name={name}", *settings)
+            self._wait_for_standbys(len(self._standbys))
             yield
         finally:
-            server.send_signal(signal.SIGQUIT)  # at once: nobody needs the data any more
-            server.wait()
+            self._stop(signal.SIGINT if keeps_data else signal.SIGQUIT)
 
-    def _wait_for_standbys(self) -> None:
-        """Wait until all of them stream. With fewer of them the primary would have less work."""
+    def _start(self, name: str, port: int, *settings: str) -> None:
+        common = [f"port={port}", f"listen_addresses={HOST}", "unix_socket_directories=", f"ssl={self._tls}"]
+        common += [f"shared_buffers={self._shared_buffers}", "max_connections=500"]
+        options = [word for setting in (*common, *settings) for word in ("-c", setting)]
+        with (self._folder / f"{name}.log").open("w") as log:
+            words: list[str | Path] = [PROGRAMS / "postgres", "-D", name, *options]
+            self._servers.append(start(words, cwd=self._folder, user=self._user, output=log))
+
+    def _stop(self, number: signal.Signals) -> None:
+        """The primary stops first, so that the standbys receive its last checkpoint."""
+        for servers in (self._servers[:1], self._servers[1:]):
+            for server in servers:
+                server.send_signal(number)
+            for server in servers:
+                server.wait()
+        self._servers.clear()
+
+    def check_standbys(self) -> None:
+        """Raises BenchFailed unless all standbys stream. With fewer of them, the primary would have less work."""
+        self._wait_for_standbys(len(self._standbys))
+
+    def _wait_for_standbys(self, count: int) -> None:
         counting = (
             "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'"
         )
         give_up_at = time.monotonic() + READY_S_MAX
-        while time.monotonic() < give_up_at:
+        while time.monotonic() < give_up_at and all(server.poll() is None for server in self._servers):
             try:
                 with psycopg.connect(self.dsn) as connection:
-                    if connection.execute(counting).fetchone() == (len(self._standbys),):
+                    if connection.execute(counting).fetchone() == (count,):
                         return
             except psycopg.OperationalError:
                 pass  # the primary is still starting
             time.sleep(LOOK_EVERY_S)
-        raise BenchFailed("PostgreSQL and its standbys did not start")
+        logs = "".join(log.read_text() for log in sorted(self._folder.glob("*.log")))
+        raise BenchFailed(f"PostgreSQL or one of its standbys does not run: {telling_line(logs)}")
 
 
 @contextmanager

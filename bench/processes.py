@@ -1,79 +1,137 @@
-"""CPU time and memory of whole trees of processes, from /proc.
+"""CPU time and memory of process trees, from /proc.
 
-PostgreSQL's backends end with their clients. Their time is not lost: the kernel adds it to their parent's account of
-ended children, which counts here.
+PostgreSQL's backends exit with their clients. The kernel then adds their CPU time to their parent's, so it still counts.
 """
 
 import os
 import time
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import StrEnum
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 PROC: Final = Path("/proc")
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 SETTLE_S_MAX: Final = 20.0
 SETTLE_LOOK_S: Final = 2.0
-BUSY_CORES: Final = 0.3
-"""Databases that use less have put away what a load brought."""
+IDLE_CORES: Final = 0.1
+"""Databases that use less have finished their background work."""
 
 # Fields of /proc/PID/stat, counted from the state that follows the program's name.
 _PARENT: Final = 1
-_TIMES: Final = slice(11, 15)
-"""utime, stime, cutime, cstime: the process's own, and that of its ended children."""
+_CHILD_TICKS: Final = slice(13, 15)
+"""cutime and cstime: the CPU time of children that have exited."""
+
+_CPUCLOCK_SCHED: Final = 2
+_ENGINES: Final = ("postgres", "mysqld")
+
+
+class ProcessClass(StrEnum):
+    """What a process does for its database. The peer's primary counts as the writer's engine."""
+
+    WRITER_ENGINE = "writer's engine"
+    WALSENDERS = "walsenders"
+    WRITER_INSTANCE = "writer's instance"
+    STORAGE_NODES = "storage nodes"
+    READER_INSTANCE = "reader's instance"
+    READER_ENGINE = "reader's engine"
+    STANDBYS = "standbys"
+    OTHERS = "others"
+
+
+_ENGINE_OF: Final = {
+    ProcessClass.WRITER_INSTANCE: ProcessClass.WRITER_ENGINE,
+    ProcessClass.READER_INSTANCE: ProcessClass.READER_ENGINE,
+}
+
+
+class _Process(NamedTuple):
+    pid: int
+    program: str
+    parent: int
+    children_s: float
 
 
 def cpu_seconds(roots: Iterable[int]) -> float:
-    """CPU time that these processes and their descendants, also ended ones, have used so far."""
-    return sum(int(ticks) for fields in _trees(roots).values() for ticks in fields[_TIMES]) / TICKS_PER_S
+    """CPU time that these processes and their descendants, including exited ones, have used so far."""
+    return sum(cpu_seconds_by_class(dict.fromkeys(roots, ProcessClass.OTHERS)).values())
 
 
-def exact_cpu_seconds(roots: Iterable[int]) -> float:
-    """Like `cpu_seconds`, but in nanoseconds instead of ticks, and only of threads that still live."""
-    files = (file for pid in _trees(roots) for file in (PROC / str(pid) / "task").glob("*/schedstat"))
-    return sum(int(file.read_text().split()[0]) for file in files) / 1e9
+def cpu_seconds_by_class(roots: Mapping[int, ProcessClass]) -> dict[ProcessClass, float]:
+    """Like `cpu_seconds`. A descendant has its parent's class, unless it is a root, an engine or a walsender."""
+    found: dict[ProcessClass, float] = defaultdict(float)
+    for process, kind in _trees(roots):
+        found[kind] += _own_seconds(process.pid) + process.children_s
+    return dict(found)
 
 
 def memory_bytes(roots: Iterable[int]) -> int:
     """The proportional set size (PSS) of these processes and their descendants: shared memory counts once."""
-    kib = 0
-    for pid in _trees(roots):
-        try:
-            lines = (PROC / str(pid) / "smaps_rollup").read_text().splitlines()
-        except (FileNotFoundError, ProcessLookupError):
-            continue  # the process has ended
-        kib += sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
-    return kib * 1024
-
-
-def _trees(roots: Iterable[int]) -> dict[int, list[str]]:
-    """The fields of these processes and their descendants, by pid."""
-    stats = {int(entry.name): _stat(entry) for entry in PROC.iterdir() if entry.name.isdigit()}
-    children: dict[int, list[int]] = {}
-    for pid, fields in stats.items():
-        if fields:
-            children.setdefault(int(fields[_PARENT]), []).append(pid)
-    found, waiting = set[int](), set(roots)
-    while waiting:  # a root may descend from another one
-        found |= waiting
-        waiting = {child for pid in waiting for child in children.get(pid, [])} - found
-    return {pid: stats.get(pid, []) for pid in found}
+    trees = _trees(dict.fromkeys(roots, ProcessClass.OTHERS))
+    lines = (line for process, _ in trees for line in _read(process.pid, "smaps_rollup").splitlines())
+    return 1024 * sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
 
 
 def until_idle(roots: Sequence[int], longest_s: float = SETTLE_S_MAX, look_s: float = SETTLE_LOOK_S) -> None:
-    """Wait for the end of what earlier work has left to do in the background, but not for ever."""
+    """Wait until these process trees have finished their background work, or `longest_s` has passed."""
     deadline, cores = time.monotonic() + longest_s, 1.0
-    while cores > BUSY_CORES and time.monotonic() < deadline:
+    while cores > IDLE_CORES and time.monotonic() < deadline:
         before = cpu_seconds(roots)
         time.sleep(look_s)
         cores = (cpu_seconds(roots) - before) / look_s
 
 
-def _stat(process: Path) -> list[str]:
-    """The fields from the state on; none if the process is gone."""
+def machine_cpu_seconds() -> float:
+    """CPU time that all processes and the kernel have used since the boot."""
+    user, nice, system, _idle, _iowait, irq, softirq = map(int, (PROC / "stat").read_text().split()[1:8])
+    return (user + nice + system + irq + softirq) / TICKS_PER_S
+
+
+def _trees(roots: Mapping[int, ProcessClass]) -> Iterator[tuple[_Process, ProcessClass]]:
+    everyone = [
+        found for entry in PROC.iterdir() if entry.name.isdigit() and (found := _stat(int(entry.name)))
+    ]
+    children: dict[int, list[_Process]] = defaultdict(list)
+    for process in everyone:
+        if process.pid not in roots:  # a root may descend from another one
+            children[process.parent].append(process)
+    waiting = [(process, roots[process.pid]) for process in everyone if process.pid in roots]
+    while waiting:
+        process, kind = waiting.pop()
+        yield process, kind
+        waiting += [(child, _class_of(child, kind)) for child in children[process.pid]]
+
+
+def _class_of(process: _Process, parent: ProcessClass) -> ProcessClass:
+    if parent is ProcessClass.WRITER_ENGINE and _read(process.pid, "cmdline").startswith(
+        "postgres: walsender"
+    ):
+        return ProcessClass.WALSENDERS
+    return _ENGINE_OF.get(parent, parent) if process.program in _ENGINES else parent
+
+
+def _own_seconds(pid: int) -> float:
+    """Reads the clock of clock_getcpuclockid(3), because /proc/PID/stat counts in steps of 10 ms."""
     try:
-        # The program's name is in parentheses and may hold anything.
-        return (process / "stat").read_text().rpartition(")")[2].split()
+        return time.clock_gettime(~pid << 3 | _CPUCLOCK_SCHED)
     except OSError:
-        return []
+        return 0.0  # the process has exited
+
+
+def _stat(pid: int) -> _Process | None:
+    # The program's name is in parentheses and may contain anything.
+    head, _, tail = _read(pid, "stat").rpartition(")")
+    if not (fields := tail.split()):
+        return None
+    children_s = sum(map(int, fields[_CHILD_TICKS])) / TICKS_PER_S
+    return _Process(pid, head.partition("(")[2], int(fields[_PARENT]), children_s)
+
+
+def _read(pid: int, name: str) -> str:
+    """A file of the process; empty if the process has exited."""
+    try:
+        return (PROC / str(pid) / name).read_text(errors="replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return ""

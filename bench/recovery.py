@@ -68,8 +68,8 @@ def main() -> int:
     table = TextTable(("WAL since the checkpoint", "first commit after kill -9, median", "longest"))
     return report(
         "A writer killed",
-        table,
-        settings.dir,
+        [table],
+        settings,
         lambda folder: measure(sizes, settings.base_port, table, folder),
     )
 

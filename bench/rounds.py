@@ -1,7 +1,17 @@
-"""What several rounds of a measurement say. Pure."""
+"""Statistics of a measurement. Pure."""
 
 from collections.abc import Sequence
+from math import ceil
 from statistics import median
+from typing import Final
+
+PERCENTILES: Final = (50, 95, 99)
+"""Of the latency of transactions."""
+
+
+def percentile(values: Sequence[float], percent: int) -> float:
+    """The smallest of the values that at least `percent` % of them do not exceed."""
+    return sorted(values)[ceil(len(values) * percent / 100) - 1]
 
 
 def spread(values: Sequence[float], digits: int = 2) -> str:

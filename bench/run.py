@@ -1,164 +1,264 @@
-"""Sixfold beside PostgreSQL with six streaming standbys: the same work for both, in one run.
+"""Compares Sixfold with a PostgreSQL that has six streaming standbys and waits for any four of them.
 
-    make bench                              everything, in about 10 minutes
-    make bench ARGS="--quick --only TPC-B"  to see that it works
-    make bench ARGS="--before ../older"     also measures the Sixfold of another checkout
+    make bench                                          short rounds of everything, in about 10 minutes
+    make bench ARGS="--quick --only TPC-B"              a smoke test
+    make bench ARGS="--keep /var/tmp/kept --only TPC-B" reuses the filled databases
+    make bench ARGS="--before ../older"                 also measures another checkout
+    make bench ARGS="--sustained"                       TPC-B for five minutes a side, with checkpoints
+    make bench ARGS="--sustained --secure"              the same with TLS and encryption at rest, as root
 
-Sixfold runs as `make up` starts it, with one reader. All databases have the same programs, shared_buffers and
-connections (TCP on loopback), and a commit waits for four of six copies. All run all the time, and one at a time is given
-work. They take turns in each round, so that a machine that is slow for a while is slow for all. Each round gives a ratio;
-above 1 means that Sixfold does better.
+A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
 """
 
 import argparse
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import psycopg
 
-from bench import pgbench
+from bench import pgbench, private_network
+from bench.comparison import Comparison
 from bench.errors import BenchFailed
+from bench.lag import lag_ms
 from bench.load import SETUP, TABLE, copy_rows
-from bench.postgres import postgres_side
-from bench.processes import cpu_seconds
-from bench.script import parser_of, report, say
-from bench.side import Side
-from bench.sixfold_side import sixfold_side
-from bench.tables import TextTable
-from bench.turns import Sample, compared, take_turns
+from bench.postgres import PostgresSide
+from bench.processes import until_idle
+from bench.sample import Run, Sample, observe
+from bench.script import add_comparison_options, data_folder, parser_of, positive, report, say
+from bench.side import value_of
+from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
+from bench.turns import order, take_turns
 from sixfold.layout import parse_size
 
 POSTGRES_PORT_STEP: Final = 100
-"""A Sixfold cluster takes some forty ports from its first on."""
+"""A Sixfold cluster uses about fifty ports from its base port on."""
 
+SETTLE_AFTER_FILL_S_MAX: Final = 120.0
+_CHECKPOINT_IS_DUE: Final = "SELECT now() - checkpoint_time > '30 s' FROM pg_control_checkpoint()"
+_CHECKPOINTS: Final = "SELECT num_timed + num_requested FROM pg_stat_checkpointer"
+_PLAINTEXT: Final = """SELECT count(*) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid)
+WHERE client_addr IS NOT NULL AND NOT ssl"""
 
-COPY_GOAL: Final = 1.5
+Database = PostgresSide | SixfoldSide
+Start = Callable[[], AbstractContextManager[Database]]
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """One line of the report."""
+    """One row of the report."""
 
     name: str
     unit: str
-    sample: Callable[[Side], Sample]
+    sample: Callable[[Sequence[Database], Database], Sample]
+    """Takes all running databases, and the one to measure."""
     rounds: int = 1
-    goal: float | None = None
     less_is_better: bool = False
+    needs_tables: bool = True
 
 
-def _transactions(workload: pgbench.Workload, seconds: int, side: Side) -> Sample:
-    reported = pgbench.measure(side, workload, seconds)
-    return Sample(reported.tps, reported.cpu_ms)
+def _transactions(
+    workload: pgbench.Workload, seconds: int, sides: Sequence[Database], side: Database
+) -> Sample:
+    found = observe(side, sides, partial(pgbench.work, side, workload, seconds), probes_lag=workload.writes)
+    # Sixfold's timed checkpoint, once a minute, would otherwise run during the turns of the other databases.
+    if isinstance(side, SixfoldSide) and _query(side, _CHECKPOINT_IS_DUE):
+        _checkpoint(side)
+    return found
 
 
-def _copy(size_bytes: int, side: Side) -> Sample:
-    """Megabytes a second, and the processor time for one of them."""
+def _copy(size_bytes: int, sides: Sequence[Database], side: Database) -> Sample:
+    """Megabytes a second. For the CPU time, a megabyte counts as a transaction."""
+    megabytes = max(1, round(size_bytes / 1e6))
     with psycopg.connect(side.dsn, autocommit=True) as connection:
+        connection.execute(f"DROP TABLE IF EXISTS {TABLE}")
         connection.execute(SETUP)
-        before = cpu_seconds(side.pids())
-        seconds = copy_rows(connection, size_bytes)
-        cpu_s = cpu_seconds(side.pids()) - before
+        found = observe(
+            side,
+            sides,
+            lambda: Run(megabytes, size_bytes / 1e6 / copy_rows(connection, size_bytes)),
+            probes_lag=False,
+        )
         connection.execute(f"DROP TABLE {TABLE}")
     os.sync()  # the next database must not wait for this one's data
-    return Sample(size_bytes / 1e6 / seconds, 1e9 * cpu_s / size_bytes)
+    return found
 
 
-def _redo(full_page_writes: str, seconds: int, side: Side) -> Sample:
+def _redo(full_page_writes: str, seconds: int, _sides: Sequence[Database], side: Database) -> Sample:
     """Bytes that one copy receives for a transaction, from one checkpoint to the next."""
     with psycopg.connect(side.dsn, autocommit=True) as connection:
         connection.execute(f"ALTER SYSTEM SET full_page_writes = {full_page_writes}")
-        connection.execute("SELECT pg_reload_conf()")
-        in_force = "SELECT full_page_writes FROM pg_control_checkpoint()"
-        connection.execute("CHECKPOINT")
-        while connection.execute(in_force).fetchone() != (full_page_writes == "on",):
+        try:
+            connection.execute("SELECT pg_reload_conf()")
+            in_force = "SELECT full_page_writes FROM pg_control_checkpoint()"
             connection.execute("CHECKPOINT")
-        before = side.log_bytes()
-        transactions = pgbench.measure(side, pgbench.TPCB_16, seconds).transactions
-        connection.execute("CHECKPOINT")
-        found = (side.log_bytes() - before) / transactions
-        connection.execute("ALTER SYSTEM RESET full_page_writes")
-        connection.execute("SELECT pg_reload_conf()")
-        return Sample(found)
+            while value_of(connection, in_force) != (full_page_writes == "on"):
+                connection.execute("CHECKPOINT")
+            before = side.log_bytes()
+            transactions = pgbench.measure(side, pgbench.TPCB_16, seconds).transactions
+            connection.execute("CHECKPOINT")
+            return Sample((side.log_bytes() - before) / transactions)
+        finally:
+            connection.execute("ALTER SYSTEM RESET full_page_writes")
+            connection.execute("SELECT pg_reload_conf()")
 
 
 def works(settings: argparse.Namespace) -> Iterator[Work]:
     for each in pgbench.WORKLOADS:
-        yield Work(
-            each.name, "tps", partial(_transactions, each, settings.seconds), settings.rounds, each.goal
-        )
+        yield Work(each.name, "tps", partial(_transactions, each, settings.seconds), settings.rounds)
     for value in ("off", "on"):
-        name = f"redo of a TPC-B, full_page_writes={value}"
+        name = f"redo per transaction, full_page_writes={value}"
         yield Work(name, "bytes", partial(_redo, value, settings.seconds), less_is_better=True)
     name = f"COPY of {settings.size / 1e6:,.0f} MB"
-    yield Work(name, "MB/s", partial(_copy, settings.size), settings.copies, COPY_GOAL)
+    yield Work(name, "MB/s", partial(_copy, settings.size), settings.copies, needs_tables=False)
 
 
-def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
-    port, buffers = settings.base_port, settings.shared_buffers
+def _query(side: Database, query: str) -> int:
+    with psycopg.connect(side.dsn, autocommit=True) as connection:
+        return int(value_of(connection, query))
+
+
+def _checkpoint(side: Database) -> None:
+    with psycopg.connect(side.dsn, autocommit=True) as connection:
+        connection.execute("CHECKPOINT")
+
+
+@contextmanager
+def _postgres(settings: argparse.Namespace, folder: Path) -> Iterator[Database]:
+    port = settings.base_port + POSTGRES_PORT_STEP
+    side = PostgresSide(folder, port, settings.shared_buffers, tls=settings.secure)
+    if not folder.exists():
+        folder.mkdir()
+        side.make()
+    starts_again = bool(settings.keep) or (settings.sustained and settings.rounds > 1)
+    with side.running([] if settings.sustained else ["checkpoint_timeout=1h"], keeps_data=starts_again):
+        yield side
+        side.check_standbys()
+
+
+@contextmanager
+def _sixfold(settings: argparse.Namespace, folder: Path, port: int, code: Path) -> Iterator[Database]:
+    with sixfold_side(folder, port, settings.shared_buffers, code) as side:
+        (side.up_secure if settings.secure else side.up)(settings.readers)
+        yield side
+
+
+def _starts(settings: argparse.Namespace, folder: Path) -> Iterator[Start]:
+    """PostgreSQL, Sixfold, and perhaps another version of Sixfold."""
+    yield partial(_postgres, settings, folder / "postgres")
+    yield partial(_sixfold, settings, folder / "sixfold", settings.base_port, REPOSITORY)
+    if settings.before:
+        port = settings.base_port + 2 * POSTGRES_PORT_STEP
+        yield partial(_sixfold, settings, folder / "before", port, settings.before.resolve())
+
+
+def _prepare(settings: argparse.Namespace, side: Database) -> None:
+    """Bring a new or kept database into the state in which measurements begin."""
+    if settings.secure and _query(side, _PLAINTEXT):
+        raise BenchFailed(f"{side.name} has connections without TLS, so the results would be invalid")
+    if not pgbench.is_filled(side):
+        say(f"filling pgbench's tables: {side.name}")
+        pgbench.fill(side, scale=settings.scale)
+    if not settings.sustained:
+        pgbench.warm_up(side)
+    if settings.sustained or isinstance(side, SixfoldSide):
+        _checkpoint(side)
+    with side.replication() as replication:
+        if replication:
+            lag_ms(replication)
+    os.sync()
+
+
+def _short_rounds(settings: argparse.Namespace, comparison: Comparison, starts: Sequence[Start]) -> None:
+    """All databases run, and one at a time gets load."""
+    if not (chosen := [work for work in works(settings) if re.search(settings.only, work.name)]):
+        raise BenchFailed(f"--only matches none of these: {'; '.join(work.name for work in works(settings))}")
     with ExitStack() as stack:
-        say("the databases start")
-        theirs = stack.enter_context(postgres_side(folder / "postgres", port + POSTGRES_PORT_STEP, buffers))
-        ours = [stack.enter_context(sixfold_side(folder / "sixfold", port, buffers))]
-        if settings.before:
-            before = sixfold_side(
-                folder / "before", port + 2 * POSTGRES_PORT_STEP, buffers, settings.before.resolve()
-            )
-            ours.append(stack.enter_context(before))
-        for each in ours:
-            each.up(settings.readers)
-        sides: list[Side] = [theirs, *ours]
-        chosen = [work for work in works(settings) if re.search(settings.only, work.name)]
-        for side in sides if any(not work.name.startswith("COPY") for work in chosen) else ():
-            say(f"filling pgbench's tables: {side.name}")
-            pgbench.fill(side)
-        os.sync()
-        for work in chosen:
-            _add_lines(table, work, sides)
-    if any("failed" in row for row in table.rows):
-        raise BenchFailed("some work failed; its lines above say why")
+        say("starting the databases")
+        sides = [stack.enter_context(start()) for start in starts]
+        for side in sides if any(work.needs_tables for work in chosen) else ():
+            _prepare(settings, side)
+        failed = [work.name for work in chosen if not _compare(comparison, work, sides)]
+    if failed:
+        raise BenchFailed(f"these workloads failed: {'; '.join(failed)}")
 
 
-def _add_lines(table: TextTable, work: Work, sides: Sequence[Side]) -> None:
-    """`sides`: PostgreSQL, Sixfold, and perhaps an older Sixfold."""
+def _compare(comparison: Comparison, work: Work, sides: Sequence[Database]) -> bool:
+    """Add the rows of one workload. Returns whether it succeeded."""
+
+    def sample(side: Database) -> Sample:
+        found = work.sample(sides, side)
+        say(f"{work.name}: {side.name}: {found.value:,.0f} {work.unit}")
+        return found
+
     try:
-        theirs, *versions = take_turns(sides, work.rounds, work.sample)
+        samples = take_turns(sides, work.rounds, sample)
     except (BenchFailed, psycopg.Error) as error:
         say(f"{work.name}: {error}")
-        table.add(work.name, "failed", "", "", "", "", "")
-        return
-    for (name, goal), ours in zip(((work.name, work.goal), ("... before", None)), versions, strict=False):
-        table.add(name, *compared(ours, theirs, work.unit, goal, less_is_better=work.less_is_better))
-        say("   ".join(table.rows[-1]))
+        return False
+    comparison.add(work.name, work.unit, samples, less_is_better=work.less_is_better)
+    return True
+
+
+def _sustained(settings: argparse.Namespace, comparison: Comparison, starts: Sequence[Start]) -> None:
+    """One database runs at a time."""
+    name = f"{pgbench.TPCB_16.name}, {settings.seconds} s at scale {settings.scale}"
+    samples: list[list[Sample]] = [[] for _ in starts]
+    for at in order(len(starts), settings.rounds):
+        with starts[at]() as side:
+            _prepare(settings, side)
+            until_idle(side.pids(), SETTLE_AFTER_FILL_S_MAX, look_s=1)
+            say(f"{name}: measuring {side.name}")
+            checkpoints = _query(side, _CHECKPOINTS)
+            found = observe(side, [side], partial(pgbench.work, side, pgbench.TPCB_16, settings.seconds))
+            samples[at].append(replace(found, checkpoints=_query(side, _CHECKPOINTS) - checkpoints))
+            say(f"{name}: {side.name}: {found.value:,.0f} tps")
+    comparison.add(name, "tps", samples)
+
+
+def measure(settings: argparse.Namespace, comparison: Comparison, temporary: Path) -> None:
+    if settings.secure:
+        private_network.enter()
+    name = f"pgbench-{settings.scale}{'-secure' if settings.secure else ''}"
+    starts = list(_starts(settings, data_folder(settings.keep, temporary, name)))
+    (_sustained if settings.sustained else _short_rounds)(settings, comparison, starts)
+
+
+def parse_settings(words: Sequence[str] | None = None) -> argparse.Namespace:
+    parser = parser_of("bench.run", __doc__)
+    add_comparison_options(parser)
+    parser.add_argument(
+        "--sustained", action="store_true", help="TPC-B, 16 clients: 1 round of 300 s at scale 100"
+    )
+    parser.add_argument(
+        "--secure", action="store_true", help="TLS on both sides, and Sixfold's encryption at rest"
+    )
+    parser.add_argument("--scale", type=positive, help=f"of pgbench's tables (default {pgbench.SCALE})")
+    parser.add_argument("--size", type=parse_size, default="1GB", help="of the COPY (default %(default)s)")
+    parser.add_argument("--copies", type=positive, default=2, help="rounds of the COPY (default %(default)s)")
+    parser.add_argument("--readers", type=int, default=1, help="of Sixfold (default %(default)s)")
+    parser.add_argument("--shared-buffers", default="512MB", help="of each server (default %(default)s)")
+    parser.add_argument("--quick", action="store_true", help="one round of 2 s, and a COPY of 50 MB")
+    parser.set_defaults(seconds=3, rounds=5, scale=pgbench.SCALE)
+    modes = parser.parse_args(words)
+    if modes.sustained and modes.only:
+        parser.error("--sustained has only one workload, so --only does not apply")
+    if modes.sustained:
+        parser.set_defaults(seconds=300, rounds=1, scale=100)
+    if modes.quick:
+        parser.set_defaults(seconds=2, rounds=1, scale=pgbench.SCALE, copies=1, size=50 << 20)
+    return parser.parse_args(words)
 
 
 def main() -> int:
-    parser = parser_of("bench.run", __doc__)
-    parser.add_argument("--only", metavar="REGEX", default="", help="lines of the report whose name matches")
-    parser.add_argument("--size", type=parse_size, default="1GB", help="of the COPY (default %(default)s)")
-    parser.add_argument("--seconds", type=int, default=3, help="of each run of pgbench (default %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="of each workload (default %(default)s)")
-    parser.add_argument("--copies", type=int, default=2, help="rounds of the COPY (default %(default)s)")
-    parser.add_argument("--readers", type=int, default=1, help="of Sixfold (default %(default)s)")
-    parser.add_argument(
-        "--before", type=Path, metavar="FOLDER", help="a checkout of another version of Sixfold"
-    )
-    parser.add_argument("--shared-buffers", default="512MB", help="of each server (default %(default)s)")
-    parser.add_argument("--quick", action="store_true", help="a round of 2 s each, COPY of 50 MB")
-    settings = parser.parse_args()
-    if settings.quick:
-        settings.seconds, settings.rounds, settings.copies, settings.size = 2, 1, 1, 50 << 20
-    table = TextTable(
-        ("work", "ratio (range)", "goal", "Sixfold", "PostgreSQL", "CPU: Sixfold", "CPU: PostgreSQL")
-    )
+    settings, comparison = parse_settings(), Comparison("PostgreSQL")
     return report(
-        "Sixfold beside PostgreSQL", table, settings.dir, lambda folder: measure(settings, table, folder)
+        "Sixfold beside PostgreSQL", comparison.tables, settings, partial(measure, settings, comparison)
     )
 
 

@@ -1,6 +1,11 @@
-"""What the two databases have in common while they run."""
+"""What Sixfold and a plain PostgreSQL have in common while they run."""
 
-from typing import Final, Protocol
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final, Protocol
+
+import psycopg
 
 from db_instance.engines.programs import POSTGRES
 
@@ -24,9 +29,41 @@ class Side(Protocol):
         ...
 
     def log_bytes(self) -> float:
-        """Redo that one copy has received since it was made."""
+        """Redo that one copy has received so far."""
         ...
 
 
-def dsn_of(port: int, user: str, database: str) -> str:
-    return f"host={HOST} port={port} user={user} dbname={database} connect_timeout=5"
+def dsn_of(port: int, user: str, database: str, host: str = HOST) -> str:
+    return f"host={host} port={port} user={user} dbname={database} connect_timeout=5"
+
+
+def value_of(connection: psycopg.Connection[Any], query: str, *parameters: object) -> Any:
+    """The first value of a query's first row."""
+    (value,) = connection.execute(query, parameters).fetchone() or (None,)
+    return value
+
+
+@dataclass(frozen=True, slots=True)
+class WalReplication:
+    """Connections to a PostgreSQL primary and to one of its standbys."""
+
+    writer: psycopg.Connection[Any]
+    reader: psycopg.Connection[Any]
+
+    def position(self) -> str:
+        return str(value_of(self.writer, "SELECT pg_current_wal_flush_lsn()"))
+
+    def has_replayed(self, position: str) -> bool:
+        return bool(value_of(self.reader, "SELECT pg_last_wal_replay_lsn() >= %s::pg_lsn", position))
+
+
+@contextmanager
+def wal_replication(writer_dsn: str, reader_dsn: str | None) -> Iterator[WalReplication | None]:
+    if reader_dsn is None:
+        yield None
+        return
+    with (
+        psycopg.connect(writer_dsn, autocommit=True) as writer,
+        psycopg.connect(reader_dsn, autocommit=True) as reader,
+    ):
+        yield WalReplication(writer, reader)

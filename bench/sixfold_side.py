@@ -1,27 +1,35 @@
-"""A Sixfold cluster of our own: started, stopped and hurt through its command line, as a user would."""
+"""A Sixfold cluster that a benchmark controls through the command line, as a user would."""
 
+import json
 import sys
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from functools import cached_property
 from pathlib import Path
 from statistics import mean
 from typing import Any, Final
 
 import psycopg
 from prometheus_client.parser import text_string_to_metric_families
+from psycopg.conninfo import make_conninfo
 
+from bench import private_network
 from bench.commands import run
 from bench.errors import BenchFailed
-from bench.side import dsn_of
+from bench.lag import Replication
+from bench.processes import ProcessClass
+from bench.sample import Commits
+from bench.side import dsn_of, wal_replication
 from launcher import pids
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import ClusterFolder, ProcessSpec
+from runtime.addresses import host_and_port
 from volume.database import Login
 
 REPOSITORY: Final = Path(__file__).resolve().parent.parent
 BASE_PORT: Final = 26440
-"""Away from a cluster that somebody uses, and from the ones of the tests."""
+"""Differs from the default ports, and from those of the tests."""
 
 METRICS_S_MAX: Final = 10.0
 ANSWER_S_MAX: Final = 120.0
@@ -29,6 +37,8 @@ LOOK_EVERY_S: Final = 0.02
 
 
 class SixfoldSide:
+    """A cluster in `folder` that runs the checkout `code`. Its processes inherit the environment."""
+
     def __init__(self, folder: Path, base_port: int, shared_buffers: str, code: Path = REPOSITORY) -> None:
         self.name = "Sixfold" if code == REPOSITORY else "before"
         self._code = code
@@ -39,10 +49,19 @@ class SixfoldSide:
     def up(self, readers: int = 0, *options: str) -> None:
         self.command("up", "--detach", f"--readers={readers}", *self._options, *options)
 
-    def command(self, *words: str) -> None:
-        """One `sixfold` command on this cluster."""
+    def up_secure(self, readers: int) -> None:
+        """Start with TLS and encryption at rest, in the private network. Clients connect to the writer itself."""
+        key, passfile = (self.folder.path.with_suffix(each) for each in (".key", ".pgpass"))
+        self.up(readers, "--listen", private_network.ADDRESS, "--master-key-file", str(key))
+        passfile.touch(0o600)
+        passfile.write_text(f"*:*:*:*:{self.folder.password_file.read_text().strip()}\n")
+        self.dsn = make_conninfo(self.dsn, passfile=str(passfile), sslmode="require")
+        self.dsn = self._dsn_of(self._instances["writer"])
+
+    def command(self, *words: str) -> str:
+        """Run a `sixfold` command on this cluster, and return its output."""
         python = ("env", f"PYTHONPATH={self._code}", sys.executable)
-        run([*python, "-m", "sixfold", *words, "--dir", str(self.folder.path)], cwd=self._code)
+        return run([*python, "-m", "sixfold", *words, "--dir", str(self.folder.path)], cwd=self._code)
 
     def down(self) -> None:
         if self.folder.exists():
@@ -67,22 +86,51 @@ class SixfoldSide:
 
     def log_bytes(self) -> float:
         nodes = [process for process in self.folder.load().processes if process.role == "storage"]
-        return mean(_metric(node.metrics, "sixfold_log_bytes_total") for node in nodes)
+        return mean(_metrics(node.metrics).get("sixfold_log_bytes_total", 0.0) for node in nodes)
+
+    @cached_property
+    def _instances(self) -> dict[str, ProcessSpec]:
+        """One instance of each role. It is read once, so it is wrong after a failover."""
+        spec, status = self.folder.load(), json.loads(self.command("status", "--json"))
+        return {each["role"]: spec.process(each["id"]) for each in status["instances"]}
+
+    def _dsn_of(self, instance: ProcessSpec) -> str:
+        host, port = host_and_port(instance.sql)
+        return make_conninfo(self.dsn, host=host, port=port)
+
+    def classes(self) -> dict[int, ProcessClass]:
+        spec = self.folder.load()
+        by_id = (
+            dict.fromkeys(spec.ids, ProcessClass.OTHERS)
+            | {each.id: ProcessClass.STORAGE_NODES for each in spec.of_role("storage")}
+            | {each.id: ProcessClass.READER_INSTANCE for each in spec.instances}
+            | {self._instances["writer"].id: ProcessClass.WRITER_INSTANCE}
+        )
+        return {alive.pid: kind for id, kind in by_id.items() if (alive := pids.find(self.folder, id))}
+
+    def commits(self) -> Commits | None:
+        found = _metrics(self._instances["writer"].metrics)
+        fast_path = found.get("sixfold_fast_path_commits_total")
+        return None if fast_path is None else Commits(found["sixfold_commits_total"], fast_path)
+
+    def replication(self) -> AbstractContextManager[Replication | None]:
+        reader = self._instances.get("reader")
+        return wal_replication(self.dsn, self._dsn_of(reader) if reader else None)
 
 
-def _metric(address: str, name: str) -> float:
-    url = f"http://{address}/metrics"
+def _metrics(address: str) -> dict[str, float]:
+    """The value of each metric of a process, summed over its labels."""
+    url, without_proxy = f"http://{address}/metrics", urllib.request.ProxyHandler({})
     try:
-        with urllib.request.urlopen(url, timeout=METRICS_S_MAX) as answer:
+        with urllib.request.build_opener(without_proxy).open(url, timeout=METRICS_S_MAX) as answer:
             text = answer.read().decode()
     except OSError as error:
         raise BenchFailed(f"read {url}: {error}") from error
-    return sum(
-        sample.value
-        for family in text_string_to_metric_families(text)
-        for sample in family.samples
-        if sample.name == name
-    )
+    found: dict[str, float] = {}
+    for family in text_string_to_metric_families(text):
+        for sample in family.samples:
+            found[sample.name] = found.get(sample.name, 0.0) + sample.value
+    return found
 
 
 @contextmanager

@@ -1,15 +1,17 @@
-"""sysbench's workloads, and what one run of sysbench says."""
+"""sysbench's workloads, and the results of one run."""
 
 import re
 import shutil
+from bisect import bisect_left
+from itertools import accumulate
 from typing import Final
 
 from bench.commands import run
 from bench.errors import BenchFailed
 from bench.mysql_side import MySqlSide
-from bench.processes import cpu_seconds, until_idle
+from bench.rounds import PERCENTILES
+from bench.sample import Run
 from bench.side import HOST
-from bench.turns import Sample
 from volume.database import Login
 
 WRITE_ONLY: Final = "oltp_write_only"
@@ -19,6 +21,7 @@ ROWS: Final = 100_000
 LATE_S_MAX: Final = 90.0
 
 _TRANSACTIONS: Final = re.compile(r"^\s*transactions:\s+([1-9]\d*)\s+\(([\d.]+) per sec", re.MULTILINE)
+_BUCKET: Final = re.compile(r"^\s*([\d.]+) \|\**\s+(\d+)$", re.MULTILINE)
 
 
 def check_installed() -> None:
@@ -41,20 +44,20 @@ def _words(side: MySqlSide, workload: str) -> list[str]:
 
 
 def fill(side: MySqlSide) -> None:
-    run([*_words(side, WRITE_ONLY), "prepare"])
+    for command in ("cleanup", "prepare"):
+        run([*_words(side, WRITE_ONLY), command])
 
 
-def work(workload: str, threads: int, seconds: int, side: MySqlSide) -> tuple[int, float]:
-    """How many transactions there were, in all and in a second."""
-    words = [*_words(side, workload), f"--threads={threads}", f"--time={seconds}", "run"]
-    if (found := _TRANSACTIONS.search(run(words, timeout_s=seconds + LATE_S_MAX))) is None:
-        raise BenchFailed("sysbench: no transaction was answered")
-    return int(found[1]), float(found[2])
+def work(side: MySqlSide, workload: str, threads: int, seconds: int) -> Run:
+    words = [*_words(side, workload), f"--threads={threads}", f"--time={seconds}", "--histogram", "run"]
+    text = run(words, timeout_s=seconds + LATE_S_MAX)
+    if (found := _TRANSACTIONS.search(text)) is None:
+        raise BenchFailed("sysbench: no transaction completed")
+    return Run(int(found[1]), float(found[2]), latencies_of(text))
 
 
-def measure(workload: str, threads: int, seconds: int, side: MySqlSide) -> Sample:
-    """Transactions a second, and the CPU time of all the database's processes for one."""
-    before = cpu_seconds(side.pids())
-    transactions, tps = work(workload, threads, seconds, side)
-    until_idle(side.pids(), longest_s=10, look_s=0.2)  # copies that are behind still work for this run
-    return Sample(tps, 1000 * (cpu_seconds(side.pids()) - before) / transactions)
+def latencies_of(text: str) -> list[float]:
+    """PERCENTILES of the latency histogram that sysbench has printed, in milliseconds."""
+    buckets = _BUCKET.findall(text)
+    totals = list(accumulate(int(count) for _, count in buckets))
+    return [float(buckets[bisect_left(totals, totals[-1] * each / 100)][0]) for each in PERCENTILES]

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class TextTable:
-    """Text in its first column, figures in the others."""
+    """Text in its first column, figures in the others. Columns without any value are omitted."""
 
     columns: tuple[str, ...]
     rows: list[tuple[str, ...]] = field(default_factory=list)
@@ -15,9 +15,11 @@ class TextTable:
         self.rows.append(cells)
 
     def __str__(self) -> str:
-        widths = [max(map(len, column)) for column in zip(self.columns, *self.rows, strict=True)]
+        columns = [cells for cells in zip(self.columns, *self.rows, strict=True) if any(cells[1:])]
+        widths = [max(map(len, cells)) for cells in columns]
         rule = tuple("-" * (width - 1) + ("-" if at == 0 else ":") for at, width in enumerate(widths))
-        return "".join(_line(cells, widths) for cells in (self.columns, rule, *self.rows))
+        head, *rows = zip(*columns, strict=True)
+        return "".join(_line(cells, widths) for cells in (head, rule, *rows))
 
 
 def _line(cells: tuple[str, ...], widths: list[int]) -> str:

@@ -1,0 +1,59 @@
+"""Measures a reader's lag under load. The probe writes nothing, and sends only a few queries."""
+
+import random
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+from typing import Final, Protocol
+
+from bench.errors import BenchFailed
+
+PAUSE_S: Final = (0.05, 0.15)
+"""Between two probes. The length is random, so that probes do not align with a timer of the database."""
+
+POLL_S: Final = 0.001
+LAG_S_MAX: Final = 300.0
+
+
+class Replication(Protocol):
+    """Connections to a writer and to one of its readers."""
+
+    def position(self) -> str:
+        """The end of the writer's durable log."""
+        ...
+
+    def has_replayed(self, position: str) -> bool: ...
+
+
+def lag_ms(replication: Replication) -> float:
+    """The time until the reader has replayed everything that the writer has committed by now."""
+    position, began_s = replication.position(), time.monotonic()
+    while not replication.has_replayed(position):
+        if (waited_s := time.monotonic() - began_s) > LAG_S_MAX:
+            raise BenchFailed(f"the reader has not replayed {position} after {LAG_S_MAX:.0f} s")
+        time.sleep(max(POLL_S, waited_s / 10))
+    return 1000 * (time.monotonic() - began_s)
+
+
+@contextmanager
+def probing(replication: Replication) -> Iterator[list[float]]:
+    """Collect lags, in milliseconds, until the block is left."""
+    lags, stop = list[float](), Event()
+
+    def probe() -> None:
+        previous = replication.position()
+        while not stop.wait(random.uniform(*PAUSE_S)):
+            # While the clients still connect, nothing is written, and a lag of zero would improve the result.
+            if (position := replication.position()) != previous:
+                lags.append(lag_ms(replication))
+            previous = position
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(probe)
+        try:
+            yield lags
+        finally:
+            stop.set()
+        running.result()

@@ -1,0 +1,87 @@
+"""Observes a database during one run of a load generator: CPU time, reader lag, and commits on the fast path."""
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol
+
+from bench.lag import Replication, probing
+from bench.processes import ProcessClass, cpu_seconds, cpu_seconds_by_class, until_idle
+from bench.turns import Running
+
+CATCH_UP_S_MAX: Final = 10.0
+
+
+class Commits(NamedTuple):
+    """Counters of Sixfold's writer."""
+
+    total: float
+    fast_path: float
+
+
+class Observed(Running, Protocol):
+    """A running database."""
+
+    def classes(self) -> dict[int, ProcessClass]:
+        """The class of each of `pids`."""
+        ...
+
+    def commits(self) -> Commits | None:
+        """None if the database does not count commits on a fast path."""
+        ...
+
+    def replication(self) -> AbstractContextManager[Replication | None]:
+        """Yields None if there is no reader."""
+        ...
+
+
+class Run(NamedTuple):
+    """What a load generator has reported."""
+
+    transactions: int
+    tps: float
+    latencies_ms: Sequence[float] = ()
+    """One for each of `rounds.PERCENTILES`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """What one database did in one turn."""
+
+    value: float
+    cpu_us: Mapping[ProcessClass, float] = field(default_factory=dict)
+    """For one transaction, or one unit of another workload."""
+    latencies_ms: Sequence[float] = ()
+    lags_ms: Sequence[float] = ()
+    fast_path_share: float | None = None
+    resting_cores: float | None = None
+    """CPU that the other databases used during this turn."""
+    checkpoints: int | None = None
+
+
+def observe(
+    side: Observed, sides: Sequence[Running], load: Callable[[], Run], *, probes_lag: bool = True
+) -> Sample:
+    """Run `load` against `side`. `sides` are all databases that are running."""
+    classes, resting = side.classes(), [pid for each in sides if each is not side for pid in each.pids()]
+    with ExitStack() as stack:
+        replication = stack.enter_context(side.replication()) if probes_lag else None
+        commits, cpu_s = side.commits(), cpu_seconds_by_class(classes)
+        resting_s, began_s = cpu_seconds(resting), time.monotonic()
+        lags_ms = stack.enter_context(probing(replication)) if replication else []
+        run = load()
+        resting_cores = (cpu_seconds(resting) - resting_s) / (time.monotonic() - began_s)
+    until_idle(list(classes), CATCH_UP_S_MAX, look_s=0.2)  # copies that are behind still work for this run
+    cpu_us = {
+        kind: 1e6 * (seconds - cpu_s.get(kind, 0.0)) / run.transactions
+        for kind, seconds in cpu_seconds_by_class(classes).items()
+    }
+    share = _fast_path_share(commits, side.commits())
+    return Sample(run.tps, cpu_us, run.latencies_ms, lags_ms, share, resting_cores if resting else None)
+
+
+def _fast_path_share(before: Commits | None, after: Commits | None) -> float | None:
+    if before is None or after is None or after.total <= before.total:
+        return None
+    return (after.fast_path - before.fast_path) / (after.total - before.total)
