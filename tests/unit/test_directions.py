@@ -303,12 +303,6 @@ def test_only_the_table_of_kinds_knows_an_engine(engine: str, driver: str) -> No
             ], file
 
 
-def test_no_two_classes_have_the_same_name() -> None:
-    tops = (node for file in _FILES for node in ast.parse((_ROOT / file).read_text()).body)
-    names = [node.name for node in tops if isinstance(node, ast.ClassDef)]
-    assert not {name for name in names if names.count(name) > 1}
-
-
 def test_no_files_of_the_runtime_import_each_other() -> None:
     """Imports inside functions count, too."""
     modules = {

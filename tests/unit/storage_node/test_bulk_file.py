@@ -28,8 +28,9 @@ from volume.redo_record import FLAG_WHOLE_PAGE
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk_file, "_FRAME_BYTES_MIN", 500)
-    monkeypatch.setattr(bulk_file, "_SMALL_FRAMES_MAX", 3)
+    monkeypatch.setattr(bulk_file, "BULK_FRAME_BYTES", 500)
+    monkeypatch.setattr(bulk_file, "_LOAD_BYTES", 500)
+    monkeypatch.setattr(bulk_file, "_SMALL_FRAME_WEIGHT", 250)
     monkeypatch.setattr(chain, "WAITING_BYTES_MAX", 0)  # frames that are read back out of order are lost
 
 
@@ -147,6 +148,23 @@ def test_small_commits_return_to_a_shared_file_after_the_load() -> None:
         for pages in ([1], range(2, 20), *[[1]] * 5):
             await loaded.write(pages)
         assert loaded.disk.list("hot") == ["00000001.log", "00000002.bulk.log", "00000003.log"]
+        await loaded.open(loaded.disk.crash())
+        loaded.check()
+
+    _with_node(work)
+
+
+def test_large_frames_among_many_small_commits_open_no_bulk_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bulk_file, "_LOAD_BYTES", 5_000)
+
+    async def work(loaded: LoadedNode) -> None:
+        for first in range(2, 200, 18):
+            for pages in (range(first, first + 18), *[[1]] * 20):
+                await loaded.write(pages)
+        assert loaded.disk.list("hot") == ["00000001.log"]
+        for first in range(200, 400, 18):
+            await loaded.write(range(first, first + 18))
+        assert loaded.disk.list("hot") == ["00000001.log", "00000002.bulk.log"]
         await loaded.open(loaded.disk.crash())
         loaded.check()
 

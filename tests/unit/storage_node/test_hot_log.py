@@ -313,7 +313,7 @@ def test_everyone_who_waits_hears_of_a_sync_that_failed() -> None:
 
 
 def test_a_quick_disk_is_synced_on_the_spot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("runtime.disk._QUICK_SYNC_S", 60.0)  # any disk is quick
+    monkeypatch.setattr("runtime.disk.QUICK_SYNC_S", 60.0)  # any disk is quick
     frames = _frames(4)
 
     async def main() -> None:
