@@ -165,7 +165,9 @@ class Agents:
         if reply.segment != told:
             segments = tuple(_segment_report(each) for each in reply.segment)
             self._told[address] = reply.segment, segments
-        return NodeReport(segments, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s)
+        return NodeReport(
+            segments, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s, reply.lacks_fast_path
+        )
 
     async def checkpoint(self, address: str, timeout_s: float) -> Mapping[str, bytes]:
         """Let the writer's engine write a checkpoint. Returns its settings, for `try_start`."""

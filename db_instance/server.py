@@ -17,6 +17,7 @@ from db_instance.engines.engine import (
 from db_instance.instance import DbInstance
 from db_instance.log_files import list_logs, read_log
 from db_instance.member import MemberWriter
+from db_instance.mount.native_commit import HAS_FAST_PATH
 from db_instance.orders import Orders
 from db_instance.reader import Reader
 from db_instance.writer import Writer
@@ -210,6 +211,7 @@ class InstanceService:
             needs_restart=instance.tuning.applied.needs_restart,
             options_problem=instance.tuning.applied.problem,
             restarts=instance.tuning.restarts,
+            lacks_fast_path=not HAS_FAST_PATH,
         )
         if (governor := instance.governor).acus:
             reply.capacity.acus = governor.acus

@@ -61,7 +61,7 @@ echo "installing Sixfold and its libraries into $venv, with $("$venv/bin/python"
 rm -f ./*/_*.so # if the build of a C file fails, its older module must not stay
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --editable .
 install deploy/sixfold "$venv/bin"
-ls ./*/_*.so >/dev/null 2>&1 || echo "the C extensions were not built, so commits cost a little more CPU: see docs/start/install.md"
+ls ./*/_*.so >/dev/null 2>&1 || echo "the C extensions were not built, so commits are slower: see docs/start/install.md"
 
 # The data needs the same PostgreSQL as before. Release 0.1.0 made a folder here, which works only at its first path.
 if [ -L "$venv.old/postgresql" ] || { [ "$same_path" ] && [ -d "$venv.old/postgresql" ]; }; then

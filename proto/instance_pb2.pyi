@@ -983,6 +983,7 @@ class StatusReply(_message.Message):
     BUSY_WITH_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     DISABLED_FIELD_NUMBER: _builtins.int
+    LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first orders"""
@@ -1032,6 +1033,8 @@ class StatusReply(_message.Message):
     """of the orders under which the engine that serves has started"""
     busy_with: _builtins.str
     """what a pause would interrupt, besides `connections`"""
+    lacks_fast_path: _builtins.bool
+    """its installation has no C extensions"""
     @_builtins.property
     def node(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeSeen]: ...
     @_builtins.property
@@ -1107,10 +1110,11 @@ class StatusReply(_message.Message):
         busy_with: _builtins.str = ...,
         upgrade: Global___EngineUpgrade | None = ...,
         disabled: _abc.Iterable[Global___Disabled] | None = ...,
+        lacks_fast_path: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "disabled", b"disabled", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "disabled", b"disabled", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

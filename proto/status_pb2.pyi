@@ -733,6 +733,7 @@ class Node(_message.Message):
     STUCK_FIELD_NUMBER: _builtins.int
     FREE_BYTES_FIELD_NUMBER: _builtins.int
     SYNC_US_FIELD_NUMBER: _builtins.int
+    LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     az: _builtins.str
     address: _builtins.str
@@ -742,6 +743,8 @@ class Node(_message.Message):
     segments: _builtins.int
     free_bytes: _builtins.int
     sync_us: _builtins.int
+    lacks_fast_path: _builtins.bool
+    """its installation has no C extensions"""
     @_builtins.property
     def stuck(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node.Slot]:
         """segments that must leave, and that no other node has room for"""
@@ -759,17 +762,22 @@ class Node(_message.Message):
         stuck: _abc.Iterable[Global___Node.Slot] | None = ...,
         free_bytes: _builtins.int | None = ...,
         sync_us: _builtins.int | None = ...,
+        lacks_fast_path: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_sync_us", b"_sync_us", "free_bytes", b"free_bytes", "sync_us", b"sync_us"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "sync_us", b"sync_us"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_sync_us", b"_sync_us", "address", b"address", "az", b"az", "draining", b"draining", "free_bytes", b"free_bytes", "health", b"health", "id", b"id", "segments", b"segments", "stuck", b"stuck", "sync_us", b"sync_us", "why", b"why"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "address", b"address", "az", b"az", "draining", b"draining", "free_bytes", b"free_bytes", "health", b"health", "id", b"id", "lacks_fast_path", b"lacks_fast_path", "segments", b"segments", "stuck", b"stuck", "sync_us", b"sync_us", "why", b"why"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
     _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__lacks_fast_path: _TypeAlias = _typing.Literal["lacks_fast_path"]  # noqa: Y015
+    _WhichOneofArgType__lacks_fast_path: _TypeAlias = _typing.Literal["_lacks_fast_path", b"_lacks_fast_path"]  # noqa: Y015
     _WhichOneofReturnType__sync_us: _TypeAlias = _typing.Literal["sync_us"]  # noqa: Y015
     _WhichOneofArgType__sync_us: _TypeAlias = _typing.Literal["_sync_us", b"_sync_us"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__free_bytes) -> _WhichOneofReturnType__free_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lacks_fast_path) -> _WhichOneofReturnType__lacks_fast_path | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__sync_us) -> _WhichOneofReturnType__sync_us | None: ...
 

@@ -1625,6 +1625,7 @@ class NodeStatusReply(_message.Message):
     SYNC_US_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
     CLOCK_S_FIELD_NUMBER: _builtins.int
+    LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     az: _builtins.str
     free_bytes: _builtins.int
@@ -1634,6 +1635,8 @@ class NodeStatusReply(_message.Message):
     """why the node cannot store log any more, until it is restarted"""
     clock_s: _builtins.float
     """its machine's wall clock, in seconds since 1970"""
+    lacks_fast_path: _builtins.bool
+    """its installation has no C extensions"""
     @_builtins.property
     def segment(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentStatus]: ...
     def __init__(
@@ -1646,10 +1649,11 @@ class NodeStatusReply(_message.Message):
         sync_us: _builtins.int = ...,
         failed: _builtins.str = ...,
         clock_s: _builtins.float = ...,
+        lacks_fast_path: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "failed", b"failed", "free_bytes", b"free_bytes", "node", b"node", "segment", b"segment", "sync_us", b"sync_us"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "failed", b"failed", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "segment", b"segment", "sync_us", b"sync_us"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

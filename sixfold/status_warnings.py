@@ -36,6 +36,7 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
         *_restore_lines(found.restore),
         *(note for each in found.instances for note in _instance_notes(each)),
         *_short_history(found.volume),
+        *_without_fast_path(found),
     ]
 
 
@@ -80,6 +81,16 @@ def _short_history(volume: pb.VolumeSize) -> list[Text]:
     since = datetime.fromtimestamp(volume.short_since_s)
     line = f"History goes back only to {since:%Y-%m-%d %H:%M:%S}, although the retention window is {volume.window_s / 3600:g} hours."
     return [Text(line, style="yellow")]
+
+
+def _without_fast_path(found: pb.ClusterStatus) -> list[Text]:
+    ids = [each.id for each in found.nodes if each.lacks_fast_path]
+    ids += [each.id for each in found.instances if each.report.lacks_fast_path]
+    line = (
+        f"Commits are slower, because {', '.join(ids)} run without the C extensions. Install a C compiler and"
+        " Python's headers (Debian: gcc, python3-dev), then install Sixfold again and restart it."
+    )
+    return [Text(line, style="yellow")] if ids else []
 
 
 def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:

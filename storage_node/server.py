@@ -345,7 +345,7 @@ class StorageService:
         reply = pb.NodeStatusReply(
             node=node.id, az=node.az, free_bytes=host.free_bytes, sync_us=round(1e6 * host.log.recent_sync_s)
         )
-        reply.clock_s = host.clock.now()
+        reply.clock_s, reply.lacks_fast_path = host.clock.now(), node.fast_path is None
         if host.log.failed is not None:
             reply.failed = f"hot log: {host.log.failed}"
         shared = host.shared_bytes()

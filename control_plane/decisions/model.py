@@ -421,6 +421,7 @@ class NodeReport:
     """Why its log has failed, if it has. It stays failed until the node is restarted."""
     clock_s: float = 0.0
     """Its machine's wall clock; 0 from an older release."""
+    lacks_fast_path: bool = False
 
 
 InstanceReport = instance_pb2.StatusReply

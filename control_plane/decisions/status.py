@@ -217,7 +217,7 @@ def _nodes(view: StatusSources, main: PlacedVolume | None) -> list[pb.Node]:
             draining=node.draining,
             segments=load[node.id],
             stuck=stuck,
-            **_fields(seen and seen.report, "free_bytes", "sync_us"),
+            **_fields(seen and seen.report, "free_bytes", "sync_us", "lacks_fast_path"),
         )
 
     return [row(node) for node in view.nodes]

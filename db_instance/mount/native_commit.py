@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from db_instance.fast_commit import CommitGrant, FastCommit
 from db_instance.files import FileSystem
@@ -13,6 +13,13 @@ from runtime.fast_path import LoopMonitor
 from runtime.socket_stream import SocketStream
 from volume_client.volume import Volume
 from volume_client.writing.fast_log import LogReport
+
+try:
+    from db_instance._fast_commit import run_commits  # type: ignore[import-not-found]
+except ImportError:
+    run_commits = None
+
+HAS_FAST_PATH: Final = run_commits is not None
 
 _DURING_A_RUN: Final = frozenset({Operation.READ, Operation.WRITE, Operation.GETATTR, Operation.LSEEK})
 """For a file that is no log, these requests commit nothing and do not look at a log. So they need not end a run."""
@@ -32,25 +39,20 @@ class RunEnd(NamedTuple):
 
 
 class NativeCommit:
-    def __init__(
-        self, tree: FileSystem, volume: Volume, loop: LoopMonitor, run_commits: Callable[..., Any]
-    ) -> None:
+    def __init__(self, tree: FileSystem, volume: Volume, loop: LoopMonitor) -> None:
         self._tree = tree
         self._volume = volume
         self._fast = FastCommit(tree, volume.fast_log)
         self._loop = loop
-        self._run_commits = run_commits
 
     @classmethod
     def of(cls, files: VolumeFiles) -> "NativeCommit | None":
         """None on a reader, and if the installation has no C extension."""
-        try:
-            from db_instance._fast_commit import run_commits  # type: ignore[import-not-found]
-        except ImportError:
+        if not HAS_FAST_PATH or not isinstance(files.volume, Volume):
             return None
-        if not isinstance(files.volume, Volume) or (loop := LoopMonitor.of_running_loop()) is None:
+        if (loop := LoopMonitor.of_running_loop()) is None:
             return None
-        return cls(files.tree, files.volume, loop, run_commits)
+        return cls(files.tree, files.volume, loop)
 
     def when_durable(self, call: Callable[[], None]) -> None:
         self._volume.when_durable(self._volume.last_lsn, call)
@@ -100,7 +102,7 @@ class NativeCommit:
             )
             for window in grant.windows
         ]
-        log, changed, waiting_sync, unserved, leftovers = self._run_commits(
+        log, changed, waiting_sync, unserved, leftovers = run_commits(
             *(self._loop.state(), (device, buffer, header.size, serve_other), channels, grant.log.end),
             *(int(1e6 * grant.log.hedge_s), windows, grant.commit_alignment),
             *(grant.commit_pages_max, grant.log_bytes_max),

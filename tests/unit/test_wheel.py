@@ -37,6 +37,9 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_wheel(tmp_path_factory.mktemp("wheel"))
 
 
+_HAS_FAST_PATH = "from sixfold._parts.db_instance.mount.native_commit import *; print(HAS_FAST_PATH)"
+
+
 def test_the_only_top_level_name_is_sixfold(wheel: Path) -> None:
     metadata = f"sixfold-{__version__}.dist-info"
     with ZipFile(wheel) as files:
@@ -60,8 +63,8 @@ def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_p
         pytest.skip("this machine cannot compile them")
     with ZipFile(wheel) as files:
         files.extractall(tmp_path)
-    program = "from sixfold._parts.runtime.log_messages import read_log; print(read_log)"
-    assert b"built-in" in subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path)
+    program = f"{_HAS_FAST_PATH}; import sixfold._parts.storage_node._fast_append"
+    assert subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path) == b"True\n"
 
 
 @pytest.mark.long
@@ -69,5 +72,4 @@ def test_the_wheel_needs_no_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("CC", "no-such-compiler")
     with ZipFile(build_wheel(tmp_path)) as files:
         files.extractall(tmp_path)
-    program = "from sixfold._parts.runtime.log_messages import read_log; print(read_log)"
-    assert b"<function" in subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path)
+    assert subprocess.check_output([sys.executable, "-Ec", _HAS_FAST_PATH], cwd=tmp_path) == b"False\n"
