@@ -11,8 +11,10 @@ _libc: Final = ctypes.CDLL(None, use_errno=True)
 _timers: Final = _libc if hasattr(_libc, "timer_create") else ctypes.CDLL("librt.so.1", use_errno=True)
 """Before glibc 2.34, POSIX timers are in a library of their own."""
 
+_SYS_PIDFD_SEND_SIGNAL: Final = 424
 _SYS_PIDFD_OPEN: Final = 434
-"""x86-64 and arm64 use the same number."""
+_SYS_PIDFD_GETFD: Final = 438
+"""x86-64 and arm64 use the same numbers."""
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -75,6 +77,18 @@ def pidfd_open(pid: int) -> int:
     descriptor: int = _libc.syscall(*map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
     _check(descriptor, "pidfd_open")
     return descriptor
+
+
+def pidfd_getfd(process: int, descriptor: int) -> int:
+    """Duplicate a file descriptor of another process. Needs Linux 5.6, and the right to trace that process."""
+    duplicate: int = _libc.syscall(*map(ctypes.c_long, (_SYS_PIDFD_GETFD, process, descriptor, 0)))
+    _check(duplicate, "pidfd_getfd")
+    return duplicate
+
+
+def pidfd_send_signal(process: int, number: int) -> None:
+    arguments = (_SYS_PIDFD_SEND_SIGNAL, process, number, 0, 0)
+    _check(_libc.syscall(*map(ctypes.c_long, arguments)), "pidfd_send_signal")
 
 
 def unshare(namespaces: int) -> None:

@@ -3,11 +3,14 @@
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
+from glob import glob
 from typing import Any
 
 import psycopg
 import pytest
 
+from tests.cluster.engine_processes import backends
 from tests.cluster.real_cluster import Cluster
 
 
@@ -71,6 +74,27 @@ def test_a_reader_begins_again_when_its_wal_is_deleted(cluster: Cluster) -> None
     )
     _until_reader_has(cluster, "deleted")
     assert "received nothing" in _instance(cluster, "reader")["fell_behind"]
+
+
+def test_the_instance_finds_each_new_wal_receiver_to_batch_its_wal(cluster: Cluster) -> None:
+    instance = cluster.pids()[_instance(cluster, "reader")["id"]]
+
+    def shared_sockets() -> set[str]:
+        return _sockets(instance) & {name for pid in backends(instance) for name in _sockets(pid)}
+
+    cluster.until(lambda: len(shared_sockets()) == 1)
+    before = shared_sockets()
+    _sql(cluster, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+    cluster.until(lambda: bool(shared_sockets() - before))
+    assert not before & _sockets(instance)
+
+
+def _sockets(pid: int) -> set[str]:
+    found = set()
+    for file in glob(f"/proc/{pid}/fd/*"):
+        with suppress(OSError):
+            found.add(os.readlink(file))
+    return {name for name in found if name.startswith("socket:")}
 
 
 def test_a_long_query_is_lag_and_no_fault(cluster: Cluster) -> None:

@@ -45,7 +45,7 @@ SELECT {_COMMON},
        (pg_last_wal_replay_lsn() - '0/0')::bigint AS position,
        coalesce(latest_end_lsn - '0/0', 0)::bigint AS known_end,
        greatest(0, extract(epoch FROM now() - pg_last_xact_replay_timestamp()))::float8 AS commit_age_s,
-       status = 'streaming' AS streams,
+       CASE status WHEN 'streaming' THEN pid ELSE 0 END AS receiver,
        -- A receiver that the writer refuses starts again and again, and notes each start as a message.
        (SELECT extract(epoch FROM now() - last_msg_receipt_time)::float8 FROM pg_stat_activity
          WHERE pid = receiver.pid AND backend_start < now() - interval '1 s') AS message_age_s,
@@ -62,6 +62,8 @@ class Monitor:
         """Of a reader: PostgreSQL or a user has paused the replay."""
         self.follows = False
         """Of a reader: it is connected to the writer, or its users hold up the replay."""
+        self.receiver = 0
+        """Of a reader: the process id of its WAL receiver while that streams, else 0."""
         self._sessions = sessions
         self._clock = clock
         self._session: psycopg.AsyncConnection | None = None
@@ -90,7 +92,8 @@ class Monitor:
             self._position, self._heard_s = row.position, now_s
         elif row.message_age_s is not None:
             self._heard_s = max(self._heard_s, now_s - row.message_age_s)
-        self.paused, self.follows = bool(row.paused), bool(row.streams or row.held_up)
+        self.paused, self.follows = bool(row.paused), bool(row.receiver or row.held_up)
+        self.receiver = row.receiver
         lag_bytes = max(row.position, row.known_end, writer_position) - row.position
         return Activity(
             row.connections,

@@ -1,0 +1,85 @@
+"""Lets a reader's WAL receiver wake up once for each batch of WAL, instead of once for each commit.
+
+Batching begins under load, and continues while the writer keeps sending although WAL is held back. Otherwise the load is
+over or clients wait for the reader. WAL is then delivered at once until the next attempt, after a growing back-off.
+"""
+
+import asyncio
+from contextlib import closing
+from typing import Final
+
+from db_instance.engines.postgres.wal_receiver import WalReceiver, child_of
+from db_instance.tasks import until_first_ends
+from runtime.clock import Clock, until_tick
+from runtime.events import get_logger
+
+events = get_logger("instance")
+
+BATCH_S: Final = 0.01
+
+_SEGMENTS_MIN: Final = 2
+"""Load means at least this many TCP segments in BATCH_S."""
+
+_PROBE_EVERY: Final = 8
+"""A probe costs one more wake-up, so only the first of this many batches has one."""
+
+_BACK_OFF_S_MIN: Final = 0.02
+_BACK_OFF_S_MAX: Final = 1.0
+
+
+class WalBatching:
+    """Batches WAL for the successive WAL receivers of one server. `postmaster`: that server's process id."""
+
+    def __init__(self, postmaster: int, clock: Clock) -> None:
+        self._postmaster = postmaster
+        self._clock = clock
+        self._receiver = 0
+        self._task: asyncio.Task[None] | None = None
+
+    def follow(self, receiver: int) -> None:
+        """`receiver`: the process id of a WAL receiver that streams, as PostgreSQL shows it; 0 if there is none."""
+        if receiver and receiver != self._receiver:
+            self.close()
+            self._receiver, self._task = receiver, asyncio.create_task(self._serve(receiver))
+
+    def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _serve(self, inner_pid: int) -> None:
+        try:
+            with closing(WalReceiver(child_of(self._postmaster, inner_pid))) as receiver:
+                await until_first_ends(receiver.exited(), batch_under_load(receiver, self._clock))
+        except ProcessLookupError:
+            pass  # the receiver has exited
+        except OSError as error:
+            events.info("reader.wal_not_batched", reason=str(error))
+
+
+async def batch_under_load(receiver: WalReceiver, clock: Clock) -> None:
+    """Run until cancelled."""
+    back_off_s = _BACK_OFF_S_MIN
+    while True:
+        wait_s = back_off_s if back_off_s < _BACK_OFF_S_MAX else until_tick(_BACK_OFF_S_MAX)
+        back_off_s = min(4 * back_off_s, _BACK_OFF_S_MAX)
+        if await _arrivals(receiver, clock, wait_s) >= wait_s / BATCH_S * _SEGMENTS_MIN:
+            with receiver.holding():
+                batches = 0
+                while await _load_continues(receiver, clock, probe=batches % _PROBE_EVERY == 0):
+                    receiver.wake()
+                    batches, back_off_s = batches + 1, _BACK_OFF_S_MIN
+
+
+async def _load_continues(receiver: WalReceiver, clock: Clock, *, probe: bool) -> bool:
+    """Wait for one batch. Clients that wait for the reader commit early in a batch, so a probe checks both halves."""
+    if probe:
+        return bool(
+            await _arrivals(receiver, clock, BATCH_S / 2) and await _arrivals(receiver, clock, BATCH_S / 2)
+        )
+    return await _arrivals(receiver, clock, BATCH_S) >= _SEGMENTS_MIN
+
+
+async def _arrivals(receiver: WalReceiver, clock: Clock, seconds: float) -> int:
+    before = receiver.segments()
+    await clock.sleep(seconds)
+    return (receiver.segments() - before) % 2**32

@@ -1,0 +1,84 @@
+"""A reader's WAL receiver, seen from outside: its process and a duplicate of its TCP socket."""
+
+import asyncio
+import os
+import signal
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from runtime import linux
+from volume.limits import KIB
+
+_HELD_BYTES_MAX: Final = 16 * KIB
+"""More than this wakes the receiver in any case, so bulk WAL is not throttled. It is what libpq reads at a time."""
+
+_DATA_SEGMENTS_IN: Final = struct.Struct("152xI")
+"""tcpi_data_segs_in of struct tcp_info."""
+
+
+class WalReceiver:
+    """The writer sees the receiver's exit only after `close`. Methods raise OSError once the receiver has exited."""
+
+    def __init__(self, pid: int) -> None:
+        """Raises PermissionError without the right to trace the process."""
+        self._process = linux.pidfd_open(pid)
+        try:
+            self._socket = _tcp_socket(pid, self._process)
+        except OSError:
+            os.close(self._process)
+            raise
+
+    def segments(self) -> int:
+        """The number of TCP segments with data that have arrived, modulo 2**32."""
+        info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _DATA_SEGMENTS_IN.size)
+        return int(_DATA_SEGMENTS_IN.unpack(info)[0])
+
+    @contextmanager
+    def holding(self) -> Iterator[None]:
+        """Within this block, small amounts of WAL wait in the socket until `wake`. The end of the block delivers them."""
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _HELD_BYTES_MAX)
+        try:
+            yield
+        finally:
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+
+    def wake(self) -> None:
+        """SIGUSR1 sets the receiver's latch, and it then reads all that has arrived."""
+        linux.pidfd_send_signal(self._process, signal.SIGUSR1)
+
+    async def exited(self) -> None:
+        loop, exited = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._process, exited.set)
+        try:
+            await exited.wait()
+        finally:
+            loop.remove_reader(self._process)
+
+    def close(self) -> None:
+        self._socket.close()
+        os.close(self._process)
+
+
+def child_of(parent: int, inner_pid: int) -> int:
+    """Translate the id that a child has in the engine's PID namespace. Raises OSError."""
+    for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
+        with suppress(FileNotFoundError, ProcessLookupError):
+            lines = Path(f"/proc/{child}/status").read_bytes().splitlines()
+            if any(line.startswith(b"NSpid:") and int(line.split()[-1]) == inner_pid for line in lines):
+                return int(child)
+    raise ProcessLookupError("the WAL receiver has exited")
+
+
+def _tcp_socket(pid: int, process: int) -> socket.socket:
+    for file in Path(f"/proc/{pid}/fd").iterdir():
+        # Only sockets: closing a file of the mount would wait for this thread.
+        with suppress(FileNotFoundError):
+            if os.readlink(file).startswith("socket:"):
+                with closing(socket.socket(fileno=linux.pidfd_getfd(process, int(file.name)))) as found:
+                    if found.proto == socket.IPPROTO_TCP:
+                        return socket.socket(fileno=found.detach())
+    raise ConnectionError("the WAL receiver has no TCP connection")
