@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from tests.cluster.fast_path import check_rows, insert_on_the_fast_path, needs_fast_path
 from tests.cluster.kill_loop import play_round
 from tests.cluster.ledger import Ledger
 from tests.cluster.real_cluster import Cluster
@@ -23,6 +24,17 @@ def test_a_row_survives_the_death_of_every_process(cluster: Cluster) -> None:
     with cluster.connect() as connection:
         rows = connection.execute("SELECT id, v FROM t ORDER BY id").fetchall()
     assert rows == [(1, "one"), (2, None)]
+
+
+@needs_fast_path
+def test_commits_on_the_fast_path_survive_the_death_of_every_process(cluster: Cluster) -> None:
+    pids = cluster.pids()
+    with cluster.connect() as connection:
+        connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
+        count = insert_on_the_fast_path(cluster, connection)
+        cluster.kill_everything(pids)
+    cluster.up()
+    check_rows(cluster, count)
 
 
 def test_what_clients_were_told_is_there_after_everything_was_killed_in_mid_load(cluster: Cluster) -> None:

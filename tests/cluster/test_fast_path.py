@@ -1,0 +1,101 @@
+"""Commits on the fast paths, with both engines, while processes are traced, frozen and killed."""
+
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from runtime.log_messages import read_ack
+from runtime.stream_format import HEAD
+from tests.cluster.fast_path import check_rows, counter, insert_on_the_fast_path, needs_fast_path, text_of
+from tests.cluster.real_cluster import Cluster
+from volume.database import EngineName
+from volume.frame import read_header, split_frames
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600), needs_fast_path]
+
+NODES = [f"s{number}" for number in range(1, 7)]
+
+
+@pytest.fixture(params=list(EngineName))
+def cluster(request, tmp_path) -> Iterator[Cluster]:
+    made = Cluster(tmp_path, engine=request.param)
+    try:
+        made.up()
+        with made.connect() as connection:
+            connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
+        yield made
+    finally:
+        made.down()
+
+
+def test_a_zone_and_one_node_lose_their_disks_right_after_an_acknowledgement(cluster: Cluster) -> None:
+    count = 0
+    for lost in (("s1", "s2", "s3"), ("s3", "s4", "s5"), ("s5", "s6", "s1")):
+        pids, writer = cluster.pids(), cluster.status()["writer"]
+        with cluster.connect() as connection:
+            count = insert_on_the_fast_path(cluster, connection, count)
+            for _ in range(9):  # two nodes have not got the last ones yet
+                connection.execute("INSERT INTO t VALUES (%s, %s)", (count, text_of(count)))
+                count += 1
+            cluster.kill_at_once([pids[name] for name in (writer, "control", *lost)])
+        for name in lost:
+            shutil.rmtree(cluster.folder.path / name)
+        cluster.up()
+        cluster.until(cluster.answers)
+        check_rows(cluster, count)
+        cluster.until(lambda: _is_repaired(cluster))
+
+
+def _is_repaired(cluster: Cluster) -> bool:
+    return cluster.all_copies_are_alike() and all(
+        each["state"] == "ok" for each in cluster.status()["segments"]
+    )
+
+
+def test_commits_stay_on_the_fast_path_while_any_node_is_frozen(cluster: Cluster) -> None:
+    count = 0
+    with cluster.connect() as connection:
+        for name in NODES:
+            cluster.pause(name)
+            count = insert_on_the_fast_path(cluster, connection, count)
+            cluster.resume(name)
+    cluster.until(cluster.all_copies_are_alike)
+    check_rows(cluster, count)
+
+
+@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+def test_every_acknowledgement_follows_its_sync(cluster: Cluster, tmp_path) -> None:
+    for name in NODES[4:]:
+        cluster.kill(name)  # so each commit needs s1
+    trace, before = tmp_path / "trace", counter(cluster, "s1", "fast_path_batches")
+    words = ["strace", "-p", str(cluster.pids()["s1"]), "-o", trace, "-xx", "-s", "300000"]
+    words += ["-e", "trace=pwrite64,fdatasync,io_submit,io_getevents,write,sendto"]
+    with subprocess.Popen(words, stderr=subprocess.PIPE) as tracer, cluster.connect() as connection:
+        assert b"attached" in tracer.stderr.readline()
+        insert_on_the_fast_path(cluster, connection)
+        tracer.terminate()
+    assert counter(cluster, "s1", "fast_path_batches") > before
+    assert _checked_acknowledgements(trace.read_text().splitlines()) >= 50
+
+
+def _checked_acknowledgements(calls: list[str]) -> int:
+    """How many acknowledgements of traced frames there are. None may name an LSN that is not synced."""
+    first = written = syncing = synced = checked = 0
+    for call in calls:
+        name = call.partition("(")[0]
+        data = bytes.fromhex(found[1].replace("\\x", "")) if (found := re.search(r'"([^"]*)"', call)) else b""
+        if name == "pwrite64" and data.startswith(b"SXFR"):
+            first, written = first or read_header(data).first_lsn, split_frames(data)[-1][0].last_lsn
+        elif name == "fdatasync" and call.endswith("= 0"):
+            synced = written
+        elif name == "io_submit":
+            syncing = written
+        elif name == "io_getevents":
+            synced = max(synced, syncing)
+        elif name in ("write", "sendto") and (ack := read_ack(data[HEAD.size :])) and 0 < first <= ack[1]:
+            assert ack[1] <= synced, f"LSN {ack[1]} was acknowledged when {synced} was synced"
+            checked += 1
+    return checked
