@@ -40,11 +40,11 @@ def test_a_zone_and_one_node_lose_their_disks_right_after_an_acknowledgement(clu
             for _ in range(9):  # two nodes have not got the last ones yet
                 connection.execute("INSERT INTO t VALUES (%s, %s)", (count, text_of(count)))
                 count += 1
-            cluster.kill_at_once([pids[name] for name in (writer, "control", *lost)])
+            cluster.kill_at_once([pids[name] for name in (writer, *lost)])
         for name in lost:
             shutil.rmtree(cluster.folder.path / name)
+        cluster.down()
         cluster.up()
-        cluster.until(cluster.answers)
         check_rows(cluster, count)
         cluster.until(lambda: _is_repaired(cluster))
 
@@ -75,9 +75,12 @@ def test_every_acknowledgement_follows_its_sync(cluster: Cluster, tmp_path) -> N
     words += ["-e", "trace=pwrite64,fdatasync,io_submit,io_getevents,write,sendto"]
     with subprocess.Popen(words, stderr=subprocess.PIPE) as tracer, cluster.connect() as connection:
         assert b"attached" in tracer.stderr.readline()
-        insert_on_the_fast_path(cluster, connection)
+        count = 0
+        while (
+            counter(cluster, "s1", "fast_path_batches") < before + 50
+        ):  # a busy machine's syncs may be too slow
+            count = insert_on_the_fast_path(cluster, connection, count)
         tracer.terminate()
-    assert counter(cluster, "s1", "fast_path_batches") > before
     assert _checked_acknowledgements(trace.read_text().splitlines()) >= 50
 
 

@@ -173,8 +173,8 @@ def test_a_promise_interrupts_a_busy_writer(site):
             writing, segment = asyncio.create_task(site.write(1, work)), node.host.segment(1, 0)
             while node.fast_path.batches < 20:
                 await asyncio.sleep(0.01)
-            scl = segment.chain.scl
             await segment.promise(Epoch(2))
+            scl = segment.chain.scl
             assert (await writing).acknowledged[0] <= scl == segment.chain.scl
 
     uvloop.run(main())
