@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-failover bench-gateway bench-forks bench-backup bench-machines bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -175,7 +175,7 @@ restores: $(VENV)/dev-ready ## destroy a cluster under load 20 times, and restor
 forks: $(VENV)/dev-ready ## compare clones, snapshots and backtracks row by row: make forks ARGS="--engine mysql --rounds 2"
 	@$(BIN)/python -m tests.cluster.fork_loop $(ARGS)
 
-bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minutes: make bench ARGS="--quick --only TPC-B"
+bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minutes: make bench ARGS="--quick --only TPC-B", or ARGS=--sustained
 	@$(BIN)/python -m bench.run $(ARGS)
 
 bench-mysql: $(VENV)/dev-ready ## compare with MySQL and two semi-synchronous replicas, in 5 minutes (needs sysbench)
@@ -207,6 +207,9 @@ bench-backup: $(VENV)/dev-ready ## measure a backup's lag and cost, and a restor
 
 bench-machines: $(VENV)/dev-ready ## measure joining, the loss of a machine, TLS and encryption, as root: make bench-machines ARGS="--only cost"
 	@$(BIN)/python -m bench.machines $(ARGS)
+
+bench-many-groups: $(VENV)/dev-ready ## measure the control plane's CPU time with 10,000 protection groups
+	@$(BIN)/python -m bench.many_groups $(ARGS)
 
 bench-first-minute: $(VENV)/ready ## measure the time from an empty home to the first query, and idle memory
 	@$(BIN)/python -m bench.first_minute $(ARGS)

@@ -1,8 +1,4 @@
-"""Sixfold beside PostgreSQL with six standbys: the same pgbench, one machine, one run. `make bench`.
+"""Benchmarks. `make help` lists their targets, and docs/reference/benchmarks.md has their methods and results.
 
-    run.py          the comparison: starts both, runs every workload on each in turn, writes results.md
-    mysql.py        the same for MySQL, beside two semi-synchronous replicas, with sysbench
-    volume.py       Sixfold alone, at growing sizes: start, commit, cold read, memory, disk
-
-Nothing here judges a time; it is measured, shown and written down.
+`run.py` compares Sixfold with PostgreSQL, and `mysql.py` with MySQL. `script.py` has what all scripts share.
 """

@@ -108,8 +108,7 @@ def main() -> int:
         parser.error("it draws with matplotlib, which `make bench-acus` installs")
     table = TextTable(("seconds", "selects a second, asked", "answered", "mean ACUs"))
     return report(
-        "Capacity and load",
-        [table],
+        {"capacity": [table]},
         settings,
         partial(measure, settings.base_port, settings.picture, table),
     )

@@ -1,9 +1,6 @@
-"""A backup to a folder: how far it is behind, what it costs clients and storage nodes, and how long a restore takes.
+"""Measures a backup to a directory: its lag, its cost for clients and storage nodes, and the time of a restore.
 
-    make bench-backup ARGS="--size 200MB"
-
-"Behind" is the age of the backup's last commit, looked at twice a second. TPC-B runs with and without the backup in turns.
-The restore begins in an empty folder, and ends with the answer to the first query.
+make bench-backup ARGS="--size 200MB"
 """
 
 import argparse
@@ -75,10 +72,10 @@ def measure_load(side: SixfoldSide, place: str, settings: argparse.Namespace, ta
         order = (place, "off") if number % 2 else ("off", place)
         found = {each: turn(side, each, settings.seconds) for each in order}
         pairs.append((found[place], found["off"]))
-    table.add("behind at most, TPC-B with 16 clients", f"{max(on.behind_s for on, _ in pairs):.1f} s", "10 s")
-    table.add("throughput, with against without", spread([on.tps / off.tps for on, off in pairs]), "0.97")
+    table.add("longest backup lag, TPC-B with 16 clients", f"{max(on.behind_s for on, _ in pairs):.1f} s")
+    table.add("throughput, ratio to no backup", spread([on.tps / off.tps for on, off in pairs]))
     ratios = [on.nodes_cpu_s / off.nodes_cpu_s for on, off in pairs]
-    table.add("CPU of the nodes, with against without", spread(ratios), "1.05")
+    table.add("CPU of the storage nodes, ratio to no backup", spread(ratios))
 
 
 def measure_copy(side: SixfoldSide, place: str, size: str, table: TextTable) -> None:
@@ -89,10 +86,10 @@ def measure_copy(side: SixfoldSide, place: str, size: str, table: TextTable) -> 
         copy_rows(connection, parse_size(size))
     ended_s, vdl = time.monotonic(), status_of(side.folder).vdl
     until(side, lambda backup: backup.lsn >= vdl)
-    table.add(f"caught up after a COPY of {size}", f"{time.monotonic() - ended_s:.1f} s", "60 s")
+    table.add(f"end of a COPY of {size} until the backup has it", f"{time.monotonic() - ended_s:.1f} s")
     found = until(side, has_its_base)
-    table.add("its base is complete after", f"{time.monotonic() - ended_s:.1f} s", "")
-    table.add("size of the backup", size_text(found.size_bytes), "")
+    table.add("end of that COPY until the base backup is complete", f"{time.monotonic() - ended_s:.1f} s")
+    table.add("size of the backup", size_text(found.size_bytes))
 
 
 def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
@@ -109,7 +106,7 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
         with side.connect() as connection:
             if connection.execute(f"SELECT body FROM {TABLE} WHERE id = 1").fetchone() is None:
                 raise BenchFailed("the restored table is empty")
-        table.add("restore, to the first query", f"{time.monotonic() - began_s:.1f} s", "5 s")
+        table.add("restore, to the first query", f"{time.monotonic() - began_s:.1f} s")
 
 
 def main() -> int:
@@ -118,8 +115,8 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=2, help="of TPC-B (default %(default)s)")
     parser.add_argument("--seconds", type=int, default=12, help="of a turn; from 40 on it includes bases")
     settings = parser.parse_args()
-    table = TextTable(("", "measured", "goal"))
-    return report("Backup", [table], settings, lambda folder: measure(settings, table, folder))
+    table = TextTable(("Measurement", "Result"))
+    return report({"backup": [table]}, settings, lambda folder: measure(settings, table, folder))
 
 
 if __name__ == "__main__":

@@ -1,11 +1,6 @@
-"""A table that nobody has in memory: a sequential scan, and random reads by key, beside plain PostgreSQL.
+"""Compares uncached reads with a plain PostgreSQL: a sequential scan, and random reads by key.
 
-    make bench-cold ARGS="--size 2GB"
-
-Before each measurement the servers are stopped, and the kernel forgets their files. PostgreSQL has one copy of the data on
-a plain disk, and no standbys. Sixfold is measured in three states: soon after the load and after compaction, both with an
-empty local cache, and with the table in the local cache. Reads by key touch a tenth of the table's blocks, so that it stays
-cold.
+make bench-cold ARGS="--size 2GB"
 """
 
 import argparse
@@ -24,7 +19,7 @@ from bench.load import SETUP, TABLE, copy_rows
 from bench.pgbench import tps_of
 from bench.postgres import PostgresSide
 from bench.processes import cpu_seconds, until_idle
-from bench.rounds import spread, verdict
+from bench.rounds import spread
 from bench.run import POSTGRES_PORT_STEP
 from bench.script import parser_of, report, say
 from bench.side import PROGRAMS, Side
@@ -36,15 +31,14 @@ BUFFERS: Final = "512MB"
 CLIENTS: Final = 8
 BYTES_A_LOOKUP: Final = 10 * 8192
 COLUMNS: Final = (
-    "cold table",
-    "state",
-    "deltas + images",
-    "ratio",
-    "goal",
+    "Workload",
+    "State",
+    "Delta + image layers",
+    "Ratio (range)",
     "Sixfold",
     "PostgreSQL",
-    "CPU ms",
-    "PostgreSQL's",
+    "CPU of Sixfold, ms",
+    "CPU of PostgreSQL, ms",
 )
 
 
@@ -55,7 +49,7 @@ class Sample(NamedTuple):
 
 
 def forget_files(folder: Path) -> None:
-    """Drop the folder's files from the kernel's memory."""
+    """Drop the folder's files from the page cache."""
     os.sync()
     for path in filter(Path.is_file, folder.rglob("*")):
         with path.open("rb") as file:
@@ -96,13 +90,11 @@ def random_reads(side: Side, folder: Path) -> Sample:
 class ColdWork(NamedTuple):
     name: str
     run: Callable[[Side, Path], Sample]
-    goal: float
-    cached_goal: float
 
 
 WORKS: Final = (
-    ColdWork("scan, MB a second", scan, 0.6, 0.9),
-    ColdWork(f"reads by key a second, {CLIENTS} clients", random_reads, 0.5, 0.8),
+    ColdWork("scan, MB/s", scan),
+    ColdWork(f"reads by key per second, {CLIENTS} clients", random_reads),
 )
 
 
@@ -140,11 +132,11 @@ def until_compacted(ours: SixfoldSide, longest_s: float) -> bool:
     return time.monotonic() < deadline
 
 
-def cells(found: Sequence[Sample], theirs: Sequence[Sample], goal: float) -> list[str]:
+def cells(found: Sequence[Sample], theirs: Sequence[Sample]) -> list[str]:
     ratios = [one.rate / other.rate for one, other in zip(found, theirs, strict=True)]
     rates = (spread([each.rate for each in side], 0) for side in (found, theirs))
     cpu = (f"{median(each.cpu_ms for each in side):.2f}" for side in (found, theirs))
-    return [spread(ratios), verdict(ratios, goal), *rates, *cpu]
+    return [spread(ratios), *rates, *cpu]
 
 
 def measure_postgres(settings: argparse.Namespace, folder: Path) -> dict[ColdWork, list[Sample]]:
@@ -169,12 +161,12 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
                 restart(ours, cached=cached)
                 found.append(work.run(ours, folder))
                 say(f"{state}: {work.name}: {found[-1].rate:,.0f}")
-            goal = work.cached_goal if cached else work.goal
             counts = f"{layers(ours, 'delta')} + {layers(ours, 'image')}"
-            table.add(work.name, state, counts, *cells(found, theirs[work], goal))
+            table.add(work.name, state, counts, *cells(found, theirs[work]))
 
+    code = settings.before.resolve() if settings.before else REPOSITORY
     theirs = measure_postgres(settings, folder)
-    with sixfold_side(folder / "sixfold", settings.base_port, BUFFERS, settings.code.resolve()) as ours:
+    with sixfold_side(folder / "sixfold", settings.base_port, BUFFERS, code) as ours:
         ours.up()
         fill(ours, settings.size)
         add_rows("soon after the load")
@@ -194,10 +186,12 @@ def main() -> int:
         default=300,
         help="seconds for compaction at most; 0 leaves that state out (default %(default)s)",
     )
-    parser.add_argument("--code", type=Path, default=REPOSITORY, help="measure another checkout of Sixfold")
+    parser.add_argument(
+        "--code", type=Path, dest="before", metavar="FOLDER", help="measure another checkout of Sixfold"
+    )
     settings = parser.parse_args()
     table = TextTable(COLUMNS)
-    return report("Cold reads", [table], settings, lambda folder: measure(settings, table, folder))
+    return report({"cold": [table]}, settings, lambda folder: measure(settings, table, folder))
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
-"""How a measurement fails: one line for a human."""
+"""The error of a measurement."""
 
 
 class BenchFailed(Exception):
-    """Something that is needed did not work. The message is all that the user sees."""
+    """A measurement cannot continue. The user sees only the message."""

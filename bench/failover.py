@@ -1,8 +1,6 @@
-"""Readers and failover: for how long clients have no writer, how soon a reader shows a commit, what readers cost.
+"""Measures readers and failover: the downtime, the time until a reader shows a commit, and the cost of readers.
 
-    make bench-failover ARGS="--failovers 50 --sizes 10MB,5GB"
-
-All clients run beside the cluster, on the same cores.
+make bench-failover ARGS="--failovers 50 --sizes 10MB,5GB"
 """
 
 import os
@@ -124,7 +122,7 @@ def until(condition: Callable[[], bool]) -> None:
         except VolumeError:
             pass  # the control plane is busy: asked again
         if time.monotonic() > give_up_s:
-            raise BenchFailed("the cluster does not come to rest")
+            raise BenchFailed("the cluster did not reach the expected state in time")
         time.sleep(AGAIN_S)
 
 
@@ -190,14 +188,14 @@ def measure_readers(side: SixfoldSide, table: TextTable) -> None:
         with load(side) as running:
             time.sleep(THROUGHPUT_S)
         table.add(
-            f"commits a second, {readers} readers", f"{len(running.commits) / THROUGHPUT_S:.0f}", "", ""
+            f"commits per second, readers: {readers}", f"{len(running.commits) / THROUGHPUT_S:.0f}", "", ""
         )
         if readers:
             reader = next(each["sql_address"] for each in cluster.instances() if each["role"] == "reader")
             with load(side, RATE):
                 add(
                     table,
-                    f"commit to visible, {readers} readers, {RATE} writes/s",
+                    f"reader lag at {RATE:,} commits per second, readers: {readers}",
                     seen_after_s(side, reader),
                     "ms",
                 )
@@ -213,8 +211,8 @@ def measure_failovers(side: SixfoldSide, table: TextTable, count: int) -> None:
         os.kill(alive.pid, signal.SIGKILL)
 
     for what, fault, times in (
-        ("writer killed to the first commit", kill, count),
-        ("failover on request", lambda _: side.command("failover"), max(2, count // 5)),
+        ("writer killed to the next commit", kill, count),
+        ("planned failover", lambda _: side.command("failover"), max(2, count // 5)),
     ):
         took = []
         with load(side) as running:
@@ -233,7 +231,7 @@ def measure_new_readers(side: SixfoldSide, table: TextTable, sizes: Sequence[int
         with side.connect() as connection:
             copy_rows(connection, size - loaded, random_bytes=0)
             connection.execute("VACUUM")
-            # A new reader repeats the WAL since the last checkpoint, which is at most a minute's.
+            # A new reader replays the WAL since the last checkpoint, which is at most a minute's.
             connection.execute("CHECKPOINT")
         until_idle(side.pids())
         loaded, took = size, []
@@ -244,7 +242,7 @@ def measure_new_readers(side: SixfoldSide, table: TextTable, sizes: Sequence[int
             took.append(time.monotonic() - began_s)
             (added,) = {each["id"] for each in cluster.instances()} - before
             side.command("remove-reader", added)
-        add(table, f"new reader answers, at {size / 1e6:.0f} MB", took)
+        add(table, f"start of a new reader, {size / 1e6:,.0f} MB", took)
 
 
 def measure(folder: Path, port: int, failovers: int, sizes: Sequence[int], table: TextTable) -> None:
@@ -265,10 +263,9 @@ def main() -> int:
     parser.add_argument("--sizes", default="10MB,5GB", help="for new readers (default %(default)s)")
     settings = parser.parse_args()
     sizes = [parse_size(size) for size in settings.sizes.split(",")]
-    table = TextTable(("", "median", "p99", "longest"))
+    table = TextTable(("Measurement", "Median", "p99", "Maximum"))
     return report(
-        "Readers and failover",
-        [table],
+        {"failover": [table]},
         settings,
         lambda folder: measure(folder, settings.base_port, settings.failovers, sizes, table),
     )

@@ -1,9 +1,6 @@
-"""Clones, backtrack and the window: how long until the first query, and what history costs.
+"""Measures clones and backtrack: the time to the first query, and the cost of retained history.
 
-    make bench-forks ARGS="--sizes 10MB,100MB --commits 1000 --clones 16"     a short run
-
-A clone or a backtrack begins with a moment soon after a checkpoint. Otherwise PostgreSQL has WAL to repeat first, up to
-a minute's. Beside the cluster stands one plain PostgreSQL with the same rows, on the same disk.
+make bench-forks ARGS="--sizes 10MB,100MB --commits 1000 --clones 16"     a short run
 """
 
 import argparse
@@ -147,7 +144,7 @@ class Forks:
             run([PROGRAMS / "pgbench", *words, self._ours.dsn], timeout_s=COMMITS_S_MAX)
             took_s = seconds(partial(self._backtrack, before))
             if self._history() != rows:
-                raise BenchFailed(f"the backtrack to {before} did not lead there")
+                raise BenchFailed(f"the backtrack to {before} did not restore the earlier rows")
             self._add(f"backtrack over {each * CLIENTS:,} commits", f"{took_s:.1f} s")
 
     def _backtrack(self, to: str) -> None:
@@ -159,7 +156,7 @@ class Forks:
             return connection.execute("SELECT count(*), sum(delta) FROM pgbench_history").fetchone()
 
     def history_beside_work(self, rounds: int, run_s: int) -> None:
-        """TPC-B with a window and clones, and without, in turn."""
+        """TPC-B with retention and clones, and without, in turn."""
         without, beside = [], []
         with ControlClient(self._control) as control:
             for _ in range(rounds):
@@ -173,9 +170,9 @@ class Forks:
                     control.delete_cluster(f"b{number}")
         tps = [median(each.tps for each in runs) for runs in (beside, without)]
         cpu_ms = [median(each.cpu_ms for each in runs) for runs in (beside, without)]
-        what = f"TPC-B with a window of 24 h and {FORKS_BESIDE} clones, against without"
+        what = f"TPC-B throughput with 24 h of retention and {FORKS_BESIDE} clones, ratio to neither"
         self._add(what, f"{tps[0] / tps[1]:.2f}")
-        self._add("the same: CPU time of a transaction", f"{cpu_ms[0] / cpu_ms[1]:.2f}")
+        self._add("CPU per transaction, the same ratio", f"{cpu_ms[0] / cpu_ms[1]:.2f}")
 
     def disk(self, size: int) -> None:
         """What one copy keeps for each byte that changed, once compaction has ended."""
@@ -191,7 +188,7 @@ class Forks:
                 connection.execute("CHECKPOINT")
             until_idle(self._ours.pids(), SETTLE_S_MAX)
             grown = self._disk_bytes() - before
-            self._add(f"bytes on disk for each byte of {what} rows, a copy", f"{grown / changed:.2f}")
+            self._add(f"bytes on one storage node per byte of {what} rows", f"{grown / changed:.2f}")
 
     def _disk_bytes(self) -> float:
         """Of one of the six nodes. Linked files count once."""
@@ -225,8 +222,8 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=10, help="of each TPC-B (default %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="of TPC-B (default %(default)s)")
     settings = parser.parse_args()
-    table = TextTable(("to the first query", "Sixfold", "CREATE DATABASE TEMPLATE", "cp"))
-    return report("Forks", [table], settings, lambda folder: measure(settings, table, folder))
+    table = TextTable(("Measurement", "Sixfold", "CREATE DATABASE TEMPLATE", "cp"))
+    return report({"forks": [table]}, settings, lambda folder: measure(settings, table, folder))
 
 
 if __name__ == "__main__":

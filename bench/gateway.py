@@ -1,4 +1,4 @@
-"""The gateway and pauses: gaps in failovers, processor time, throughput against a direct connection, and waking."""
+"""Measures the gateway and auto-pause: downtime in failovers, CPU time, throughput, and the time to resume."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ from bench import pgbench
 from bench.commands import run, start
 from bench.errors import BenchFailed
 from bench.processes import cpu_seconds, until_idle
-from bench.rounds import spread, verdict, verdict_below
+from bench.rounds import spread
 from bench.script import parser_of, report, say
 from bench.side import HOST, PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
@@ -40,10 +40,9 @@ from volume.database import Login
 CLIENTS: Final = 4
 WAIT_S_MAX: Final = 60.0
 STATEMENTS: Final = {
-    "`select 1`, prepared": ("SELECT 1", 30),
-    "1,000 rows of 100 bytes": ("SELECT repeat('x', 100) FROM generate_series(1, 1000)", 150),
+    "`select 1`, prepared": "SELECT 1",
+    "1,000 rows of 100 bytes": "SELECT repeat('x', 100) FROM generate_series(1, 1000)",
 }
-"""Each with its goal in microseconds."""
 
 _BOUNCER_PORT: Final = 900
 """Above the base port."""
@@ -67,8 +66,8 @@ class Bench:
     def writer(self) -> pb.Instance:
         return next((it for it in self.described().instance if it.writes and it.serves), pb.Instance())
 
-    def add(self, what: str, values: list[float], goal: float, unit: str, digits: int = 2) -> None:
-        self.table.add(what, f"{spread(values, digits)} {unit}", verdict_below(values, goal, unit))
+    def add(self, what: str, values: list[float], unit: str, digits: int = 2) -> None:
+        self.table.add(what, f"{spread(values, digits)} {unit}")
 
     def pgbench(self, dsn: str, clients: int, seconds: int, *options: str) -> float:
         """Transactions a second."""
@@ -111,16 +110,15 @@ def cpu(bench: Bench) -> None:
     script, seconds = bench.side.folder.path / "statement.sql", max(1, bench.settings.seconds - 1)
     with _proxies(bench) as proxies:
         until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
-        for name, (sql, goal_us) in STATEMENTS.items():
+        for name, sql in STATEMENTS.items():
             script.write_text(sql)
             found: dict[str, list[float]] = {each: [] for each in proxies}
             for who in _turns(list(proxies), bench.settings.rounds):
                 before_s = cpu_seconds([proxies[who].pid])
                 tps = bench.pgbench(proxies[who].dsn, CLIENTS, seconds, "-f", str(script))
                 found[who].append(1e6 * (cpu_seconds([proxies[who].pid]) - before_s) / tps / seconds)
-            bench.add(f"CPU of the gateway: {name}", found.pop("the gateway"), goal_us, "µs", digits=0)
             for who, values in found.items():
-                bench.table.add(f"CPU of {who}: {name}", f"{spread(values, 0)} µs", "")
+                bench.add(f"CPU of {who}: {name}", values, "µs", digits=0)
 
 
 def throughput(bench: Bench) -> None:
@@ -139,8 +137,7 @@ def throughput(bench: Bench) -> None:
             for who, theirs in tps.items():
                 ratios = [ours / other for ours, other in zip(own, theirs, strict=True)]
                 rates = f"{statistics.median(own):,.0f} against {statistics.median(theirs):,.0f} tps"
-                goal = verdict(ratios, 0.9) if who == "direct" else ""
-                bench.table.add(f"{name}, 16 clients, against {who}", f"{spread(ratios)}: {rates}", goal)
+                bench.table.add(f"{name}, 16 clients, ratio to {who}", f"{spread(ratios)}: {rates}")
 
 
 def _turns(names: list[str], rounds: int) -> list[str]:
@@ -152,7 +149,7 @@ def gaps(bench: Bench) -> None:
     bench.side.command("add-reader")
     with bench.side.connect() as connection:
         connection.execute("CREATE TABLE gaps (n int)")
-    for name, goal_s in {"planned failover": 1.0, "writer killed": 1.5}.items():
+    for name in ("planned failover", "writer killed"):
         found: list[float] = []
         errors = 0
         for _ in range(bench.settings.rounds):
@@ -162,7 +159,7 @@ def gaps(bench: Bench) -> None:
             until_idle(bench.side.pids(), longest_s=2, look_s=0.3)
             gap_s, failed = _one_failover(bench, kill=name == "writer killed")
             found, errors = [*found, gap_s], errors + failed
-        bench.add(f"longest gap of a client: {name} ({errors} errors in {len(found)})", found, goal_s, "s")
+        bench.add(f"downtime: {name} ({errors} errors in {len(found)} runs)", found, "s")
     for each in bench.described().instance:
         if not each.writes:
             bench.side.command("remove-reader", each.name)
@@ -220,15 +217,15 @@ def pauses(bench: Bench) -> None:
         with psycopg.connect(f"{bench.side.dsn} connect_timeout=60") as connection:
             connection.execute("SELECT 1")
             found.append(time.monotonic() - began_s)
-    bench.add("first answer of a paused cluster", found, 0.5, "s")
+    bench.add("resume, to the first query", found, "s")
     _until_paused(bench)
-    time.sleep(20 * bench.settings.seconds)  # storage nodes compact, and rest only later
+    time.sleep(20 * bench.settings.seconds)  # storage nodes compact, and are idle only later
     processes, seconds, found = bench.side.pids(), 5, []  # the meter looks once in five seconds
     for _ in range(bench.settings.rounds):
         before_s = cpu_seconds(processes)
         time.sleep(seconds)
         found.append(1000 * (cpu_seconds(processes) - before_s) / seconds)
-    bench.add("CPU of all processes while paused", found, 5, "ms/s", digits=1)
+    bench.add("CPU of all processes while paused", found, "ms/s", digits=1)
     bench.side.command("capacity", "--min", "0.5")
     bench.side.connect().close()
 
@@ -243,7 +240,7 @@ def _until(condition: Callable[[], bool]) -> None:
     deadline_s = time.monotonic() + WAIT_S_MAX
     while not condition():
         if time.monotonic() > deadline_s:
-            raise BenchFailed(f"the cluster did not get on within {WAIT_S_MAX:.0f} s")
+            raise BenchFailed(f"the cluster did not reach the expected state within {WAIT_S_MAX:.0f} s")
         time.sleep(0.1)
 
 
@@ -267,8 +264,8 @@ def main() -> int:
         "--seconds", type=int, default=3, help="of each turn of pgbench (default %(default)s)"
     )
     parser.add_argument("--only", action="append", choices=PARTS)
-    settings, table = parser.parse_args(), TextTable(("", "median (range)", "goal"))
-    return report("The gateway, and pauses", [table], settings, partial(measure, settings, table))
+    settings, table = parser.parse_args(), TextTable(("Measurement", "Median (range)"))
+    return report({"gateway": [table]}, settings, partial(measure, settings, table))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The processor time of a cluster that nobody uses, as `make up` starts it. Takes five minutes."""
+"""Measures the CPU time of an idle deployment, as `make up` starts it. Takes five minutes."""
 
 import time
 from functools import partial
@@ -21,7 +21,7 @@ ROUND_S: Final = 30.0
 def measure(port: int, table: TextTable, folder: Path) -> None:
     with sixfold_side(folder / "sixfold", port, "512MB") as side:
         side.up(readers=1)
-        say(f"waiting {SETTLE_S:.0f} s until the new cluster is at rest")
+        say(f"waiting {SETTLE_S:.0f} s until the new cluster has finished its background work")
         time.sleep(SETTLE_S)
         percents = []
         for _ in range(ROUNDS):
@@ -33,8 +33,8 @@ def measure(port: int, table: TextTable, folder: Path) -> None:
 
 def main() -> int:
     settings = parser_of("bench.idle", __doc__).parse_args()
-    table = TextTable(("cluster", "% of one core, all processes"))
-    return report("An idle cluster", [table], settings, partial(measure, settings.base_port, table))
+    table = TextTable(("Deployment", "All processes, % of a core (range)"))
+    return report({"idle": [table]}, settings, partial(measure, settings.base_port, table))
 
 
 if __name__ == "__main__":

@@ -36,16 +36,15 @@ def check_idle(cores: float) -> None:
 def description(server: Path) -> str:
     """Lines of a Markdown list. `server`: the engine's program."""
     gib = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30)
-    return (
-        f"- date: {datetime.now().astimezone():%Y-%m-%d %H:%M %Z}\n"
-        f"- machine: {os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()}\n"
-        f"- Sixfold: {_revision()}, {_python()}\n"
-        f"- {run([server, '--version']).strip().removeprefix(f'{server.parent}/')}\n"
+    machine = (
+        f"{os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()}"
     )
+    engine = " ".join(run([server, "--version"]).removeprefix(f"{server.parent}/").split())
+    return f"- Measured: {datetime.now().astimezone():%Y-%m-%d}, {_revision()}\n- Machine: {machine}; {_python()}; {engine}\n"
 
 
 def _python() -> str:
-    """An interpreter that was built without optimisations needs 15 to 20 % more processor time."""
+    """An interpreter that was built without optimisations needs 15 to 20 % more CPU time."""
     of_debian = (
         sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
     )  # its options do not say so
@@ -56,7 +55,12 @@ def _python() -> str:
 
 def _revision() -> str:
     try:
-        return f"commit {run(['git', 'describe', '--always', '--dirty'], cwd=REPOSITORY).strip()}"
+        commit = run(["git", "rev-parse", "--short", "HEAD"], cwd=REPOSITORY).strip()
+        # Results that another script has just written to the page do not change the code.
+        changes = run(
+            ["git", "status", "--porcelain", "--untracked-files=no", "--", ":!*.md"], cwd=REPOSITORY
+        )
+        return f"commit {commit}{' with uncommitted changes' if changes else ''}"
     except BenchFailed:
         return "not from a git checkout"
 

@@ -1,6 +1,6 @@
 """Measures a cluster on several machines: joining, the loss of a machine, and the cost of TLS and encryption.
 
-The machines are network namespaces of this one, so they share its processors and its disk. Needs root.
+The machines are network namespaces of this one, so they share its cores and its disk. Needs root.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from bench import machines_cost
 from bench.errors import BenchFailed
 from bench.load import SETUP, copy_rows
 from bench.processes import until_idle
-from bench.rounds import spread, verdict_below
+from bench.rounds import spread
 from bench.script import parser_of, report, say
 from bench.tables import TextTable
 from sixfold.layout import parse_size
@@ -27,9 +27,6 @@ from tests.machines.pulse import Pulse
 from tests.machines.three import ThreeMachines
 from volume.database import EngineName
 
-JOIN_S_GOAL: Final = 20.0
-COMMIT_S_GOAL: Final = 5.0
-LEADER_S_GOAL: Final = 3.0
 LOOK_S: Final = 0.02
 PARTS: Final = ("join", "loss", "cost")
 
@@ -94,22 +91,14 @@ def measure_losses(cluster: ThreeMachines, rounds: int, table: TextTable) -> Non
     pulse = Pulse(partial(connect, cluster.hosts, cluster.password))
     for loss, title in ((killed, "machine killed"), (without_power, "machine without power")):
         commits, leaders = zip(*(loss_s(cluster, pulse, loss) for _ in range(rounds)), strict=True)
-        table.add(
-            f"{title}, to the next commit",
-            f"{spread(commits, 1)} s",
-            verdict_below(commits, COMMIT_S_GOAL, "s"),
-        )
-        table.add(
-            f"{title}, to the next leader",
-            f"{spread(leaders, 1)} s",
-            verdict_below(leaders, LEADER_S_GOAL, "s"),
-        )
+        table.add(f"{title}, to the next commit", f"{spread(commits, 1)} s")
+        table.add(f"{title}, to the next leader", f"{spread(leaders, 1)} s")
     pulse.stop()
     if lost := pulse.lost():
         raise BenchFailed(f"{len(lost)} acknowledged rows are lost")
 
 
-def measure(options: argparse.Namespace, table: TextTable, _folder: Path) -> None:
+def measure(options: argparse.Namespace, table: TextTable, costs: TextTable, _folder: Path) -> None:
     parts = options.only or PARTS
     if {"join", "loss"} & set(parts):
         with ExitStack() as undoing:
@@ -121,13 +110,13 @@ def measure(options: argparse.Namespace, table: TextTable, _folder: Path) -> Non
                 fill(cluster, options.size)
             times = [join_s(cluster, host) for host in cluster.hosts[1:]]
             if "join" in parts:
-                title = f"a joined machine's segments full, {options.size / 1e9:.2g} GB"
-                table.add(title, f"{spread(times, 1)} s", verdict_below(times, JOIN_S_GOAL, "s"))
+                title = f"join, until the machine has its copies of {options.size / 1e9:.2g} GB"
+                table.add(title, f"{spread(times, 1)} s")
             if "loss" in parts:
                 cluster.until_grown()
                 measure_losses(cluster, options.losses, table)
     if "cost" in parts:
-        machines_cost.measure(options.rounds, options.seconds, table)
+        machines_cost.measure(options.rounds, options.seconds, costs)
 
 
 def main() -> int:
@@ -138,8 +127,9 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5, help="of TPC-B (default %(default)s)")
     parser.add_argument("--seconds", type=int, default=3, help="of each turn (default %(default)s)")
     parser.add_argument("--keep-logs", type=Path, metavar="DIR", help="copy the three machines' logs there")
-    options, table = parser.parse_args(), TextTable(("", "median (range)", "goal"))
-    return report("Several machines", [table], options, partial(measure, options, table))
+    options, table = parser.parse_args(), TextTable(("Measurement", "Median (range)"))
+    costs = TextTable(machines_cost.COLUMNS)
+    return report({"machines": [table], "tls": [costs]}, options, partial(measure, options, table, costs))
 
 
 if __name__ == "__main__":

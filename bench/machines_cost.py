@@ -9,14 +9,19 @@ from statistics import median
 from typing import Final
 
 from bench import pgbench
-from bench.rounds import spread, verdict
+from bench.rounds import spread
 from bench.script import say
 from bench.tables import TextTable
 from bench.turns import take_turns
 from runtime.addresses import host_and_port
 from tests.machines.hosts import SQL_PORT, Host, hosts
 
-GOALS: Final = {"TLS": 0.95, "TLS and encryption": 0.9}
+COLUMNS: Final = (
+    "Configuration",
+    "Ratio to no TLS (range)",
+    "Transactions per second (range)",
+    "CPU per transaction",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,19 +71,9 @@ def measure(rounds: int, seconds: int, table: TextTable) -> None:
         plain, *others = take_turns(
             sides, rounds, lambda side: pgbench.measure(side, pgbench.TPCB_16, seconds, side.host.inside())
         )
-    table.add("TPC-B, 16 clients, without TLS", f"{spread([each.tps for each in plain], 0)} a second", "")
-    for side, samples in zip(sides[1:], others, strict=True):
-        ratios = [ours.tps / theirs.tps for ours, theirs in zip(samples, plain, strict=True)]
-        table.add(
-            f"{side.name}, against that",
-            spread(ratios),
-            verdict(ratios, GOALS[side.name]) if side.name in GOALS else "",
-        )
-    own_share = [ours.tps / theirs.tps for ours, theirs in zip(others[1], others[0], strict=True)]
-    table.add("TLS, against TLS only for the client", spread(own_share), "")
     for side, samples in zip(sides, (plain, *others), strict=True):
-        table.add(
-            f"processor time of a transaction, {side.name}",
-            f"{median(each.cpu_ms for each in samples):.2f} ms",
-            "",
-        )
+        ratios = [ours.tps / theirs.tps for ours, theirs in zip(samples, plain, strict=True)]
+        cells = ("", spread([each.tps for each in plain], 0)) if samples is plain else (spread(ratios), "")
+        table.add(side.name, *cells, f"{median(each.cpu_ms for each in samples):.2f} ms")
+    own_share = [ours.tps / theirs.tps for ours, theirs in zip(others[1], others[0], strict=True)]
+    table.add("TLS, ratio to TLS only for the client", spread(own_share), "", "")

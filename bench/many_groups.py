@@ -1,20 +1,20 @@
-"""The processor time of a control plane with 100 storage nodes: while idle, and when a node is lost. Takes a minute or two.
+"""Measures the CPU time of a control plane with 100 storage nodes: while idle, and when a node is lost. Takes a minute or two.
 
 The control plane's loop and its metadata are real. The nodes and the clock are simulated, and a new copy is full at once.
 """
 
-import argparse
 import asyncio
 import random
-import tempfile
 import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from google.protobuf.message import Message
 from prometheus_client import CollectorRegistry
 
+from bench.script import parser_of, report
 from bench.tables import TextTable
 from clients.storage import STORAGE
 from control_plane.agents import Agents
@@ -140,18 +140,20 @@ async def measure(groups: int, folder: Path) -> list[str]:
     return [f"{groups:,}", idle, str(lost), str(len(rounds)), f"{sum(rounds):.1f} s"]
 
 
+def measure_all(counts: list[int], table: TextTable, folder: Path) -> None:
+    events.configure(folder / "events.log")
+    for groups in counts:
+        table.add(*asyncio.run(measure(groups, folder)))
+
+
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.many_groups", description=__doc__)
+    parser = parser_of("bench.many_groups", __doc__)
     parser.add_argument("groups", type=int, nargs="*", default=[1000, 10_000])
+    settings = parser.parse_args()
     table = TextTable(
-        ("groups", "idle: a round (of one core)", "copies lost", "rounds", "CPU until repaired")
+        ("Groups", "CPU of an idle round (share of a core)", "Copies lost", "Rounds", "CPU until repaired")
     )
-    with tempfile.TemporaryDirectory() as folder:
-        events.configure(Path(folder) / "events.log")
-        for groups in parser.parse_args().groups:
-            table.add(*asyncio.run(measure(groups, Path(folder))))
-    print(table, end="")
-    return 0
+    return report({"many-groups": [table]}, settings, partial(measure_all, settings.groups, table))
 
 
 if __name__ == "__main__":

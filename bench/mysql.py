@@ -140,8 +140,7 @@ def main() -> int:
         parser.set_defaults(seconds=2, rounds=1, waits=1)
     settings, comparison = parser.parse_args(), Comparison("MySQL")
     return report(
-        "Sixfold beside MySQL",
-        comparison.tables,
+        {"mysql": comparison.tables},
         settings,
         partial(measure, settings, comparison),
         fetched_server,

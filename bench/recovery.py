@@ -1,9 +1,6 @@
-"""kill -9 of the writer: how long until the first commit, by how much WAL there is since the last checkpoint.
+"""Measures the time from kill -9 of the only instance to the next commit, by the WAL since the last checkpoint.
 
-    make bench-recovery ARGS="--sizes 10MB,100MB"
-
-The figure holds all that a client waits for: the death is noticed, the instance starts again, the volume is opened, the
-dead writer's lease ends, PostgreSQL repeats its WAL, and an insert is answered.
+make bench-recovery ARGS="--sizes 10MB,100MB"
 """
 
 import os
@@ -26,11 +23,11 @@ from sixfold.layout import parse_size
 
 KILLS: Final = 3
 LIFE_S: Final = 11.0
-"""An instance that ends sooner after its start counts as crashing, and each new start waits longer."""
+"""An instance that exits sooner after its start counts as crashing, and each new start waits longer."""
 
 
 def first_commit_s(side: SixfoldSide, wal_bytes: int) -> float:
-    """Seconds from the writer's death to the first commit."""
+    """Seconds from the kill of the writer to the next commit."""
     time.sleep(LIFE_S)
     with side.connect() as connection:
         connection.execute("CHECKPOINT")
@@ -46,7 +43,7 @@ def first_commit_s(side: SixfoldSide, wal_bytes: int) -> float:
                 connection.execute("INSERT INTO bench_item (amount, body) VALUES (0, '')")
                 return time.monotonic() - killed_s
         except psycopg.OperationalError:
-            continue  # PostgreSQL outlives its instance by a moment, and still greeted us
+            continue  # PostgreSQL outlives its instance by a moment, and has accepted the connection
 
 
 def measure(sizes: Sequence[int], port: int, table: TextTable, folder: Path) -> None:
@@ -65,10 +62,9 @@ def main() -> int:
     parser.add_argument("--sizes", default="10MB,100MB", help="of the WAL (default %(default)s)")
     settings = parser.parse_args()
     sizes = [parse_size(size) for size in settings.sizes.split(",")]
-    table = TextTable(("WAL since the checkpoint", "first commit after kill -9, median", "longest"))
+    table = TextTable(("WAL since the checkpoint", "kill -9 to the next commit, median", "Maximum"))
     return report(
-        "A writer killed",
-        [table],
+        {"recovery": [table]},
         settings,
         lambda folder: measure(sizes, settings.base_port, table, folder),
     )

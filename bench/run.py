@@ -6,6 +6,7 @@
     make bench ARGS="--before ../older"                 also measures another checkout
     make bench ARGS="--sustained"                       TPC-B for five minutes a side, with checkpoints
     make bench ARGS="--sustained --secure"              the same with TLS and encryption at rest, as root
+    make bench ARGS="--write"                           records the results in the manual
 
 A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
 """
@@ -257,9 +258,8 @@ def parse_settings(words: Sequence[str] | None = None) -> argparse.Namespace:
 
 def main() -> int:
     settings, comparison = parse_settings(), Comparison("PostgreSQL")
-    return report(
-        "Sixfold beside PostgreSQL", comparison.tables, settings, partial(measure, settings, comparison)
-    )
+    section = ("sustained" if settings.sustained else "commits") + ("-secure" if settings.secure else "")
+    return report({section: comparison.tables}, settings, partial(measure, settings, comparison))
 
 
 if __name__ == "__main__":

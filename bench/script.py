@@ -5,7 +5,7 @@ The report goes to standard output, and progress goes to standard error.
 
 import argparse
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 import psycopg
@@ -14,6 +14,7 @@ import pymysql
 from bench.commands import catch_interrupts, work_folder
 from bench.errors import BenchFailed
 from bench.machine import check_idle, description, used_cores
+from bench.page import PAGE, command_of, with_section
 from bench.side import PROGRAMS
 from bench.sixfold_side import BASE_PORT
 from bench.tables import TextTable
@@ -26,7 +27,10 @@ def say(what: str) -> None:
 
 def parser_of(program: str, about: str | None) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog=f"python -m {program}", description=about, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=f"python -m {program}",
+        description=about,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
     )
     parser.add_argument("--base-port", type=int, default=BASE_PORT, help="of Sixfold (default %(default)s)")
     parser.add_argument(
@@ -35,7 +39,12 @@ def parser_of(program: str, about: str | None) -> argparse.ArgumentParser:
         default=Path("/var/tmp"),
         help="for the data; every user may enter it (default %(default)s)",
     )
-    parser.add_argument("--allow-busy", action="store_true", help="run even if other processes use the CPU")
+    purpose = parser.add_mutually_exclusive_group()
+    purpose.add_argument("--allow-busy", action="store_true", help="run even if other processes use the CPU")
+    purpose.add_argument(
+        "--write", action="store_true", help="record the results in docs/reference/benchmarks.md"
+    )
+    parser.set_defaults(program=program, before=None)
     return parser
 
 
@@ -70,30 +79,52 @@ def data_folder(keep: Path | None, temporary: Path, name: str) -> Path:
 
 
 def report(
-    title: str,
-    tables: Sequence[TextTable],
+    sections: Mapping[str, Sequence[TextTable]],
     settings: argparse.Namespace,
     measure: Callable[[Path], None],
     server: Callable[[], Path] = lambda: PROGRAMS / "postgres",
 ) -> int:
-    """Let `measure` fill the tables, and print them. Returns the program's exit status.
+    """Let `measure` fill the tables of these sections of the page, and print them. Returns the exit status.
 
-    Partial results are printed if the measurement stops early. `server` finds the engine's program.
+    Partial results are printed if the measurement stops early, but never written. `server` finds the engine's program.
     """
     catch_interrupts()
+    about = f"- Command: `{command_of(settings.program, sys.argv[1:])}`\n"
     try:
+        if settings.write:
+            _check_writable(sections, settings)
         if not settings.allow_busy:
             check_idle(used_cores())
-        about = description(server())
+        about += description(server())
         with work_folder(settings.dir.absolute()) as work:
             measure(work)
+        if settings.write:
+            _write(_texts(about, sections))
         return 0
     except (BenchFailed, psycopg.Error, pymysql.Error, OSError) as error:
         say(f"bench: {' '.join(str(error).split())}")
         return 1
     except KeyboardInterrupt:
-        say("bench: interrupted; everything is stopped")
+        say("bench: interrupted; all processes have stopped")
         return 130
     finally:
-        if filled := [str(table) for table in tables if table.rows]:
-            print(f"# {title}\n", about, *filled, sep="\n", end="")
+        print(*_texts(about, sections).values(), sep="\n", end="")
+
+
+def _check_writable(names: Iterable[str], settings: argparse.Namespace) -> None:
+    if settings.before:
+        raise BenchFailed("the page describes only this checkout, so --write cannot record another one")
+    for name in names:
+        with_section(PAGE.read_text(), name, "")
+
+
+def _texts(about: str, sections: Mapping[str, Sequence[TextTable]]) -> dict[str, str]:
+    """The Markdown of each section that has results."""
+    filled = {name: [str(table) for table in tables if table.rows] for name, tables in sections.items()}
+    return {name: "\n".join([about, *tables]) for name, tables in filled.items() if tables}
+
+
+def _write(texts: Mapping[str, str]) -> None:
+    for name, text in texts.items():
+        PAGE.write_text(with_section(PAGE.read_text(), name, text))
+        say(f"wrote the section {name!r} of {PAGE}")

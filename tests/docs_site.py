@@ -13,7 +13,7 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 
 _ROOT: Final = Path(__file__).resolve().parent.parent
-_PUBLISHED: Final = ("*.md", "docs/**/*.*", "bench/**/*.md", "bench/**/*.png", "tests/stored/README.md")
+_PUBLISHED: Final = ("*.md", "docs/**/*.*", "tests/stored/README.md")
 
 
 def on_config(config: MkDocsConfig) -> None:

@@ -13,7 +13,7 @@ from tests.chaos.faults import ALONE, FAULTS
 from tests.chaos.play import play, read_options
 from volume.database import EngineName
 
-_OUTPUTS: Final = {EngineName.POSTGRES: "bench/chaos", EngineName.MYSQL: "build/chaos-mysql"}
+_OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/chaos-mysql"}
 
 
 def main() -> int:

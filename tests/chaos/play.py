@@ -29,9 +29,7 @@ def read_options(parser: argparse.ArgumentParser, faults: Faults) -> argparse.Na
     parser.add_argument("--minutes", type=float, default=2.0, help="of faults (default %(default)s)")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     parser.add_argument("--fault", choices=[fault.__name__ for fault, _ in faults], help="always this one")
-    parser.add_argument(
-        "--output", type=Path, help="folder of the report (default: by engine, in bench/ or build/)"
-    )
+    parser.add_argument("--output", type=Path, help="folder of the report (default: by engine, in build/)")
     parser.add_argument(
         "--keep-logs",
         type=Path,

@@ -1,4 +1,4 @@
-"""The benchmarks' arithmetic, parsers and accounting of CPU time."""
+"""The benchmarks' arithmetic, parsers, accounting of CPU time, and page."""
 
 import os
 import shutil
@@ -7,15 +7,17 @@ import sys
 
 import pytest
 
-from bench import pgbench, sysbench
+from bench import pgbench, script, sysbench
 from bench.comparison import Comparison
 from bench.errors import BenchFailed
 from bench.lag import lag_ms
 from bench.machine import check_idle
+from bench.page import command_of
 from bench.processes import ProcessClass, cpu_seconds_by_class
 from bench.rounds import percentile, spread
 from bench.run import parse_settings
 from bench.sample import Commits, Run, Sample, observe
+from bench.tables import TextTable
 from bench.turns import order
 
 
@@ -138,3 +140,52 @@ def test_a_busy_machine_is_refused():
 def test_options_override_the_defaults_of_a_mode(words, expected):
     settings = parse_settings(words.split())
     assert (settings.seconds, settings.rounds, settings.scale) == expected
+
+
+PAGE_TEXT = "prose\n<!-- bench: idle -->\nold\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n"
+
+
+@pytest.fixture
+def run_script(tmp_path, monkeypatch):
+    """Runs a script whose measurement adds a row and then calls `finish`. Returns its exit status and the page."""
+    page = tmp_path / "benchmarks.md"
+    page.write_text(PAGE_TEXT)
+    monkeypatch.setattr(script, "PAGE", page)
+    monkeypatch.setattr(script, "used_cores", lambda: 0.0)
+    monkeypatch.setattr(script, "catch_interrupts", lambda: None)
+
+    def run(*words, section="idle", finish=lambda: None):
+        def measure(_folder):
+            table.add("rest", "0.5")
+            finish()
+
+        monkeypatch.setattr(sys, "argv", ["idle.py", "--dir", str(tmp_path), *words])
+        parser, table = script.parser_of("bench.idle", None), TextTable(("what", "cores"))
+        script.add_comparison_options(parser)
+        return script.report({section: [table]}, parser.parse_args(), measure), page.read_text()
+
+    return run
+
+
+def test_write_replaces_only_the_scripts_section(run_script):
+    status, page = run_script("--write", "--rounds", "2")
+    assert status == 0
+    assert page.startswith('prose\n<!-- bench: idle -->\n\n- Command: `make bench-idle ARGS="--rounds 2"`\n')
+    assert page.endswith("| rest |   0.5 |\n\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n")
+    assert "\nold\n" not in page
+
+
+def test_the_page_changes_only_after_a_complete_measurement_of_this_checkout(run_script):
+    def fail():
+        raise BenchFailed("a transaction failed")
+
+    assert run_script() == (0, PAGE_TEXT)
+    assert run_script("--write", finish=fail) == (1, PAGE_TEXT)
+    assert run_script("--write", "--before", "older", finish=pytest.fail) == (1, PAGE_TEXT)
+    assert run_script("--write", section="unknown", finish=pytest.fail) == (1, PAGE_TEXT)
+
+
+def test_the_recorded_command_omits_the_paths_of_one_machine():
+    words = ["--keep=/data", "--only", "TPC-B, 1", "--base-port", "21000", "--write"]
+    assert command_of("bench.run", words) == "make bench ARGS=\"--only 'TPC-B, 1'\""
+    assert command_of("bench.many_groups", ["--write"]) == "make bench-many-groups"
