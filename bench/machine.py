@@ -49,7 +49,8 @@ def _python() -> str:
         sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
     )  # its options do not say so
     optimised = of_debian or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
-    c = "with" if any(REPOSITORY.glob("[!.]*/*.so")) else "without"
+    built = [any(source.parent.glob(f"{source.stem}.*.so")) for source in REPOSITORY.glob("[!.]*/_*.c")]
+    c = "with" if all(built) else "with only some of" if any(built) else "without"
     return f"Python {platform.python_version()} ({'' if optimised else 'not '}optimised), {c} the C functions"
 
 
