@@ -17,7 +17,8 @@ from volume_client.writing.node_client import NodeClient
 from volume_client.writing.send_queue import Batch
 
 BATCH_S: Final = 0.05
-HEDGE_S: Final = 0.004
+HEDGE_S: Final = 0.01
+"""On a busy machine, healthy nodes often need 5 ms. Each needless hedge costs CPU, which makes more commits late."""
 
 _SMALL_BYTES_MAX: Final = 64 * KIB
 """Deferring saves a wake-up and a sync for each message. For larger messages that is a small part of the cost."""
