@@ -28,10 +28,13 @@ from volume_client.local.sealed_files import SealedCacheFiles
 
 _LOOK_S: Final = 0.01
 
+_UNUSED_S: Final = 32.0
+"""A connection without calls for this long is closed, because its pings would wake both processes."""
+
 
 async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
     log = events.get_logger("db_instance")
-    transport = SocketTransport(config.tls, deployment=config.deployment)
+    transport = SocketTransport(config.tls, unused_s=_UNUSED_S, deployment=config.deployment)
     status = 0
     try:
         if engine_lock.is_held(config.dir):

@@ -7,7 +7,7 @@ with zeros, in commits so small that they do not slow clients down.
 from typing import Final
 
 from db_instance.volume_files import VolumeFiles
-from runtime.clock import Clock
+from runtime.clock import Clock, until_tick
 from volume_client.volume import Volume
 
 _LOOK_S: Final = 2.0
@@ -26,4 +26,4 @@ async def empty_free_pages(volume: Volume, files: VolumeFiles, clock: Clock) -> 
         if pages := space.take_stale(_PORTION_PAGES):
             volume.empty(pages)
             await volume.room()
-        await clock.sleep(_REST_S if pages else _LOOK_S)
+        await clock.sleep(_REST_S if pages else until_tick(_LOOK_S))

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from db_instance.engines.engine import Activity
 from runtime.clock import Clock
@@ -9,6 +10,10 @@ from volume.counts import Counts
 
 _Read = Callable[[], tuple[int, int, int]]
 """Returns the pages read, the writes and the bytes of log."""
+
+_IDLE_CORES: Final = 0.02
+_IDLE_EVERY_S: Final = 10.0
+"""How often an instance without clients and load measures its CPU time. That reads two files for each process."""
 
 
 class Tally:
@@ -23,6 +28,8 @@ class Tally:
         self._open: _Read | None = None
         self._engine: object = None
         self._activity = Activity(0, 0)
+        self._measured_s = 0.0
+        self._is_idle = False
 
     @contextmanager
     def counting(self, read: _Read) -> Iterator[None]:
@@ -48,6 +55,14 @@ class Tally:
             *self._storage(),
             old.region_bytes + (max(0, activity.received_bytes - before.received_bytes) if follows else 0),
             old.transactions + max(0, activity.transactions - before.transactions),
-            max(old.cpu_s, self._cpu_s()),
+            self._measure_cpu_s(age_s),
             old.acu_s + acus * (age_s - old.age_s),
         )
+
+    def _measure_cpu_s(self, age_s: float) -> float:
+        before_s, passed_s = self.counts.cpu_s, age_s - self._measured_s
+        if self._is_idle and not self._activity.connections and passed_s < _IDLE_EVERY_S:
+            return before_s
+        cpu_s = max(before_s, self._cpu_s())
+        self._measured_s, self._is_idle = age_s, cpu_s - before_s < _IDLE_CORES * passed_s
+        return cpu_s

@@ -130,12 +130,15 @@ class LocalProcesses:
         now = self._clock.monotonic()
         restarts = [each.start_at - now for each in self._watched.values() if each.start_at > now]
         begins = self._nursery is not None and not self._nursery.is_ready()
-        rests = {each.wanted for each in self._spec.instances} == {Wanted.STOPPED}
-        look_s = until_tick(RESTING_TICK_S if rests else _LOOK_S)
+        look_s = until_tick(RESTING_TICK_S if self._rests() else _LOOK_S)
         with suppress(TimeoutError):
             async with asyncio.timeout(_BEGIN_S if begins else min([look_s, *restarts])):
                 await self._news.wait()
         self._news.clear()
+
+    def _rests(self) -> bool:
+        """Whether rare looks are enough. The exit of a process is noticed at once in any case."""
+        return {each.wanted for each in self._spec.instances} == {Wanted.STOPPED}
 
     def wake(self) -> None:
         """Let `until_news` return at once, since cluster.json has changed."""

@@ -119,8 +119,14 @@ def has_ended(pid: int) -> bool:
 def _state(pid: int) -> str:
     """The system's letter for the state of a process; X if it is gone."""
     try:
+        # This runs for every process each second, and `Path.read_bytes` would make nine system calls.
+        file = os.open(f"{PROC}/{pid}/stat", os.O_RDONLY)
+        try:
+            line = os.read(file, 4096)
+        finally:
+            os.close(file)
         # The state follows the program's name, which is in parentheses and may contain anything.
-        return (PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()[0].decode()
+        return chr(line.rpartition(b") ")[2][0])
     except (*_NOT_OUR_PROCESS, IndexError):
         return "X"
 

@@ -37,6 +37,9 @@ class SupervisorProcess(LocalProcesses):
     def spec(self) -> ClusterSpec:
         return replace(super().spec(), processes=(ProcessSpec(SUPERVISOR, "supervisor", "", "", ""),))
 
+    def _rests(self) -> bool:
+        return True
+
 
 class ControlPlaneProcess(LocalProcesses):
     """Keeps the control plane running. This is the supervisor's side."""
@@ -64,6 +67,9 @@ class ControlPlaneProcess(LocalProcesses):
     def _put_off(self, event: str, id: str, lived_s: float, now: float) -> None:
         super()._put_off(event, id, lived_s, now)
         self._watch(id).start_at += _GRACE_S
+
+    def _rests(self) -> bool:
+        return self._watch(self._spec.control.id).pid is not None
 
     def _ours(self) -> list[ProcessSpec]:
         return [self.spec().control]

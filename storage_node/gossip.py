@@ -38,7 +38,7 @@ _QUIET_EVERY_S: Final = 4.0
 """The longest time between two requests, reached while answers bring nothing."""
 
 _RESTING_EVERY_S: Final = 16.0
-"""The same while nobody writes, and all peers answer."""
+"""The same while no log arrives, and all peers answer."""
 
 _PATIENCE_S: Final = 0.5
 """How long a peer may take to answer. After that, another peer is asked: somebody may be waiting for log."""
@@ -100,7 +100,11 @@ class Gossip:
 
     def _is_worth_it(self) -> bool:
         """Did the last turn bring something, or is something known to be missing?"""
-        return self._gained or any(s.chain.has_gap or _is_damaged(s) for s in self._host.segments.values())
+        return self._gained or self.lacks_log()
+
+    def lacks_log(self) -> bool:
+        """Is something known to be missing?"""
+        return any(s.chain.has_gap or _is_damaged(s) for s in self._host.segments.values())
 
     async def run_copies(self) -> None:
         """Fill replacements and mend damaged segments."""

@@ -23,7 +23,7 @@ class Leases:
         for segment in self._host.segments_of(volume):
             if segment.failed is None:
                 segment.chain.check_promised(epoch, "beat")
-        now_s = self._host.written_s = self._host.clock.monotonic()
+        now_s = self._host.clock.monotonic()
         self._granted[volume] = (epoch, max(self._last(volume)[1], now_s + (lease_s or LEASE_S)))
 
     def take_over(self, volume: VolumeId, left_s: float) -> None:

@@ -256,8 +256,11 @@ class StorageNode:
     async def _housekeeping(self) -> None:
         """Check the free space, sync log that nobody waits for, and flush segments with much log in memory."""
         while True:
-            if await self.host.wait_for_log(until_tick(RESTING_TICK_S if self.host.rests else _IDLE_TICK_S)):
+            rested = self.host.rests
+            if await self.host.wait_for_log(until_tick(RESTING_TICK_S if rested else _IDLE_TICK_S)):
                 await asyncio.sleep(_TICK_S)
+            if rested and (not self.host.rests or self.gossip.lacks_log()):
+                self.gossip.now()  # its next turn may be far away
             self.host.lacks_room = self.host.free_bytes < RESERVE_BYTES
             if self.host.has_room_again():
                 self._restart("the disk was full, and has room again")

@@ -1,7 +1,7 @@
 """Reads pages from one storage node over one stream. Many requests are under way at once; answers carry their numbers.
 
 A request opens the stream if there is none. When the stream breaks, all requests under way fail, and their callers
-ask another node.
+ask another node. An unused stream is closed, because its pings would wake both processes.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from clients.storage import StorageClient, decode_reply
 from proto import storage_pb2 as pb
+from runtime.clock import until_tick
 from runtime.storage_messages import pages_of
 from runtime.transport import Stream, Transport
 from volume.errors import (
@@ -27,6 +28,7 @@ from volume_client.page_cache import Version
 from volume_client.reading.read_plan import GroupRead
 
 _UNDER_WAY_MAX: Final = 10_000
+_UNUSED_S: Final = 32.0
 _version: Final[Callable[[DatedPage], Version]] = partial(tuple.__new__, Version)
 """A faster Version._make."""
 
@@ -138,15 +140,26 @@ class NodeStream:
 
     async def _receive(self, stream: Stream) -> None:
         reason: VolumeError = PeerUnavailable(f"read from {self._address}: the stream has ended")
+        unused = asyncio.create_task(self._cancel_when_unused(stream))
         try:
             await stream.receive(self._take)
         except VolumeError as error:
             reason = error
         finally:
-            self._stream = None
+            unused.cancel()
             stream.cancel()
-            for id in list(self._waiting):
-                self._answer(id, reason)
+            if self._stream is stream:
+                self._stream = None
+                for id in list(self._waiting):
+                    self._answer(id, reason)
+
+    async def _cancel_when_unused(self, stream: Stream) -> None:
+        seen_id = None
+        while self._waiting or self._last_id != seen_id:
+            seen_id = self._last_id
+            await asyncio.sleep(until_tick(_UNUSED_S))
+        self._stream = None
+        stream.cancel()
 
     def _take(self, message: bytes, _more: bool) -> bool:
         reply = decode_reply(pb.ReadPagesReply, message, self._address)
