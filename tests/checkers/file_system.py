@@ -76,9 +76,19 @@ class _Examination:
         if stat.S_ISREG(inode.mode) or inode.is_directory:
             body = inode.content = Body.load(inode.body.stored, self._pages)
             self._use(body.runs())
-            end = max((block + run.length for block, run in body.extents), default=0)
-            self._expect(end * PAGE < body.size + PAGE, f"inode {ino}: {end} blocks for {body.size} bytes")
+            self._check_beyond_the_end(inode)
         return inode
+
+    def _check_beyond_the_end(self, inode: Inode) -> None:
+        """Only a regular file may have pages there, and they must be empty."""
+        size = inode.body.size
+        beyond = [
+            PageNumber(page + index)
+            for block, (page, length) in inode.body.extents
+            for index in range(max(0, -(-size // PAGE) - block), length)
+        ]
+        wrong = sum(inode.is_directory or data != ZERO_PAGE for data in get_all(self._pages, beyond))
+        self._expect(not wrong, f"inode {inode.ino}: {wrong} blocks with content beyond its {size} bytes")
 
     def _entries(self, directory: Inode) -> list[Entry]:
         runs = [run for _, run in directory.body.extents]

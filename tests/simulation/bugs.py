@@ -540,6 +540,53 @@ def half_a_rename() -> None:
     Tree.remove_name = remove_and_commit  # type: ignore[method-assign]
 
 
+def fast_path_acknowledges_before_the_sync() -> None:
+    from tests.simulation.append_twin import AppendTwin
+
+    sync = AppendTwin._sync
+
+    def acknowledge_first(self: Any) -> None:
+        self._acknowledge()
+        sync(self)
+
+    AppendTwin._sync = acknowledge_first  # type: ignore[method-assign]
+
+
+def grant_outlives_a_promise() -> None:
+    """A segment that was granted to a writer once is granted again, although it has promised a newer epoch."""
+    from storage_node.connected_writer import ConnectedWriter
+
+    ordinary, granted = ConnectedWriter.ordinary_segments, dict[Any, list[Any]]()
+
+    def remembered(self: Any) -> Any:
+        fenced = [each for each in granted.get(self, ()) if each.chain.promised > self.epoch]
+        granted[self] = ordinary(self) + fenced
+        return granted[self]
+
+    ConnectedWriter.ordinary_segments = remembered  # type: ignore[method-assign]
+
+
+def three_acknowledgements_counted_as_four() -> None:
+    """The run does not wait for the first of its nodes."""
+    from tests.simulation.commit_twin import CommitTwin
+
+    awaited = CommitTwin._awaited
+    CommitTwin._awaited = lambda self: awaited(self) or None  # type: ignore[method-assign]
+
+
+def late_acknowledgement_triggers_no_hedge() -> None:
+    from volume_client.writing.thrifty_quorum import ThriftyQuorum
+
+    ThriftyQuorum._watch_oldest_commit = lambda self: None  # type: ignore[method-assign]
+
+
+def booking_forgets_the_page_cache() -> None:
+    from volume_client.writing.fast_log import FastLog
+
+    book = FastLog.book
+    FastLog.book = lambda self, grant, report: book(self, grant, report._replace(pages=[]))  # type: ignore[method-assign]
+
+
 BUGS: Final[tuple[Callable[[], None], ...]] = (
     quorum_of_three,
     acknowledged_before_the_sync,
@@ -590,6 +637,11 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     clean_stop_forgets_what_looks_half_written,
     unlogged_acknowledged_by_scl,
     whole_page_of_another_moment,
+    fast_path_acknowledges_before_the_sync,
+    grant_outlives_a_promise,
+    three_acknowledgements_counted_as_four,
+    late_acknowledgement_triggers_no_hedge,
+    booking_forgets_the_page_cache,
 )
 
 

@@ -21,6 +21,8 @@ from volume.redo_record import COMMIT_STAMP, FLAG_WHOLE_PAGE, RedoRecord, encode
 
 class DiskWatch:
     def __init__(self, key: Key | None = None) -> None:
+        self.bulk_files: set[tuple[str, str]] = set()
+        """Those that were synced, each with its node."""
         self._key = key
         self._disks: dict[str, SimDisk] = {}
         self._holders: dict[Lsn, set[str]] = {}
@@ -33,7 +35,9 @@ class DiskWatch:
     def look(self, node: str, disk: SimDisk) -> None:
         """The node's disk from now on; what survived the last power cut is on it as well."""
 
-        def on_durable(_path: str, data: bytes) -> None:
+        def on_durable(path: str, data: bytes) -> None:
+            if ".bulk." in path:
+                self.bulk_files.add((node, path))
             for frame, group in _frames_in(data):
                 self._note_frame(node, group, frame)
 

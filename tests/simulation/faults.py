@@ -40,12 +40,18 @@ class Mischief:
         faults, weights = zip(*self.faults(), strict=True)
         while asyncio.get_running_loop().time() < end:
             await asyncio.sleep(self.dice.expovariate(1 / self._pause_s))
+            await self.before_fault()
             fault = self.dice.choices(faults, weights)[0]
             self.count += 1
             self.world.trace.note("fault", kind=fault.__name__)
             story = asyncio.create_task(fault(self))
             self._stories[story] = None
             await asyncio.wait([story], timeout=self.dice.uniform(0.1, 4 * self._pause_s))
+
+    async def before_fault(self) -> None:
+        """Many faults come during a burst of commits, when the fast paths are open."""
+        if self.dice.random() < 0.6 and self.world.begin_bursts():
+            await asyncio.sleep(self.dice.uniform(0.0, 0.03))
 
     def faults(self) -> "Sequence[tuple[Fault, float]]":
         """Those there are, with how often each is tried."""
@@ -152,6 +158,7 @@ async def writer_dies(m: Mischief) -> None:
 async def engine_dies(m: Mischief) -> None:
     """And nothing else: the next one goes on with what the file system has in memory."""
     for writer in m.world.writers:
+        writer.process.end_run()
         await writer.instance.kill_engine()
 
 
@@ -555,9 +562,8 @@ async def bit_rots(m: Mischief) -> None:
         m.world.trace.note("bit_flipped", node=name, path=path)
     if stopped and m.world.nodes[name].process is None:
         await m.world.start_node(name)
-    service = m.world.nodes[name].service
-    if service is not None and m.dice.random() < 0.5:
-        service.scrub.start()
+    if m.dice.random() < 0.5:
+        m.world.nodes[name].start_scrub()
 
 
 async def disk_cannot_be_read(m: Mischief) -> None:
@@ -575,8 +581,8 @@ async def disk_cannot_be_read(m: Mischief) -> None:
     if m.dice.random() < 0.5:
         await m.world.stop_node(name, power_cut=False)
         await m.world.start_node(name)
-    elif node.service is not None and m.dice.random() < 0.5:
-        node.service.scrub.start()
+    elif m.dice.random() < 0.5:
+        node.start_scrub()
     await m.for_a_while()
     faults.unreadable = node.disk.faults.unreadable = ""
     if node.process is None:
@@ -584,9 +590,7 @@ async def disk_cannot_be_read(m: Mischief) -> None:
 
 
 async def node_is_scrubbed(m: Mischief) -> None:
-    service = m.world.nodes[m.some_node()].service
-    if service is not None:
-        service.scrub.start()
+    m.world.nodes[m.some_node()].start_scrub()
 
 
 def _all_others_hold_what_is_on(world: World, name: str) -> bool:
@@ -595,6 +599,9 @@ def _all_others_hold_what_is_on(world: World, name: str) -> bool:
     groups = world.control.groups()
     if damaged is None or not groups or any(group.replacements for group in groups):
         return False
+    if (process := world.nodes[name].process).is_blocked:
+        return False
+    process.end_run()  # until it is booked, the segments do not show what the run has acknowledged
     for group in groups:
         own = damaged.host.segments.get((_VOLUME, group.id))
         for member in group.voters:

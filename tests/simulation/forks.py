@@ -145,6 +145,9 @@ class UnwatchedWorld(World):
 
     def _check_new_members(self) -> None: ...
 
+    def begin_bursts(self) -> bool:
+        return False
+
 
 class ForkWorld(UnwatchedWorld):
     writers: list[PageWriter]  # type: ignore[assignment]

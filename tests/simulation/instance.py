@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from db_instance.emptying import empty_free_pages
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.files.file_names import FileNames
 from db_instance.volume_files import LocalPages, VolumeFiles
 from runtime.clock import Clock
 from runtime.transport import Transport
@@ -30,8 +30,8 @@ _OPEN_RETRY_S: Final = 0.3
 _LOOK_S: Final = 0.05
 
 
-def volume_files(volume: Volume, clock: Clock) -> VolumeFiles:
-    return VolumeFiles(volume, clock, LocalPages(Path(tempfile.gettempdir())), FILE_NAMES)
+def volume_files(volume: Volume, clock: Clock, file_names: FileNames) -> VolumeFiles:
+    return VolumeFiles(volume, clock, LocalPages(Path(tempfile.gettempdir())), file_names)
 
 
 class Instance:
@@ -72,10 +72,10 @@ class Instance:
         self.volume = await self._open_until_it_works()
         return self.volume
 
-    async def open_files(self) -> None:
+    async def open_files(self, file_names: FileNames) -> None:
         volume = self.volume
         assert volume is not None
-        self._volume_files = volume_files(volume, self._clock)
+        self._volume_files = volume_files(volume, self._clock, file_names)
         await self._volume_files.open(0, 0)
         self.files = OpenFiles(self._volume_files, self._dice, self._dice.choice([3, 20, 1 << 30]))
 

@@ -100,7 +100,8 @@ async def _scrub_one(node: Node) -> list[str]:
         while service is not None and node.service is service and service.scrub.report.running:
             await asyncio.sleep(_POLL_S)
         if service is not None and node.service is service:
-            service.scrub.start()
+            node.start_scrub()
+            await asyncio.sleep(_POLL_S)
             while node.service is service and service.scrub.report.running:
                 await asyncio.sleep(_POLL_S)
         if service is not None and node.service is service:

@@ -10,6 +10,7 @@ import control_plane.decisions.membership
 import control_plane.decisions.rules
 import control_plane.prolonged_leases
 import db_instance.emptying
+import db_instance.fast_commit
 import db_instance.files.free_runs
 import db_instance.files.free_space
 import db_instance.files.inodes
@@ -18,6 +19,7 @@ import db_instance.volume_files
 import storage_node.bulk_file
 import storage_node.compactor
 import storage_node.copying
+import storage_node.fast_append
 import storage_node.flusher
 import storage_node.gossip
 import storage_node.hot_log
@@ -41,6 +43,7 @@ import volume_client.local.cache
 import volume_client.pins
 import volume_client.reading.read_batcher
 import volume_client.writing.bulk_pace
+import volume_client.writing.fast_log
 import volume_client.writing.frames
 import volume_client.writing.lease
 import volume_client.writing.lease_keeper
@@ -48,12 +51,14 @@ import volume_client.writing.log_writer
 import volume_client.writing.node_client
 import volume_client.writing.redo
 import volume_client.writing.send_queue
+import volume_client.writing.thrifty_quorum
 from runtime.keyring import Keyring
 from runtime.sealed import Key
 from storage_node.node import StorageNode
 from storage_node.sealing import disk_for
 from storage_node.server import StorageService
 from tests.simulation.process import Process
+from tests.simulation.sim_append import SimAppend
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.sim_transport import Host
@@ -61,6 +66,8 @@ from tests.simulation.sim_transport import Host
 PIN_S: Final = 1.0
 WINDOW_S: Final = 2
 _LSN_ALLOCATION_LIMIT: Final = 600
+_HEDGE_S: Final = 0.0055
+"""A simulated commit takes up to 6 ms without faults."""
 
 LEASE_S: Final = 0.6
 """An instance without a lease does nothing, and there is a new one after every few faults."""
@@ -91,6 +98,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_USED_SHARE_MIN": 0.0,
         "is_bulk": lambda frame: len(frame) > 1_000 or len(frame) % 4 == 0,
     },
+    storage_node.fast_append: {"BULK_FRAME_BYTES": 1_500, "_RUN_BYTES_MAX": 3_000},
     storage_node.hot_log: {"_FILE_BYTES": 30_000},
     storage_node.layers.compaction: {"_BLOCKS_A_STEP": 1},
     storage_node.layers.delta_writing: {"_LONG_CHAIN": 6, "_PAGES_A_PORTION": 4, "_RECORDS_A_PORTION": 4},
@@ -111,6 +119,13 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume.page_parts: {"_RECORDS_BYTES_MAX": 400},
     volume.frame: {"FRAME_BYTES_MAX": 3_000},
     volume.recovery: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
+    db_instance.fast_commit: {
+        "_WINDOW_PAGES": 8,
+        "_WINDOW_PAGES_MIN": 5,
+        "_PREALLOCATED_PAGES": 10,
+        "_COMMIT_PAGES_MAX": 4,
+        "_RUN_BYTES_MAX": 2_000,
+    },
     db_instance.files.new_blocks: {"PORTION_PAGES": 8},
     db_instance.files.free_space: {"_SPARE": 30, "_LOOSE_PAGES": 4, "_ROOM_TO_MOVE": 40},
     db_instance.files.free_runs: {"_LONG": 8, "_FOR_INODES": 30},
@@ -132,6 +147,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT,
         "_UNACKNOWLEDGED_BYTES_MAX": 40_000,
     },
+    volume_client.writing.thrifty_quorum: {"HEDGE_S": _HEDGE_S},
+    volume_client.writing.fast_log: {"HEDGE_S": _HEDGE_S},
     volume_client.writing.bulk_pace: {"_SLOW_QUEUE_BYTES": 20_000},
     volume_client.writing.node_client: {"_SHARED_BYTES_MAX": 2_000},
     volume_client.writing.send_queue: {
@@ -171,12 +188,15 @@ async def start_node(
     dice: random.Random,
     keyring: Keyring | None = None,
     key: Key | None = None,
+    run_append: SimAppend | None = None,
 ) -> StorageNode:
     """As storage_node/__main__.py does it."""
     disk.faults.quick = dice.choice((0.0, 0.0, 0.5))
 
     async def serve() -> StorageNode:
-        node = StorageNode(name, az, disk_for(disk, key), host, clock, dice, keyring)
+        node = StorageNode(name, az, disk_for(disk, key), host, clock, dice, keyring, run_append)
+        if run_append is not None:
+            run_append.node = node
         await node.open()
         await host.serve(f"{name}:1", StorageService(node).handlers())
         node.start()

@@ -22,7 +22,7 @@ _PIECE_BYTES: Final = 512
 
 class OpenFiles:
     def __init__(self, volume_files: VolumeFiles, dice: random.Random, split_one_in: int) -> None:
-        self._volume_files = volume_files
+        self.volume_files = volume_files
         self._tree = volume_files.tree
         self._dice = dice
         self._split_one_in = split_one_in
@@ -37,7 +37,7 @@ class OpenFiles:
         """The inode behind a path. Raises FileNotFoundError."""
         inode = _ROOT
         for name in filter(None, path.split("/")):
-            inode = await self._volume_files.call(self._tree.names.lookup, inode, name.encode())
+            inode = await self.volume_files.call(self._tree.names.lookup, inode, name.encode())
         return inode
 
     async def exists(self, path: str) -> bool:
@@ -49,31 +49,31 @@ class OpenFiles:
 
     async def make_folder(self, path: str) -> None:
         parent, name = await self._place(path)
-        await self._volume_files.call(self._tree.names.create, parent, name, _FOLDER, 0, 0)
+        await self.volume_files.call(self._tree.names.create, parent, name, _FOLDER, 0, 0)
 
     async def names(self, path: str) -> dict[str, int]:
         """What a folder contains, with inode numbers."""
-        entries = await self._volume_files.call(self._tree.names.entries, await self.find(path))
+        entries = await self.volume_files.call(self._tree.names.entries, await self.find(path))
         return {entry.name.decode(): entry.ino for entry in entries if entry.name not in (b".", b"..")}
 
     async def unlink(self, path: str) -> None:
         parent, name = await self._place(path)
-        inode = await self._volume_files.call(self._tree.names.lookup, parent, name)
-        await self._volume_files.call(self._tree.names.unlink, parent, name)
+        inode = await self.volume_files.call(self._tree.names.lookup, parent, name)
+        await self.volume_files.call(self._tree.names.unlink, parent, name)
         await self._let_go(inode)
 
     async def rename(self, old: str, new: str) -> None:
         (old_parent, old_name), (new_parent, new_name) = await self._place(old), await self._place(new)
         try:
-            replaced = await self._volume_files.call(self._tree.names.lookup, new_parent, new_name)
+            replaced = await self.volume_files.call(self._tree.names.lookup, new_parent, new_name)
         except FileNotFoundError:
             replaced = None
-        await self._volume_files.call(self._tree.names.rename, old_parent, old_name, new_parent, new_name)
+        await self.volume_files.call(self._tree.names.rename, old_parent, old_name, new_parent, new_name)
         if replaced is not None:
             await self._let_go(replaced)
 
     async def sync_folder(self, path: str) -> None:
-        await self._volume_files.sync(await self.find(path))
+        await self.volume_files.sync(await self.find(path))
 
     async def _place(self, path: str) -> tuple[int, bytes]:
         folder, _, name = path.rstrip("/").rpartition("/")
@@ -88,7 +88,7 @@ class OpenFiles:
             if not create:
                 raise
             parent, name = await self._place(path)
-            inode = await self._volume_files.call(self._tree.names.create, parent, name, _FILE, 0, 0)
+            inode = await self.volume_files.call(self._tree.names.create, parent, name, _FILE, 0, 0)
         self._holders[inode] += 1
         return inode
 
@@ -97,42 +97,42 @@ class OpenFiles:
         await self._let_go(inode)
 
     async def size(self, inode: int) -> int:
-        attributes = await self._volume_files.call(self._tree.attributes, inode)
+        attributes = await self.volume_files.call(self._tree.attributes, inode)
         return attributes.size
 
     async def read(self, inode: int, offset: int, size: int) -> bytes:
-        files = self._volume_files
+        files = self.volume_files
         if (data := files.read_now(inode, offset, size)) is not None:
             return bytes(data)
         files.prefetch(inode, offset + size, size, keep=True)
         return await files.read(inode, offset, size)
 
     async def write(self, inode: int, offset: int, data: bytes) -> None:
-        if self._volume_files.is_full:
-            await self._volume_files.until_not_full()
+        if self.volume_files.is_full:
+            await self.volume_files.until_not_full()
         async with self._locked(inode):
             cut = 0
             if len(data) > _PIECE_BYTES and self._dice.randrange(self._split_one_in) == 0:
                 cut = self._dice.randrange(_PIECE_BYTES, len(data), _PIECE_BYTES)
                 self.splits += 1
-                await self._volume_files.call(self._tree.write, inode, offset, data[:cut])
+                await self.volume_files.call(self._tree.write, inode, offset, data[:cut])
                 await asyncio.sleep(self._dice.choice([0.0, 0.01, 0.2, 1.5]))
-            await self._volume_files.call(self._tree.write, inode, offset + cut, data[cut:])
+            await self.volume_files.call(self._tree.write, inode, offset + cut, data[cut:])
 
     async def truncate(self, inode: int, size: int) -> None:
         async with self._locked(inode):
-            await self._volume_files.call(self._tree.truncate, inode, size)
+            await self.volume_files.call(self._tree.truncate, inode, size)
 
     async def sync(self, inode: int, *, data_only: bool = False) -> None:
         async with self._locked(inode):
-            await self._volume_files.sync(inode, data_only=data_only)
+            await self.volume_files.sync(inode, data_only=data_only)
 
     async def _let_go(self, inode: int) -> None:
         """The kernel forgets an inode that nobody has open."""
         if not self._holders[inode]:
             del self._holders[inode]
             self._locks.pop(inode, None)
-            await self._volume_files.call(self._tree.names.forget, inode)
+            await self.volume_files.call(self._tree.names.forget, inode)
 
     @asynccontextmanager
     async def _locked(self, inode: int) -> AsyncIterator[None]:

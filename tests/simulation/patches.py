@@ -19,6 +19,11 @@ Bug = Callable[[], None]
 
 _ROOT: Final = Path(__file__).parents[2]
 _PACKAGES: Final = {file.parent.name for file in _ROOT.glob("*/__init__.py")} - {"tests", "bench", "proto"}
+_TWINS: Final = {
+    f"tests.simulation.{name}": _ROOT / f"tests/simulation/{name}.py"
+    for name in ("append_twin", "commit_twin")
+}
+"""They stand in for the C loops, so a bug of those is put into them."""
 _ABSENT: Final = object()
 
 
@@ -51,7 +56,7 @@ def applied(bug: Bug) -> Iterator[None]:
 
 def _modules_and_classes() -> Iterator[Any]:
     for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] in _PACKAGES:
+        if name.partition(".")[0] in _PACKAGES or name in _TWINS:
             yield module
             yield from (
                 each for each in vars(module).values() if isinstance(each, type) and each.__module__ == name
@@ -97,4 +102,4 @@ def _check_attributes(bug: Bug) -> None:
 @cache
 def _words() -> set[str]:
     files = (file for package in _PACKAGES for file in (_ROOT / package).rglob("*.py"))
-    return {word for file in files for word in re.findall(r"\w+", file.read_text())}
+    return {word for file in (*files, *_TWINS.values()) for word in re.findall(r"\w+", file.read_text())}

@@ -3,6 +3,9 @@
 Whatever is started inside `start` belongs to the process, and so does all that this starts in turn: the
 loop's tasks inherit their creator's context. `kill` is a kill -9: nothing of it runs on, and what its
 `finally` blocks try goes to a disk and a network that are already gone.
+
+A run of a fast path (runtime/fast_path.py) lasts over virtual time. The loop ends and books it before any callback of the
+process, except for those in the context `outside`: the network, the engine's programs, and the steps of the run itself.
 """
 
 import asyncio
@@ -16,6 +19,7 @@ _TASKS: Final = 100
 """Ended ones are forgotten when there are so many."""
 
 current_process: ContextVar["Process | None"] = ContextVar("current_process", default=None)
+is_outside: ContextVar[bool] = ContextVar("is_outside", default=False)
 
 
 class Process:
@@ -26,6 +30,18 @@ class Process:
         """Stopped in its tracks, as by SIGSTOP: nothing of it runs until `resume`."""
         self.deferred: list[asyncio.Handle] = []
         """What it had to do while it was paused."""
+        self.run: Callable[[], None] | None = None
+        """During a run of a fast path: the function that books it."""
+        self.is_blocked = False
+        """The run is in a sync, so it cannot end."""
+        self.held: list[asyncio.Handle] = []
+        """The callbacks that wait for the end of that sync."""
+        self._inside = copy_context()
+        self._inside.run(current_process.set, self)
+        self._inside.run(is_outside.set, False)
+        self.outside = self._inside.copy()
+        """For callbacks that stop with the process, but are not work for its event loop."""
+        self.outside.run(is_outside.set, True)
         self._tasks: list[asyncio.Task[Any]] = []
         """Those that run, and some that have ended."""
         self._tasks_max = _TASKS
@@ -36,15 +52,34 @@ class Process:
             self._tasks = [each for each in self._tasks if not each.done()]
             self._tasks_max = 2 * len(self._tasks) + _TASKS
 
-    def spawn(self, work: Callable[[], Awaitable[T]]) -> asyncio.Task[T]:
+    def spawn(self, work: Callable[[], Awaitable[T]], *, outside: bool = False) -> asyncio.Task[T]:
         """Run as a part of this process, also if another process calls."""
 
         async def body() -> T:
             return await work()
 
-        context = copy_context()
-        context.run(current_process.set, self)
+        context = (self.outside if outside else self._inside).copy()
         return asyncio.get_running_loop().create_task(body(), context=context)
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        """Call this in the process's event loop."""
+        asyncio.get_running_loop().call_later(0, callback, context=self._inside.copy())
+
+    def begin_run(self, book: Callable[[], None]) -> None:
+        assert self.run is None
+        self.run = book
+        asyncio.get_running_loop().runs += 1  # type: ignore[attr-defined]
+
+    def end_run(self) -> None:
+        """End the run if there is one. A dead process does not book it."""
+        if self.run is None:
+            return
+        book, held = self.run, self.held
+        self.run, self.held = None, []
+        asyncio.get_running_loop().on_run_ended(held)  # type: ignore[attr-defined]
+        if self.alive:
+            assert not self.is_blocked
+            self._inside.copy().run(book)
 
     def pause(self) -> None:
         assert not self.paused
@@ -62,6 +97,7 @@ class Process:
     async def kill(self) -> None:
         """End every task; returns when none is left."""
         self.alive = False
+        self.end_run()
         self.resume()
         for _ in range(100):
             tasks = [task for task in self._tasks if not task.done()]

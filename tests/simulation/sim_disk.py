@@ -10,11 +10,12 @@ which ends only the process, the next one finds everything, and still nothing mo
 import asyncio
 import errno
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from runtime.disk import File, tell_end
+from runtime.disk import QUICK_SYNC_S, File, tell_end
+from runtime.fast_path import FileEnd
 from runtime.kernel_sync import OnSynced
 from runtime.sealed import Key
 from runtime.sealed_disk import HEAD_BYTES, SealedDisk
@@ -97,7 +98,26 @@ class SimFile:
         tell_end(asyncio.ensure_future(self.sync()), done)
 
     def sync_at_once(self) -> bool:
-        return self._disk.sync_at_once(self._path, self._inode)
+        if is_done := self._disk.syncs_at_once():
+            self.sync_now()
+        return is_done
+
+    def sync_now(self) -> None:
+        self._disk.sync_now(self._path, self._inode)
+
+    def lend_end(self) -> FileEnd | None:
+        self._disk.lent = self
+        return FileEnd(-1, self.size) if self._disk.last_sync_s < QUICK_SYNC_S else None
+
+    def write_lent(self, offset: int, data: bytes) -> None:
+        """Append for a fast path. The file's `size` stays until `on_appended`."""
+        size = self.size
+        found = self.append(data)
+        assert found == offset, f"a fast path writes at byte {offset} of {self._path}, which ends at {found}"
+        self.size = size
+
+    def on_appended(self, size: int, sync_times: Iterable[float]) -> None:
+        self.size += size
 
     def truncate(self, size: int) -> None:
         self._disk.check(self._path, writes=True)
@@ -121,6 +141,9 @@ class SimDisk:
         self.on_durable: Callable[[str, bytes], None] = lambda _path, _data: None
         """Told of bytes that a sync has just made durable."""
         self.syncs = 0
+        self.last_sync_s = QUICK_SYNC_S
+        self.lent: SimFile
+        """The file whose end was lent last."""
         self._written = 0
         """Since the files were last counted: while that fits there is room, and nobody has to count them."""
         self._free = 0
@@ -224,14 +247,19 @@ class SimDisk:
             inode.syncing = [other for other in inode.syncing if other is not covered]
         self._promise(path, inode, covered[0], cuts)
 
-    def sync_at_once(self, path: str, inode: _Inode) -> bool:
+    def syncs_at_once(self) -> bool:
         faults = self.faults
-        if not faults.quick or faults.slow_factor > 1 or self._dice.random() >= faults.quick:
-            return False
+        return bool(faults.quick) and faults.slow_factor <= 1 and self._dice.random() < faults.quick
+
+    def sync_time_s(self) -> float:
+        """How long the next sync takes."""
+        self.last_sync_s = self._dice.uniform(*self.faults.sync_s) * self.faults.slow_factor
+        return self.last_sync_s
+
+    def sync_now(self, path: str, inode: _Inode) -> None:
         self.check(path, writes=True)
         self.syncs += 1
         self._promise(path, inode, len(inode.data), inode.cuts)
-        return True
 
     def _promise(self, path: str, inode: _Inode, size: int, cuts: int) -> None:
         before, inode.synced = inode.synced, max(inode.synced, size)
@@ -249,7 +277,7 @@ class SimDisk:
 
     async def _wait_for_sync(self, path: str) -> None:
         self.check(path, writes=True)
-        await asyncio.sleep(self._dice.uniform(*self.faults.sync_s) * self.faults.slow_factor)
+        await asyncio.sleep(self.sync_time_s())
         self.check(path, writes=True)
         self.syncs += 1
 

@@ -9,12 +9,13 @@ A cut between two hosts swallows what is sent; streams that stay cut for longer 
 import asyncio
 import random
 from collections import deque
+from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import Any, Final
 
 from runtime.transport import Handlers, Server, Stream, Taker
-from tests.simulation.process import Process
+from tests.simulation.process import Process, current_process
 from volume.errors import (
     DeadlineExceeded,
     Internal,
@@ -257,6 +258,8 @@ class _End:
         self._pumping = False
         self._receiver: tuple[asyncio.Future[None], Taker | None, Context] | None = None
         """While `receive` waits. The context names its process, which takes nothing while it is paused or dead."""
+        self.on_lent_readable: Callable[[], object] | None = None
+        """While a fast path has the stream: called instead of the receiver."""
         self.other: _End
         self.broken: VolumeError | None = None
 
@@ -278,7 +281,10 @@ class _End:
         return self.broken is None and self._connection.open and self.other.undelivered < _UNDELIVERED_MAX
 
     def send_at_once(self, message: bytes) -> None:
-        assert self.has_room
+        assert self.has_room and self.on_lent_readable is None
+        self._write(message)
+
+    def _write(self, message: bytes) -> None:
         if self._connection.network.loses():
             self._connection.fail("connection reset")
         else:
@@ -305,11 +311,25 @@ class _End:
 
     def _offer(self, take: Taker | None) -> None:
         arrived = self._arrived
-        while take and arrived and arrived[0] is not None and take(arrived[0], len(arrived) > 1):
-            arrived.popleft()
+        while take and arrived and (message := arrived[0]) is not None:
+            arrived.popleft()  # first, because `take` may lend the stream
+            if not take(message, bool(arrived)):
+                arrived.appendleft(message)
+                return
             self.other._changed.set()
 
+    @property
+    def can_lend(self) -> bool:
+        """As SocketStream.lend: a taker waits for the next message, and there is room to send."""
+        if self._receiver is None or self._arrived or not self.has_room:
+            return False
+        waiting, take, _ = self._receiver
+        return take is not None and not waiting.done()
+
     def _tell_receiver(self) -> None:
+        if self.on_lent_readable is not None:
+            self.on_lent_readable()
+            return
         if self._receiver is None:
             return
         waiting, take, context = self._receiver
@@ -342,7 +362,8 @@ class _End:
         self._coming.append((max(earliest, loop.time() + self._connection.network.latency()), message))
         if not self._pumping:
             self._pumping = True
-            loop.call_at(self._coming[0][0], self._pump)
+            sender = current_process.get()
+            loop.call_at(self._coming[0][0], self._pump, context=sender and sender.outside)
 
     def _pump(self) -> None:
         self._pumping = False
@@ -375,6 +396,38 @@ class _End:
             self._coming.clear()
             self._tell_receiver()
             self._changed.set()
+
+
+class LentStream:
+    """One end of a stream, as the twin of a fast path uses it (twin_io.Channel)."""
+
+    def __init__(self, end: _End) -> None:
+        self._end = end
+
+    def lend(self, on_readable: Callable[[], None], process: Process) -> None:
+        loop = asyncio.get_running_loop()
+        self._end.on_lent_readable = lambda: loop.call_later(0, on_readable, context=process.outside)
+
+    def take_back(self) -> None:
+        self._end.on_lent_readable = None
+        if self.is_readable:
+            self._end._tell_receiver()
+
+    @property
+    def is_readable(self) -> bool:
+        return bool(self._end._arrived) or self._end.broken is not None
+
+    def receive(self, accept: Callable[[bytes], bool]) -> bool:
+        self._end._offer(lambda message, _: accept(message))
+        return not self.is_readable
+
+    def send(self, messages: Sequence[bytes]) -> bool:
+        """What finds no room waits in the stream, as after SocketStream.take_back."""
+        end, had_room = self._end, self._end.has_room
+        for message in messages:
+            if end.broken is None and end._connection.open:
+                end._write(message)
+        return had_room
 
 
 class _Connection:

@@ -4,8 +4,8 @@ Goal: nothing acknowledged is lost, nothing refused appears, nobody sees half a 
 rename. Once the faults are over the cluster serves again, and its six copies are the same, byte for byte.
 
 Method: the real storage nodes, control plane, volume client and file system, on a loop in made-up time
-(virtual_loop.py). In the place of PostgreSQL a plain SQLite (sqlite_engine.py) and small programs (programs.py, notes.py)
-work with the files. Every disk, message and clock is simulated, and all chance comes from one Random, so a seed repeats
+(virtual_loop.py). In the place of PostgreSQL a plain SQLite (sqlite_engine.py) and small programs (programs.py, notes.py,
+log_programs.py) work with the files. Twins run in the place of the C loops of the fast paths. Every disk, message and clock is simulated, and all chance comes from one Random, so a seed repeats
 a run exactly.
 """
 
@@ -66,6 +66,12 @@ class Outcome:
     """Segments that another one took the place of."""
     cancelled: int
     """Replacements given up because the suspect came back."""
+    fast_appends: int
+    """Syncs on the storage nodes' fast path."""
+    fast_commits: int
+    preallocations: int
+    hedges: int
+    bulk_files: int
 
     def check_something_happened(self) -> None:
         """A run that tried nothing has shown nothing."""
@@ -153,6 +159,8 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
         world.copies_troubled,
         sum(trace.logged[f"info:{reason}.done"] for reason in ("repair", "move")),
         trace.logged["info:repair.cancelled"],
+        *(world.counts[kind] for kind in ("fast_appends", "fast_commits", "preallocations", "hedges")),
+        len(world.watch.bulk_files),
     )
     outcome.check_something_happened()
     await judge_damaged_layers(world, volume)

@@ -45,6 +45,11 @@ _TROUBLE_MIN: Final = {
     "cancelled": 1,
     "disks_lost": 2,
     "grew": 3,
+    "fast_appends": 1000,
+    "fast_commits": 100,
+    "preallocations": 10,
+    "hedges": 100,
+    "bulk_files": 100,
 }
 """How often all seeds together must meet each kind of trouble."""
 

@@ -9,12 +9,12 @@ each replay. A task belongs to the process (process.py) in whose context it was 
 
 import asyncio
 from collections import deque
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine, Iterable, Sequence
 from contextvars import Context
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, TypeVar
 
-from tests.simulation.process import current_process
+from tests.simulation.process import current_process, is_outside
 
 T = TypeVar("T")
 _TURNS_WITHOUT_TIME_MAX: Final = 200_000
@@ -55,6 +55,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.created = 0
         self.paused = 0
         """Processes that are stopped in their tracks."""
+        self.runs = 0
+        """Processes that are in a run of a fast path."""
         self.failures: list[str] = []
         """What nobody handled: exceptions of callbacks and of tasks that were not awaited."""
         self._ready: deque[asyncio.Handle] = deque()
@@ -115,19 +117,29 @@ class VirtualLoop(asyncio.BaseEventLoop):
         for _ in range(len(ready)):
             handle = ready.popleft()
             if not handle._cancelled and (  # type: ignore[attr-defined]
-                (type(handle) is asyncio.Handle and not self.paused) or self._may_run(handle)
+                (type(handle) is asyncio.Handle and not (self.paused or self.runs)) or self._may_run(handle)
             ):
                 handle._run()
 
     def _may_run(self, handle: asyncio.Handle) -> bool:
-        """What a paused process has to do waits for it, and the timers of a dead one do not fire."""
+        """What a paused process has to do waits for it, and the timers of a dead one do not fire. A run of a fast path
+        is booked first."""
         process = handle._context.get(current_process)  # type: ignore[attr-defined]
         if process is None:
             return True
         if process.paused:
             process.deferred.append(handle)
             return False
+        if process.run is not None and not handle._context.get(is_outside):  # type: ignore[attr-defined]
+            process.held.append(handle)
+            if not process.is_blocked:
+                process.end_run()
+            return False
         return process.alive or type(handle) is asyncio.Handle
+
+    def on_run_ended(self, held: Sequence[asyncio.Handle]) -> None:
+        self.runs -= 1
+        self._ready.extendleft(reversed(held))
 
     def resume(self, deferred: Iterable[asyncio.Handle]) -> None:
         """A process is paused no more: what it had to do meanwhile is due now."""

@@ -2,8 +2,10 @@
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import Awaitable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from db_instance.files import PagesMissing
@@ -11,20 +13,23 @@ from runtime.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
 from tests.checkers.file_system import check
-from tests.simulation import bank, control, histories, notes, programs
+from tests.simulation import bank, control, histories, log_programs, notes, programs
 from tests.simulation.bank import EXPECTED, Bank, Ledger
 from tests.simulation.control import Control
 from tests.simulation.disk_watch import DiskWatch
 from tests.simulation.histories import Histories
 from tests.simulation.instance import Instance, volume_files
+from tests.simulation.log_programs import MYSQL, POSTGRES, LogModel, LogPrograms
 from tests.simulation.nodes import start_node
 from tests.simulation.notes import Notes
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
+from tests.simulation.sim_append import SimAppend
 from tests.simulation.sim_cache import LeftCaches
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import KEY, SimDisk
+from tests.simulation.sim_mount import SimMount
 from tests.simulation.sim_transport import Network
 from tests.simulation.trace import Trace
 from volume.errors import VolumeError
@@ -53,6 +58,10 @@ class Node:
     """Bits rotted, or the disk refused writes, since it was last looked at."""
     acknowledged: dict[tuple[VolumeId, GroupId], tuple[Lsn, Epoch]] = field(default_factory=dict)
     """What its segments had told to be durable when it was stopped, and in which timeline."""
+
+    def start_scrub(self) -> None:
+        if self.process is not None and self.service is not None:
+            self.process.call_soon(self.service.scrub.start)
 
     def note_acknowledged(self) -> None:
         segments = self.service.host.segments.values() if self.service is not None else ()
@@ -94,6 +103,7 @@ class Writer:
     opened: asyncio.Event = field(default_factory=asyncio.Event)
     programs: Programs | None = None
     notes: Notes | None = None
+    logs: LogPrograms | None = None
     running: list[asyncio.Task[None]] = field(default_factory=list)
     """The programs, which are among the clients."""
     clients: list[asyncio.Task[None]] = field(default_factory=list)
@@ -104,6 +114,11 @@ class Writer:
 def is_encrypted(seed: int) -> bool:
     """Every third seed from 1000 on. The lower seeds are chosen for what they meet, and other file sizes would change that."""
     return seed >= 1000 and seed % 3 == 0
+
+
+def has_fast_paths(seed: int) -> bool:
+    """Every fifth seed is an installation without a compiler."""
+    return seed % 5 != 0
 
 
 class World:
@@ -122,6 +137,10 @@ class World:
         self.programs = Model({}, {})
         """What may be found in the folder of the programs."""
         self.notes = Notes()
+        self.logs = LogModel(POSTGRES if seed % 2 else MYSQL)
+        self.has_fast_paths = has_fast_paths(seed)
+        self.counts = Counter[str]()
+        """Of the fast paths: fast_appends, fast_commits, preallocations and hedges."""
         self.bank.on_acknowledged = self._check_durable
         spares = self.dice.choice([0, 1, 2])
         self.zones = ZONES | {
@@ -267,6 +286,7 @@ class World:
                 self.dice,
                 node.keyring,
                 self.key,
+                SimAppend(process, node.disk, self.dice, self.counts) if self.has_fast_paths else None,
             )
         except (OSError, VolumeError, asyncio.CancelledError) as error:
             faults = node.disk.faults
@@ -338,7 +358,7 @@ class World:
             await self.caches.give_to(volume)
             found = await _examine_files(volume)
             assert not found, f"the file system contradicts itself: {found[:3]}"
-            await instance.open_files()
+            await instance.open_files(self.logs.engine.file_names)
         except VolumeError as error:
             self.trace.note("ended", writer=writer.name, reason=error)
             return
@@ -373,11 +393,14 @@ class World:
         self.ledger.judge(seen, owed)
         files = await programs.look(instance.files)
         written = await notes.look(instance.files)
+        logs = await log_programs.look(instance.files, self.logs.engine)
         if self.is_newest(instance):
             self.ledger.settle(seen, before)
             self.programs = self.programs.hand_over(files)
             writer.programs = Programs(instance.files, self.programs, self.dice)
             self.notes = writer.notes = self.notes.hand_over(written)
+            self.logs = self.logs.hand_over(logs)
+            writer.logs = LogPrograms(self._mount(writer), self.logs, self.dice)
         writer.opened.set()
         self.trace.note("opened", writer=writer.name, rows=len(seen), files=len(files))
         work = [self.bank.client(instance) for _ in range(3)]
@@ -387,9 +410,24 @@ class World:
             running = [writer.programs.run("a"), writer.programs.run("b")]
             running.append(writer.notes.run(instance.files, self.dice))
             writer.running = [asyncio.create_task(each) for each in running]
+            writer.running.append(writer.process.spawn(writer.logs.run, outside=True))
             writer.clients += writer.running
         for task in writer.clients:
             task.add_done_callback(self._on_ended)
+
+    def _mount(self, writer: Writer) -> SimMount:
+        return SimMount(
+            *(writer.instance.files, writer.process, writer.clock, self.dice, self.counts),
+            partial(self._check_durable, writer.instance),
+            has_fast_path=self.has_fast_paths,
+        )
+
+    def begin_bursts(self) -> bool:
+        """Let the log programs commit now. False if there are none."""
+        running = [writer.logs for writer in self.writers if writer.logs is not None]
+        for logs in running:
+            logs.begin_burst()
+        return bool(running)
 
     def read_often(self, writer: Writer) -> None:
         """One more client, which asks the writer's engine for as long as the process lives."""
@@ -441,16 +479,17 @@ class World:
             await session.run("BEGIN")
             return await self.bank.look(session)
 
-    def _check_durable(self, instance: Instance) -> None:
-        """A client was told that its commit is durable: every LSN up to the VDL is on four disks."""
+    def _check_durable(self, instance: Instance, lsn: Lsn | None = None) -> None:
+        """A client was told that its commit is durable: every LSN up to this one, or the VDL, is on four disks."""
         volume = instance.volume
         assert volume is not None
+        lsn = lsn or volume.vdl
         checked = self._checked.get(volume.epoch, Lsn(volume._opened.recovered.next_lsn - 1))
         members = {group.id: {member.node for member in group.voters} for group in self.control.groups()}
-        missing = self.watch.missing(checked, volume.vdl, members)
-        assert not missing, f"acknowledged lsn {volume.vdl}, but (lsn, disks): {missing[:5]}"
-        self.checked_lsns += max(0, volume.vdl - checked)
-        self._checked[volume.epoch] = max(checked, volume.vdl)
+        missing = self.watch.missing(checked, lsn, members)
+        assert not missing, f"acknowledged lsn {lsn}, but (lsn, disks): {missing[:5]}"
+        self.checked_lsns += max(0, lsn - checked)
+        self._checked[volume.epoch] = max(checked, lsn)
 
     async def stop_cleanly(self, writer: Writer) -> None:
         if writer.programs is not None:
@@ -467,6 +506,7 @@ class World:
         if writer in self.writers and writer.instance.state == "stopped":
             self.stopped_cleanly += 1
             writer.programs.all_synced()
+            writer.logs.model.all_synced()
             writer.notes.synced(len(writer.notes.written))
 
     async def judge_files(self, writer: Writer) -> None:
@@ -474,7 +514,10 @@ class World:
 
         async def look() -> None:
             assert writer.instance.volume is not None
-            files = OpenFiles(volume_files(writer.instance.volume, writer.clock), self.dice, 1 << 30)
+            engine = self.logs.engine
+            opened = volume_files(writer.instance.volume, writer.clock, engine.file_names)
+            files = OpenFiles(opened, self.dice, 1 << 30)
+            self.logs.hand_over(await log_programs.look(files, engine))
             self.programs.judge(await programs.look(files))
             self.notes.hand_over(await notes.look(files))
 
@@ -489,12 +532,15 @@ class World:
         await writer.process.kill()
         self.engines += max(0, writer.instance.engines - 1)
         self.splits += writer.instance.files.splits if writer.instance.files is not None else 0
+        if writer.instance.volume is not None:
+            self.counts["hedges"] += writer.instance.volume._nodes.quorum.hedges
         writer.instance.close()
 
 
 def _end_programs(writer: Writer) -> None:
     if writer.programs is not None and writer.notes is not None:
         writer.programs.closed = writer.notes.closed = True
+        writer.logs.close()
 
 
 async def _examine_files(volume: Volume) -> list[str]:

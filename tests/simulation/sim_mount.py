@@ -1,0 +1,213 @@
+"""Serves the requests of log_programs.py: on the writer's fast path with the twin, or else on the general path.
+
+This is the simulation's counterpart of db_instance/mount/server.py and native_commit.py. Its callers run outside the
+instance's event loop (`Process.outside`), as programs do.
+"""
+
+import asyncio
+import itertools
+import random
+import struct
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from db_instance.fast_commit import CommitGrant, FastCommit
+from db_instance.files import PagesMissing, VolumeTooSmall
+from db_instance.mount import protocol
+from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operation
+from runtime.clock import Clock
+from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request
+from tests.simulation.open_files import OpenFiles
+from tests.simulation.process import Process
+from tests.simulation.sim_transport import LentStream
+from volume.ids import Lsn
+from volume_client.writing import send_queue
+
+_ENDS: Final = 0.03
+"""The chance that a run ends after a step."""
+
+_SPLITS: Final = 0.05
+_PIECE_BYTES: Final = 512
+_REQUEST_S: Final = 0.0002
+_HEDGE_SLACK_S: Final = 0.001
+
+
+class SimMount:
+    def __init__(
+        self,
+        files: OpenFiles,
+        process: Process,
+        clock: Clock,
+        dice: random.Random,
+        counts: Counter[str],
+        check_durable: Callable[[Lsn], None],
+        *,
+        has_fast_path: bool,
+    ) -> None:
+        """`check_durable` is called with the LSN up to which the answer to an fdatasync has promised durability."""
+        self._files = files
+        self._volume_files = files.volume_files
+        self._tree = files.volume_files.tree
+        self._volume = files.volume_files.volume
+        self._process = process
+        self._clock = clock
+        self._dice = dice
+        self._counts = counts
+        self._check_durable = check_durable
+        self._fast = FastCommit(self._tree, self._volume.fast_log) if has_fast_path else None
+        self._loop = asyncio.get_running_loop()
+        self._uniques = itertools.count(1)
+        self._answers: dict[int, asyncio.Future[bytes | Lsn]] = {}
+        """By `unique`. An LSN: the run has ended, and the fdatasync must wait for it."""
+        self._request = b""
+        self._twin: CommitTwin | None = None
+        self._grant: CommitGrant
+        self._streams: list[LentStream] = []
+
+    async def open(self, path: str, size: int) -> int:
+        """Create the file and its folder if they are missing. Make the file at least this long, with a hole."""
+
+        async def general() -> int:
+            folder, _, name = path.rpartition("/")
+            if not await self._files.exists(folder):
+                await self._files.make_folder(folder)
+            ino, parent = await self._files.open(path, create=True), await self._files.find(folder)
+            if folder:
+                self._tree.note_name(await self._files.find(""), folder.encode(), parent)
+            self._tree.note_name(parent, name.encode(), ino)
+            if await self._files.size(ino) < size:
+                await self._files.truncate(ino, size)
+            await self._files.sync(ino)
+            return ino
+
+        return await self._process.spawn(general)
+
+    async def write(self, ino: int, offset: int, data: bytes) -> None:
+        """The kernel may send a write in two pieces (open_files.py)."""
+        if len(data) > _PIECE_BYTES and self._dice.random() < _SPLITS:
+            cut = self._dice.randrange(_PIECE_BYTES, len(data), _PIECE_BYTES)
+            await self._write(ino, offset, data[:cut])
+            offset, data = offset + cut, data[cut:]
+        await self._write(ino, offset, data)
+
+    async def _write(self, ino: int, offset: int, data: bytes) -> None:
+        body = protocol.READ.pack(0, offset, len(data)) + data
+        await self._ask(Operation.WRITE, ino, body, partial(self._files.write, ino, offset, data))
+
+    async def read(self, ino: int, offset: int, size: int) -> bytes:
+        body = protocol.READ.pack(0, offset, size)
+        return await self._ask(Operation.READ, ino, body, partial(self._files.read, ino, offset, size))
+
+    async def sync(self, ino: int, *, data_only: bool = True) -> None:
+        body = struct.pack("<8xI4x", data_only)
+        await self._ask(Operation.FSYNC, ino, body, partial(self._files.sync, ino, data_only=data_only))
+
+    async def _ask(self, operation: int, ino: int, body: bytes, general: Callable[[], Awaitable[Any]]) -> Any:
+        await asyncio.sleep(self._dice.uniform(0, _REQUEST_S))
+        unique = next(self._uniques)
+        self._request = fuse_request(operation, unique, ino, body)
+        answer = self._answers[unique] = self._loop.create_future()
+        if not (self._offer() or (self._begin_run(operation, ino, body) and self._offer())):
+            del self._answers[unique]
+            return await self._process.spawn(general)
+        if isinstance(found := await answer, bytes):
+            return found
+        await self._process.spawn(partial(self._volume.durable, found))
+        return self._check_durable(found)
+
+    # Runs
+
+    def _begin_run(self, operation: int, ino: int, body: bytes) -> bool:
+        if self._fast is None or operation == Operation.READ or not self._tree.is_log(ino):
+            return False
+        _, offset, size = protocol.READ.unpack_from(body) if operation == Operation.WRITE else (0, None, 0)
+        dirty_bytes = self._tree.dirty_bytes
+        grant = self._fast.grant(ino, offset)
+        self._counts["preallocations"] += self._tree.dirty_bytes > dirty_bytes
+        if offset is not None:
+            self._fast.on_written(ino, offset + size)
+        if grant is None or not all(stream.can_lend for stream in grant.log.streams):
+            return False
+        self._grant, self._streams = grant, [LentStream(stream) for stream in grant.log.streams]
+        for stream in self._streams:
+            stream.lend(self._on_readable, self._process)
+        attributes = [None] * len(grant.windows)
+        self._twin = CommitTwin(
+            grant, attributes, self._streams, self._answer, self._serve_other, self._clock
+        )
+        self._process.begin_run(self._finish)
+        return True
+
+    def _offer(self) -> bool:
+        """Let the run serve the request. If it does not, it has ended."""
+        if (twin := self._twin) is None:
+            return False
+        lsn = twin.last_lsn
+        is_served = twin.on_request(self._request)
+        if twin.last_lsn != lsn and (deadline_s := twin.deadline_s) is not None:
+            self._loop.call_at(deadline_s, self._on_deadline, twin, deadline_s)
+            check_s = deadline_s + _HEDGE_SLACK_S
+            self._loop.call_at(check_s, self._check_hedge, twin.last_lsn, check_s)
+        self._after_step(twin)
+        return is_served
+
+    def _on_readable(self) -> None:
+        twin = self._twin
+        if twin is not None and (ready := [i for i in twin.watched if self._streams[i].is_readable]):
+            twin.on_readable(ready)
+            self._after_step(twin)
+
+    def _after_step(self, twin: CommitTwin) -> None:
+        if not twin.goes_on or self._dice.random() < _ENDS:
+            self._process.end_run()
+        elif any(self._streams[index].is_readable for index in twin.watched):
+            self._loop.call_later(0, self._on_readable)
+
+    def _on_deadline(self, twin: CommitTwin, deadline_s: float) -> None:
+        if twin is self._twin and twin.deadline_s == deadline_s:
+            self._process.end_run()
+
+    def _answer(self, message: bytes) -> None:
+        payload = message[ANSWER_HEADER_BYTES:]
+        (unique,) = protocol.NUMBER.unpack_from(message, 8)
+        if unique == self._twin.waiting_sync:
+            self._check_durable(self._twin.last_lsn)
+        self._answers.pop(unique).set_result(payload)
+
+    def _serve_other(self) -> Outcome:
+        """Write to a file that is no log, if that needs no waiting."""
+        header = protocol.decode_header(self._request)
+        if (
+            header.operation != Operation.WRITE
+            or self._tree.is_log(header.node)
+            or self._volume_files.is_full
+        ):
+            return Outcome.REFUSED
+        try:
+            self._tree.write(header.node, *protocol.decode_write(self._request[HEADER_BYTES:]))
+        except (PagesMissing, VolumeTooSmall):
+            return Outcome.REFUSED
+        self._answers.pop(header.unique).set_result(b"")
+        return Outcome.DONE if self._fast.holds(self._grant) else Outcome.DONE_AND_STOP
+
+    def _finish(self) -> None:
+        twin, self._twin = self._twin, None
+        log, windows = twin.report()
+        self._fast.book(self._grant, log, windows)
+        self._counts["fast_commits"] += len(log.frame_sizes)
+        for stream in self._streams:
+            stream.take_back()
+        if twin.waiting_sync:
+            self._answers.pop(twin.waiting_sync).set_result(self._volume.last_lsn)
+
+    def _check_hedge(self, lsn: Lsn, due_s: float) -> None:
+        """A commit that is late must have been sent to every node that can take it. A paused writer is excused."""
+        if self._loop.time() > due_s or not self._volume.vdl < lsn <= self._volume.last_lsn:
+            return
+        for client in self._volume._nodes.clients.values():
+            queue = client._queue
+            if client._ready_stream() is not None and queue._sent_bytes < send_queue._WINDOW_BYTES:
+                deferred = [frame.last_lsn for batch in queue._waiting for frame in batch.frames]
+                assert lsn not in deferred, f"lsn {lsn} is late, and was not sent to {client.node}"
