@@ -1,0 +1,356 @@
+"""_fast_commit.c does what its twin does: the same bytes in sockets and device, the same calls, and the same report.
+
+Storage's own decoders check the frames, too. The nodes answer while Python serves a request for another file.
+"""
+
+import random
+import socket
+import struct
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from db_instance.fast_commit import CommitGrant, KnownPage, Window
+from db_instance.files.pages import PAGE
+from db_instance.mount import protocol
+from db_instance.mount.protocol import Operation
+from runtime.log_messages import encode_ack, read_log
+from runtime.stream_format import HEAD
+from tests.harness.lent_sockets import (
+    EventLoop,
+    Link,
+    Wire,
+    any_number,
+    damaged,
+    drain,
+    leaked_bytes,
+    odd_packet,
+    packet,
+    varint,
+)
+from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request
+from volume.frame import frame_records, split_frames
+from volume.page import PACKED_ZEROS, ZERO_PAGE
+from volume.redo_record import FLAG_WHOLE_PAGE, apply_records, encode_record, only_page
+from volume_client.writing.fast_log import LogEnd, LogGrant, LogReport
+
+run_commits = pytest.importorskip("db_instance._fast_commit").run_commits
+
+_LOGS: Final = (7, 8)
+_OTHER: Final = 9
+_NOISE: Final = random.Random(0).randbytes(4 * PAGE)
+_END: Final = LogEnd(1, 1, 0, 1001, 1000, 1000, 2**62, 0, 512)
+"""Its stamp is in the future, so commits keep it."""
+
+
+class Case(NamedTuple):
+    grant: CommitGrant
+    requests: list[bytes]
+    """The end of the device follows them."""
+    attributes: tuple[bytes | None, ...] = (None,)
+    links: tuple[Link, ...] = (Link(),) * 4
+    seed: int = 0
+    fault_rate: float = 0.0
+    """Of the nodes' answers, and of the requests that Python serves."""
+
+
+def _write(unique: int, ino: int, offset: int, data: bytes) -> bytes:
+    return fuse_request(Operation.WRITE, unique, ino, protocol.READ.pack(0, offset, len(data)) + data)
+
+
+def _sync(unique: int, ino: int, flags: int = 1) -> bytes:
+    return fuse_request(Operation.FSYNC, unique, ino, struct.pack("<8xI4x", flags))
+
+
+_NODES_ANSWER: Final = fuse_request(Operation.LSEEK, 1, _OTHER)
+
+
+def _content(dice: random.Random, size: int) -> bytes:
+    """Often the same as before, or with zeros at its end."""
+    start = dice.choice([0, 0, dice.randrange(PAGE)])
+    return _NOISE[start : start + dice.choice([size, size, dice.randint(0, size), 0])].ljust(size, b"\0")
+
+
+def _window(dice: random.Random, ino: int) -> Window:
+    pages = [100 * ino + index for index in dice.sample(range(100), dice.choice([1, 4, 8, 8, 64]))]
+    offset, grows = dice.choice([0, 2 * PAGE, 2**40]), dice.random() < 0.5
+    size = offset + (dice.choice([0, PAGE, dice.randrange(2 * PAGE)]) if grows else (len(pages) + 1) * PAGE)
+    known = []
+    for page in (*pages[: -(-(size - offset) // PAGE)][:3], *[ino] * grows):
+        if dice.random() < 0.9:
+            lsn, committed = dice.choice([(0, None), (0, ZERO_PAGE), *[(900, _content(dice, PAGE))] * 8])
+            written = _content(dice, PAGE) if page != ino and dice.random() < 0.2 else None
+            known.append(KnownPage(page, lsn, committed, written))
+    committed_size = dice.choice([size, offset]) if grows else size
+    return Window(ino, offset, pages, known, size, committed_size, _content(dice, PAGE) if grows else None)
+
+
+def _requests(dice: random.Random, windows: list[Window], fault_rate: float) -> list[bytes]:
+    found, ends = [], {each.ino: each.size if each.inode else each.offset for each in windows}
+    for unique in range(2, dice.randint(3, 16)):
+        window = dice.choice(windows)
+        ino, unit = window.ino, dice.choice([1, 512, PAGE, 2 * PAGE] if window.inode else [512, 2 * PAGE])
+        offset = max(window.offset, ends[ino] // unit * unit)
+        if dice.random() < fault_rate:
+            window_end = window.offset + len(window.pages) * PAGE
+            offset = (
+                dice.choice([offset - 1, offset + 1, offset + PAGE, window_end - 1, window_end, -1]) % 2**64
+            )
+        kind = dice.choice(["write"] * 4 + ["sync"] * 3 + ["read", "attributes"])
+        if kind == "write":
+            size = dice.randint(1, 300) if unit == 1 else unit
+            ends[ino] = max(ends[ino], min(offset, ends[ino]) + dice.choice([size, size // 4]))
+            request = _write(unique, ino, offset, _content(dice, size))
+        elif kind == "sync":
+            request = _sync(unique, ino, dice.choice([0, 2, 3]) if dice.random() < fault_rate else 1)
+        elif kind == "read":
+            offset = offset if dice.random() < fault_rate else window.offset
+            body = protocol.READ.pack(0, offset, dice.choice([1, PAGE, PAGE, 2 * PAGE, any_number(dice, 32)]))
+            request = fuse_request(Operation.READ, unique, ino, body)
+        else:
+            operation = dice.randrange(50) if dice.random() < fault_rate else Operation.GETATTR
+            request = fuse_request(operation, unique, ino, bytes(dice.choice([0, 16, 40])))
+        found.append(damaged(dice, request) or b"\0" if dice.random() < fault_rate else request)
+        found += [_NODES_ANSWER] * (dice.random() < (0.9 if kind == "sync" else 0.3))
+    return found
+
+
+def _case(seed: int) -> Case:
+    dice = random.Random(seed)
+    fault_rate = dice.choice([0, 0.02, 0.1])
+    windows = [_window(dice, ino) for ino in _LOGS[: dice.randint(1, 2)]]
+    last_lsn = 1000 + any_number(dice, 62)
+    end = LogEnd(
+        *(any_number(dice, 64), any_number(dice, 64), any_number(dice, 32), last_lsn + dice.choice([1, 9])),
+        *(last_lsn, dice.choice([0, last_lsn]), _END.stamp, 0, any_number(dice, 32)),
+    )
+    grant = CommitGrant(
+        *(LogGrant(end, (), (), 0.0 if dice.random() < 0.05 else 60.0), windows, dice.choice([0, 2 * PAGE])),
+        *(dice.choice([2, 15, 15, 15]), dice.choice([dice.randrange(9000), 2**17, 2**17])),
+    )
+    attributes = tuple(None if dice.random() < 0.1 else dice.randbytes(104) for _ in windows)
+    links = tuple(Link.any(dice, fault_rate / 2) for _ in range(4))
+    return Case(grant, _requests(dice, windows, fault_rate), attributes, links, seed, fault_rate)
+
+
+class _Machine:
+    """The device, the four nodes, and Python's part of a run."""
+
+    def __init__(self, stack: ExitStack, case: Case) -> None:
+        self.calls: list[tuple[Any, ...]] = []
+        self.received: list[list[bytes]] = [[] for _ in case.links]
+        self.answers: list[bytes] = []
+        self.buffer = bytearray(case.requests[0].ljust(5 * PAGE, b"\xee"))
+        self.device = Wire(stack, Link(), print)
+        self.nodes = [Wire(stack, link, partial(self._on_call, at)) for at, link in enumerate(case.links)]
+        self.loop = EventLoop(stack, [*self.nodes, self.device])
+        self._case = case
+        self._dice = random.Random(case.seed)
+        for request in case.requests[1:]:
+            self.device.feed(request)
+        self.device.far.shutdown(socket.SHUT_WR)
+
+    def _on_call(self, *what: Any) -> None:
+        """Each call is noted with the number of answers that the kernel has got before it."""
+        self.answers += self.device.sent()
+        self.calls.append((*what, len(self.answers)))
+
+    def serve_other(self) -> int:
+        dice = self._dice
+        self._on_call("other", bytes(self.buffer[: protocol.HEADER_BYTES]))
+        for node, received in zip(self.nodes, self.received, strict=True):
+            received += (new := node.sent())
+            if new and (log := read_log(new[-1][HEAD.size :])):
+                node.feed(self._acknowledgement(log[0][-1][0].last_lsn))
+            elif dice.random() < self._case.fault_rate:
+                node.feed(self._acknowledgement(self._case.grant.log.end.last_lsn))
+        fault = dice.choice(["work", "raise", *Outcome]) if dice.random() < self._case.fault_rate else None
+        if fault == "raise":
+            raise LookupError
+        if fault == "work":
+            self.loop.add_work()
+        return fault if isinstance(fault, Outcome) else Outcome.DONE
+
+    def _acknowledgement(self, scl: int) -> bytes:
+        dice, group = self._dice, self._case.grant.log.end.group
+        usual = encode_ack(group, scl)
+        if dice.random() >= 2 * self._case.fault_rate:
+            return packet(usual)
+        older, padded = encode_ack(group, scl - 1), varint(scl, padding=1)
+        others = [older, encode_ack(group, scl + 1), encode_ack(group ^ 1, scl), usual + b"\x18\x01"]
+        others.append(encode_ack(group, 0)[:-2] + bytes([len(padded)]) + padded)
+        both = [packet(older) + packet(usual), packet(usual) + packet(older)]
+        return dice.choice([b"", *both, *map(packet, others), *(odd_packet(dice, usual) for _ in range(4))])
+
+
+def _in_c(case: Case, machine: _Machine) -> Any:
+    grant = case.grant
+    device = machine.device.channel.fd, machine.buffer, len(case.requests[0]), machine.serve_other
+    windows = [(*window, each) for window, each in zip(grant.windows, case.attributes, strict=True)]
+    return run_commits(
+        *(machine.loop.state, device, tuple(node.channel for node in machine.nodes), grant.log.end),
+        *(int(1e6 * grant.log.hedge_s), windows, *grant[2:]),
+    )
+
+
+def _in_twin(case: Case, machine: _Machine) -> Any:
+    clock = SimpleNamespace(now=time.time, monotonic=time.monotonic)
+    device, nodes = machine.device, machine.nodes
+    twin = CommitTwin(case.grant, case.attributes, nodes, device.near.send, machine.serve_other, clock)
+    size = len(case.requests[0])
+    while size and twin.on_request(bytes(machine.buffer[:size])):
+        size = 0
+        is_late = twin.deadline_s is not None and twin.deadline_s <= clock.monotonic()
+        if not twin.goes_on or is_late or machine.loop.has_work:
+            break
+        if ready := [index for index in twin.watched if nodes[index].is_readable]:
+            twin.on_readable(ready)
+        if twin.goes_on:
+            size = device.near.recv_into(machine.buffer)
+    return *twin.report(), twin.waiting_sync, size, [(node.unread, node.unsent) for node in nodes]
+
+
+def _observe(case: Case, run: Callable[[Case, _Machine], Any]) -> dict[str, Any]:
+    with ExitStack() as stack:
+        machine = _Machine(stack, case)
+        try:
+            log, *rest = run(case, machine)
+            log = LogReport(*log)
+            seen = dict(zip(("windows", "waiting_sync", "unserved", "leftovers"), rest, strict=True))
+            seen["log"] = log._replace(commit_times=len(log.commit_times), waited_s=0)
+        except (LookupError, TypeError) as error:
+            seen = {"error": type(error)}
+        assert machine.loop.hears_all()
+        return seen | {
+            "calls": machine.calls,
+            "answers": machine.answers + machine.device.sent(),
+            "sent": [
+                before + node.sent() for before, node in zip(machine.received, machine.nodes, strict=True)
+            ],
+            "waiting": [drain(wire.near) for wire in (machine.device, *machine.nodes)],
+        }
+
+
+def _stored(grant: CommitGrant, log: LogReport) -> dict[int, tuple[int, bytes]]:
+    """The pages as storage makes them of the frames, each with its LSN."""
+    known = {each.page: (each.lsn, each.committed) for window in grant.windows for each in window.known}
+    pages, last_lsn = {}, grant.log.end.last_lsn
+    for header, frame in split_frames(log.frames):
+        records = frame_records(frame)
+        assert [record.is_cpl for record in records] == [False] * (header.record_count - 1) + [True]
+        for record in records:
+            lsn, before = (known | pages).get(record.page_number, (0, None))
+            assert (record.group_prev_lsn, record.page_prev_lsn) == (last_lsn, lsn)
+            assert lsn or record.flags & FLAG_WHOLE_PAGE
+            before = b"" if record.flags & FLAG_WHOLE_PAGE else before
+            after = apply_records(record.page_number, before, encode_record(record))
+            assert after != ZERO_PAGE or only_page(encode_record(record)) == PACKED_ZEROS
+            pages[record.page_number], last_lsn = (record.lsn, after), record.lsn
+    return pages
+
+
+@pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
+def test_c_and_twin_agree(seeds: int) -> None:
+    met = Counter[str]()
+    for seed in range(seeds):
+        case = _case(seed)
+        seen = _observe(case, _in_c)
+        assert seen == _observe(case, _in_twin), f"seed {seed}"
+        met["failed"] += "error" in seen
+        if log := seen.get("log"):
+            assert _stored(case.grant, log) == {page: (lsn, data) for page, lsn, data in log.pages}, (
+                f"seed {seed}"
+            )
+            met.update(
+                several_commits=log.commit_times > 1,
+                new_size=any(page in _LOGS for page, _, _ in log.pages),
+                read=any(len(answer) > PAGE for answer in seen["answers"]),
+                waiting_sync=bool(seen["waiting_sync"]),
+                unserved=bool(seen["unserved"]),
+                unread=any(unread for unread, _ in seen["leftovers"]),
+                unsent=any(unsent for _, unsent in seen["leftovers"]),
+            )
+    assert min(met.values()) >= seeds // 200, met
+
+
+def _one_commit(before: bytes | None, after: bytes, end: LogEnd = _END) -> Case:
+    known = [] if before is None else [KnownPage(700, 900, before, None)]
+    grant = CommitGrant(
+        LogGrant(end, (), (), 60.0), [Window(7, 0, [700], known, PAGE, PAGE, None)], 0, 15, 2**17
+    )
+    return Case(grant, [_write(2, 7, 0, after), _sync(3, 7), _NODES_ANSWER])
+
+
+_PLACES: Final = st.integers(0, 40) | st.integers(PAGE - 40, PAGE) | st.integers(0, PAGE)
+_EDITS: Final = st.lists(st.tuples(_PLACES, _PLACES, st.sampled_from([ZERO_PAGE, _NOISE[PAGE:]])), max_size=3)
+
+
+def _edited(page: bytes, edits: list[tuple[int, int, bytes]]) -> bytes:
+    for one, other, source in edits:
+        start, end = sorted((one, other))
+        page = page[:start] + source[start:end] + page[end:]
+    return page
+
+
+@settings(max_examples=200, deadline=None)
+@given(_EDITS, _EDITS, st.booleans())
+@example([], [(0, PAGE, ZERO_PAGE)], True)
+@example([(0, 2000, ZERO_PAGE)], [(0, PAGE, ZERO_PAGE)], True)
+@example([], [(0, PAGE, ZERO_PAGE)], False)
+def test_storage_decodes_the_written_page(first: list[Any], second: list[Any], is_known: bool) -> None:
+    before = _edited(_NOISE[:PAGE], first)
+    after = _edited(before, second)
+    case = _one_commit(before if is_known else None, after)
+    seen = _observe(case, _in_c)
+    assert _stored(case.grant, seen["log"]) == ({} if is_known and before == after else {700: (1001, after)})
+    assert seen == _observe(case, _in_twin)
+
+
+@pytest.mark.parametrize("silent", [None, *range(4)])
+def test_a_sync_is_answered_only_after_all_four_nodes(silent: int | None) -> None:
+    links = tuple(Link(True, fault="ends" * (index == silent)) for index in range(4))
+    seen = _observe(_one_commit(None, ZERO_PAGE)._replace(links=links), _in_c)
+    assert (protocol.answer_header(3, 0) in seen["answers"]) == (silent is None)
+
+
+@pytest.mark.parametrize("run", [_in_c, _in_twin])
+def test_a_commit_is_stamped_with_the_corrected_wall_clock(run: Callable[..., Any]) -> None:
+    offset_us = 2**53
+    before_us = time.time_ns() // 1000
+    log = _observe(_one_commit(None, ZERO_PAGE, _END._replace(stamp=5, stamp_offset_us=offset_us)), run)[
+        "log"
+    ]
+    assert frame_records(log.frames)[0].commit_stamp == (log.stamp, _END.size_pages)
+    assert before_us - 1 <= log.stamp - offset_us <= time.time_ns() // 1000 + 1
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"pages": list(range(129))},
+        {"offset": 1},
+        {"committed_size": 0},
+        {"inode": b"short"},
+        {"known": [KnownPage(701, 0, None, None)]},
+        {"known": [KnownPage(700, 900, None, None)]},
+        {"known": [KnownPage(700, 900, ZERO_PAGE, b"short")]},
+        {"known": [KnownPage(700, 900, ZERO_PAGE, None)] * 2},
+    ],
+)
+def test_an_invalid_window_is_refused(changes: dict[str, Any]) -> None:
+    case = _one_commit(None, ZERO_PAGE)
+    grant = case.grant._replace(windows=[case.grant.windows[0]._replace(**changes)])
+    with pytest.raises(ValueError, match=r"window|expected"):
+        _observe(case._replace(grant=grant), _in_c)
+
+
+def test_no_memory_leaks() -> None:
+    assert leaked_bytes(lambda seed: _observe(_case(seed), _in_c), range(100)) < 500

@@ -1,0 +1,214 @@
+"""_fast_append.c does what its twin does: the same bytes in sockets and file, the same calls, and the same report."""
+
+import os
+import random
+import socket
+import struct
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, NamedTuple
+
+import pytest
+
+from runtime.fast_path import FileEnd
+from runtime.log_messages import encode_ack, encode_log
+from storage_node.fast_append import SEGMENTS_MAX, WRITERS_MAX, GrantedWriter
+from tests.harness.lent_sockets import (
+    EventLoop,
+    Link,
+    Wire,
+    any_number,
+    drain,
+    leaked_bytes,
+    odd_packet,
+    packet,
+    varint,
+)
+from tests.simulation.append_twin import AppendTwin
+from volume.frame import FRAME_FORMAT
+from volume.page import checksum
+
+run_append = pytest.importorskip("storage_node._fast_append").run_append
+
+
+class Case(NamedTuple):
+    writers: list[GrantedWriter]
+    links: list[Link]
+    message: bytes
+    pieces: list[list[bytes]]
+    """By writer: what each read of its socket returns. The longest list is followed by the end of the connection."""
+    room: int = 100_000
+    frame_bytes_max: int = 1_000
+    slow_sync_s: float = 1e9
+    file: str = "plain"
+    """Or: encrypted, raises, refuses_writes, refuses_syncs."""
+    loop_has_work: bool = False
+
+
+def _frame(body: bytes = b"body", **changes: Any) -> bytes:
+    """Its checksum is right, whatever the fields are."""
+    usual = {"magic": b"SXFR", "format": FRAME_FORMAT, "reserved": 0, "volume": 1, "group": 0, "records": 1}
+    fields = usual | {"epoch": 1, "prev": 0, "first": 1, "last": 1, "vdl": 0, "size": len(body)} | changes
+    head = struct.pack("<4sHHQIIQQQQQI", *fields.values())
+    return head + struct.pack("<I", checksum(head + body)) + body
+
+
+def _next_frame(dice: random.Random, writer: GrantedWriter, scls: dict[int, int], fault_rate: float) -> bytes:
+    group = dice.choice(list(scls))
+    prev = scls[group]
+    first = prev + dice.choice([1, 1, 300])
+    last = scls[group] = first + dice.choice([0, 0, 5])
+    fields = {"volume": writer.volume, "group": group, "epoch": writer.epoch, "records": any_number(dice, 32)}
+    fields |= {"prev": prev, "first": first, "last": last, "body": dice.randbytes(dice.randint(1, 130))}
+    if dice.random() < fault_rate:
+        faults = [{name: fields[name] ^ 1 << dice.choice([0, 40])} for name in ("volume", "epoch", "prev")]
+        faults += [{"group": group ^ 1 << 30}, {"first": prev}, {"last": first - 1}, {"size": 2**32 - 1}]
+        faults += [{"magic": b"SXFr"}, {"format": FRAME_FORMAT + 1}, {"reserved": 256}, {"body": b""}]
+        fields |= dice.choice([*faults, {"body": bytes(928)}, {"body": bytes(929)}])
+    return _frame(**fields)
+
+
+def _next_message(dice: random.Random, next_frame: Callable[[], bytes], fault_rate: float) -> bytes:
+    frames = b"".join(next_frame() for _ in range(dice.choice([1, 1, 3])))
+    fields = [bytes([key << 3]) + varint(any_number(dice, 64)) for key in range(1, 5) if dice.random() < 0.9]
+    fields.append(b"\x2a" + varint(len(frames)) + frames)
+    if dice.random() < fault_rate:
+        beat, rest = b"\x30\x01", fields[-1]
+        faults = [[b"\x18" + varint(5, padding=1), rest], [b"\x18" + varint(2**64), rest], [b"\x2a\x00"], []]
+        faults += [[b"\x2a" + varint(len(frames), padding=1) + frames], [*fields, beat], fields[::-1]]
+        fields = dice.choice(faults)
+    return b"".join(fields)
+
+
+def _case(seed: int) -> Case:
+    dice = random.Random(seed)
+    fault_rate = dice.choice([0, 0.02, 0.1])
+    writers, pieces, first = [], [], b""
+    for index in range(dice.choice([1, 1, 2, 3, WRITERS_MAX if seed % 8 == 0 else 1])):
+        groups = [any_number(dice, 32) for _ in range(dice.choice([1, 2, 40]))]
+        scls = {group: any_number(dice, 63) for group in list(dict.fromkeys(groups))[:SEGMENTS_MAX]}
+        writers.append(GrantedWriter(None, any_number(dice, 64), any_number(dice, 64), list(scls.items())))
+        next_frame = partial(_next_frame, dice, writers[-1], scls, fault_rate)
+        first = first if index else _next_message(dice, next_frame, fault_rate)
+        pieces.append([b""] * dice.randint(0, 4))
+        for turn in range(len(pieces[-1])):
+            for _ in range(dice.choice([1, 1, 2])):
+                message = _next_message(dice, next_frame, fault_rate)
+                is_odd = message and dice.random() < 2 * fault_rate
+                pieces[-1][turn] += odd_packet(dice, message) if is_odd else packet(message)
+    case = Case(writers, [Link.any(dice, fault_rate) for _ in writers], first, pieces)
+    limits = [{"room": dice.randint(70, 1500)}, {"slow_sync_s": 0.0}, {"loop_has_work": True}]
+    files = [{"file": each} for each in ("raises", "refuses_writes", "refuses_syncs", *["encrypted"] * 4)]
+    return case._replace(**dice.choice([*limits, *files, *[{}] * 10]))
+
+
+def _in_c(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> Any:
+    writers = [(wire.channel, *writer[1:]) for wire, writer in zip(wires, case.writers, strict=True)]
+    limits = case.room, case.frame_bytes_max, case.slow_sync_s
+    return run_append(loop.state, case.message, writers, end, *limits)
+
+
+def _in_twin(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> Any:
+    unsynced, offset = list[bytes](), end.offset
+    twin = AppendTwin(case.writers, wires, unsynced.append, case.room, case.frame_bytes_max, case.slow_sync_s)
+    if not twin.begin(case.message):
+        return None
+    while True:
+        if unsynced:
+            offset += os.pwrite(end.fd, (end.encrypt or bytes)(unsynced.pop()), offset)
+            os.fdatasync(end.fd)
+            twin.on_synced(0.0)
+        if not twin.goes_on or loop.has_work:
+            return *twin.report(), [(wire.unread, wire.unsent) for wire in wires]
+        twin.on_readable([index for index, wire in enumerate(wires) if wire.is_readable])
+
+
+def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
+    """Each call is noted with the size that the file has at that moment."""
+    calls, seen = [], {}
+    with ExitStack() as stack:
+        fd = file = stack.enter_context(open(os.memfd_create("log"), "rb")).fileno()
+        if case.file.startswith("refuses"):
+            fd = stack.enter_context(open(os.devnull, "wb" if "syncs" in case.file else "rb")).fileno()
+
+        def on_call(writer: int | None, name: str, data: bytes) -> None:
+            calls.append((writer, name, data, os.fstat(file).st_size))
+
+        def encrypt(data: bytes) -> bytes:
+            on_call(None, "append", data)
+            if case.file == "raises":
+                raise LookupError
+            return data[::-1]
+
+        wires = [Wire(stack, link, partial(on_call, index)) for index, link in enumerate(case.links)]
+        for wire, pieces in zip(wires, case.pieces, strict=True):
+            for piece in pieces:
+                wire.feed(piece)
+        wires[case.pieces.index(max(case.pieces, key=len))].far.shutdown(socket.SHUT_WR)
+        loop = EventLoop(stack, wires)
+        if case.loop_has_work:
+            loop.add_work()
+        try:
+            end = FileEnd(fd, 16, encrypt if case.file in ("encrypted", "raises") else None)
+            if (report := run(case, loop, wires, end)) is not None:
+                seen = {"appended": report[0], "syncs": len(report[1]), "leftovers": report[2]}
+        except (OSError, LookupError, TypeError) as error:
+            seen = {"error": (type(error), getattr(error, "errno", None))}
+        assert loop.hears_all()
+        sockets = {"sent": [wire.sent() for wire in wires], "waiting": [drain(wire.near) for wire in wires]}
+        return seen | sockets | {"calls": calls, "file": os.pread(file, 1 << 20, 0)}
+
+
+@pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
+def test_c_and_twin_agree(seeds: int) -> None:
+    met = Counter[str]()
+    for seed in range(seeds):
+        case = _case(seed)
+        seen = _observe(case, _in_c)
+        assert seen == _observe(case, _in_twin), f"seed {seed}"
+        leftovers = seen.get("leftovers", ())
+        met.update(
+            refused=not seen.keys() & {"error", "syncs"},
+            failed="error" in seen,
+            several_syncs=seen.get("syncs", 0) > 2,
+            several_writers=len({each[0] for each in seen.get("appended", ())}) > 1,
+            unread=any(unread for unread, _ in leftovers),
+            unsent=any(unsent for _, unsent in leftovers),
+        )
+    assert min(met.values()) >= seeds // 100, met
+
+
+def _one_frame(**changes: Any) -> Case:
+    return Case(
+        [GrantedWriter(None, 1, 1, [(0, 0)])], [Link()], encode_log(1, 1, 0, [_frame()]), [[]], **changes
+    )
+
+
+def test_a_message_of_our_writer_is_appended_and_acknowledged() -> None:
+    seen = _observe(_one_frame(), _in_c)
+    assert (seen["file"][16:], seen["sent"]) == (_frame(), [[packet(encode_ack(0, 1))]])
+
+
+@pytest.mark.parametrize("file", ["refuses_writes", "refuses_syncs"])
+def test_nothing_is_acknowledged_without_a_sync(file: str) -> None:
+    seen = _observe(_one_frame(file=file), _in_c)
+    assert (seen["error"][0], seen["sent"]) == (OSError, [[]])
+
+
+@pytest.mark.parametrize(("room", "frame_bytes_max", "syncs"), [(76, 76, 1), (75, 76, None), (76, 75, None)])
+def test_the_limits_are_exact(room: int, frame_bytes_max: int, syncs: int | None) -> None:
+    case = _one_frame(room=room, frame_bytes_max=frame_bytes_max)
+    assert _observe(case, _in_c).get("syncs") == _observe(case, _in_twin).get("syncs") == syncs
+
+
+@pytest.mark.parametrize(("writers", "segments"), [(WRITERS_MAX + 1, 1), (1, SEGMENTS_MAX + 1)])
+def test_a_grant_that_is_too_large_is_refused(writers: int, segments: int) -> None:
+    writer = GrantedWriter(None, 1, 1, [(group, 0) for group in range(segments)])
+    with pytest.raises(ValueError, match="too many"):
+        _observe(Case([writer] * writers, [Link()] * writers, b"", [[]] * writers), _in_c)
+
+
+def test_no_memory_leaks() -> None:
+    assert leaked_bytes(lambda seed: _observe(_case(seed), _in_c), range(100)) < 500
