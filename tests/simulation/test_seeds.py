@@ -26,8 +26,11 @@ from tests.simulation.world import is_encrypted
 pytestmark = pytest.mark.timeout(600)
 """They wait for worker processes, which have limits of their own."""
 
-_SEEDS: Final = (35, 18, 19, 1, 24, 2, 25, 14, 3, 9, 33, 5, 10, 16, 29)
+_SEEDS: Final = (3, 18, 31, 43, 12, 20, 37, 26, 24, 27, 23, 8, 21, 16, 22)
 """Between them they meet every kind of trouble; the most varied come first. `make sim-long` lives through new ones."""
+
+_MORE_SEEDS: Final = range(50, 110)
+"""For a kind of trouble that `_SEEDS` no longer meet: any change of the code changes what a seed does."""
 
 _TROUBLE_MIN: Final = {
     "bits_flipped": 1,
@@ -76,7 +79,7 @@ def _trouble(outcome: Outcome) -> Counter[str]:
 
 def test_promises_are_kept_in_every_kind_of_trouble(worker: ProcessPoolExecutor) -> None:
     missing = set(_TROUBLE_MIN)
-    for seed in _SEEDS:
+    for seed in (*_SEEDS, *_MORE_SEEDS):
         met = _trouble(worker.submit(simulate, seed).result())
         missing = {kind for kind in missing if not met[kind]}
         if not missing:
@@ -98,6 +101,9 @@ def test_encrypted_disks_keep_the_same_promises(worker: ProcessPoolExecutor, see
 @pytest.mark.long
 def test_every_seed_keeps_what_was_promised(worker: ProcessPoolExecutor) -> None:
     met = sum(map(_trouble, worker.map(simulate, _SEEDS)), Counter())
+    for seed in _MORE_SEEDS:
+        if Counter(_TROUBLE_MIN) - met:
+            met += _trouble(worker.submit(simulate, seed).result())
     assert not Counter(_TROUBLE_MIN) - met
 
 
