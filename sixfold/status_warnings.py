@@ -1,6 +1,7 @@
 """What `status`, `top` and `up` say about things that are wrong or under way."""
 
 import shlex
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
@@ -13,9 +14,12 @@ from sixfold.clock_status import clock_warnings
 from sixfold.machine_status import conflict_notes, machine_notes
 from sixfold.output import size_text
 from sixfold.region_status import region_notes
-from volume.quorum import COPIES
+from volume.quorum import COPIES, WRITE_QUORUM
+from volume.segment_state import SegmentState
 
 INDEXES_SHOWN_MAX: Final = 20
+
+_AVAILABLE: Final = (SegmentState.OK, SegmentState.BEHIND)
 
 _ACCEPTS_PLAIN: Final = (
     "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
@@ -28,6 +32,7 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
         *conflict_notes(found),
         *(Text(line, style="red") for line in _failures(found)),
         *(Text(line, style="yellow") for line in _crashes(found.processes)),
+        *(Text(line, style="yellow") for line in _missing_copies(found.segments)),
         *([Text(_ACCEPTS_PLAIN, style="yellow")] if found.accepts_plain else []),
         *(Text(line, style="yellow") for line in clock_warnings(found.clock)),
         *capacity_notes(found.instances),
@@ -45,6 +50,18 @@ def _failures(found: pb.ClusterStatus) -> list[str]:
     lines += offer_of_restore(found)
     lines += [without_read_quorum(group) for group in found.without_read_quorum]
     return lines + [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
+
+
+def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
+    """Names the protection group with the fewest copies that answer."""
+    copies = Counter(dict.fromkeys((each.group for each in segments), 0))
+    copies.update(each.group for each in segments if each.state in _AVAILABLE and not each.HasField("reason"))
+    degraded = sorted((count, group) for group, count in copies.items() if count < COPIES)
+    if degraded:
+        count, group = degraded[0]
+        others = f" ({len(degraded)} groups lack copies)" if len(degraded) > 1 else ""
+        commits = "Commits continue" if count >= WRITE_QUORUM else f"Commits wait for {WRITE_QUORUM}"
+        yield f"Degraded: {count} of {COPIES} copies of pg{group} are available{others}. {commits}."
 
 
 def _crashes(processes: Sequence[pb.Process]) -> Iterator[str]:

@@ -23,6 +23,9 @@ def test_writes_outlive_two_nodes_wait_for_a_third_and_go_on_by_themselves(clust
         cluster.kill("s1")
         cluster.kill("s2")
         writing.execute("INSERT INTO t VALUES (1)")
+        cluster.until(
+            lambda: "4 of 6 copies of pg0 are available. Commits continue" in cluster.must("status")
+        )
 
         cluster.kill("s3")
         insert = _Insert(writing, 2)
