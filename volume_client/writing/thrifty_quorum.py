@@ -1,8 +1,8 @@
 """Sends small commits at once to only four storage nodes, and to the other two in batches.
 
-A commit first goes to all six nodes. The four that acknowledge it first get the next commits at once, and the others' frames
-are deferred. After BATCH_S, or when a commit is not durable within HEDGE_S, the deferred frames are sent, and the next
-commit goes to all six again. So a lone commit reaches every node at once, and a slow node soon leaves the four.
+A commit first goes to all six nodes. The four that acknowledge it first get the next commits at once, and the others get
+them every BATCH_S. The four are chosen again after a few batches, after a pause, and when a commit is not durable within
+HEDGE_S. So a lone commit reaches every node at once, and a slow node soon leaves the four.
 """
 
 import asyncio
@@ -19,6 +19,9 @@ from volume_client.writing.send_queue import Batch
 BATCH_S: Final = 0.05
 HEDGE_S: Final = 0.01
 """On a busy machine, healthy nodes often need 5 ms. Each needless hedge costs CPU, which makes more commits late."""
+
+_BATCHES_PER_CHOICE: Final = 5
+"""A choice costs one commit on the general path, on six nodes."""
 
 _SMALL_BYTES_MAX: Final = 64 * KIB
 """Deferring saves a wake-up and a sync for each message. For larger messages that is a small part of the cost."""
@@ -74,7 +77,7 @@ class ThriftyQuorum:
                 self._chosen[group] = [self._clients[node] for node in nodes]
         self._choosing.clear()
         if self._chosen and self._batch_timer is None:
-            self._batch_timer = self._loop.call_later(BATCH_S, self.use_all)
+            self._batch_timer = self._loop.call_later(BATCH_S, self._end_batch, 1)
         if self._hedge_timer is not None:
             self._hedge_timer.cancel()
             self._hedge_timer = None
@@ -89,6 +92,13 @@ class ThriftyQuorum:
         self._send_deferred()
         self._chosen.clear()
         self._choosing.clear()
+
+    def _end_batch(self, count: int) -> None:
+        if count < _BATCHES_PER_CHOICE and any(client.queued_bytes for client in self._clients.values()):
+            self._send_deferred()
+            self._batch_timer = self._loop.call_later(BATCH_S, self._end_batch, count + 1)
+        else:
+            self.use_all()
 
     def _send_deferred(self) -> None:
         for client in self._clients.values():

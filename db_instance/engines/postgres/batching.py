@@ -10,7 +10,7 @@ from typing import Final
 
 from db_instance.engines.postgres.wal_receiver import WalReceiver, child_of
 from db_instance.tasks import until_first_ends
-from runtime.clock import Clock, until_tick
+from runtime.clock import Clock
 from runtime.events import get_logger
 
 events = get_logger("instance")
@@ -22,6 +22,10 @@ _SEGMENTS_MIN: Final = 2
 
 _PROBE_EVERY: Final = 8
 """A probe costs one more wake-up, so only the first of this many batches has one."""
+
+_SAMPLE_S: Final = 2 * BATCH_S
+_SAMPLE_PAUSE_S: Final = 0.1
+"""While WAL arrives at a low rate, the rate is measured this often."""
 
 _BACK_OFF_S_MIN: Final = 0.02
 _BACK_OFF_S_MAX: Final = 1.0
@@ -60,14 +64,17 @@ async def batch_under_load(receiver: WalReceiver, clock: Clock) -> None:
     """Run until cancelled."""
     back_off_s = _BACK_OFF_S_MIN
     while True:
-        wait_s = back_off_s if back_off_s < _BACK_OFF_S_MAX else until_tick(_BACK_OFF_S_MAX)
+        await receiver.readable()
+        if await _arrivals(receiver, clock, _SAMPLE_S) < _SAMPLE_S / BATCH_S * _SEGMENTS_MIN:
+            await clock.sleep(_SAMPLE_PAUSE_S)
+            continue
         back_off_s = min(4 * back_off_s, _BACK_OFF_S_MAX)
-        if await _arrivals(receiver, clock, wait_s) >= wait_s / BATCH_S * _SEGMENTS_MIN:
-            with receiver.holding():
-                batches = 0
-                while await _load_continues(receiver, clock, probe=batches % _PROBE_EVERY == 0):
-                    receiver.wake()
-                    batches, back_off_s = batches + 1, _BACK_OFF_S_MIN
+        with receiver.holding():
+            batches = 0
+            while await _load_continues(receiver, clock, probe=batches % _PROBE_EVERY == 0):
+                receiver.wake()
+                batches, back_off_s = batches + 1, _BACK_OFF_S_MIN
+        await clock.sleep(back_off_s)
 
 
 async def _load_continues(receiver: WalReceiver, clock: Clock, *, probe: bool) -> bool:

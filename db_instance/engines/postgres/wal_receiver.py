@@ -50,17 +50,25 @@ class WalReceiver:
         """SIGUSR1 sets the receiver's latch, and it then reads all that has arrived."""
         linux.pidfd_send_signal(self._process, signal.SIGUSR1)
 
+    async def readable(self) -> None:
+        """Return when WAL waits in the socket. A lone message may be missed, because the receiver reads it first."""
+        await _readable(self._socket.fileno())
+
     async def exited(self) -> None:
-        loop, exited = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(self._process, exited.set)
-        try:
-            await exited.wait()
-        finally:
-            loop.remove_reader(self._process)
+        await _readable(self._process)
 
     def close(self) -> None:
         self._socket.close()
         os.close(self._process)
+
+
+async def _readable(descriptor: int) -> None:
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_reader(descriptor)
 
 
 def child_of(parent: int, inner_pid: int) -> int:

@@ -107,6 +107,7 @@ class Workload(RealClock):
                 self._undelivered += 1
 
     async def held_share(self):
+        self._connection.send()  # it stays unread, so waiting for WAL takes no real time
         with suppress(TimeoutError):
             await batch_under_load(self._connection.receiver, self)
         assert not self._connection.is_held
