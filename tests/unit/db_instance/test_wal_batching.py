@@ -94,6 +94,8 @@ class Workload(RealClock):
         if self.total_s > 5:
             raise TimeoutError
         is_held = self._connection.is_held
+        with suppress(BlockingIOError):
+            self._connection.socket.recv(KIB, socket.MSG_DONTWAIT)
         if not is_held or round(self.held_s / BATCH_S, 3).is_integer():
             self._undelivered = 0
         self.total_s += seconds
@@ -105,9 +107,11 @@ class Workload(RealClock):
                 self._connection.send()
                 self._connection.socket.recv(1, socket.MSG_DONTWAIT)
                 self._undelivered += 1
+        if not is_held:
+            self._connection.send()  # it stays unread, so that waiting for WAL takes no real time
 
     async def held_share(self):
-        self._connection.send()  # it stays unread, so waiting for WAL takes no real time
+        self._connection.send()
         with suppress(TimeoutError):
             await batch_under_load(self._connection.receiver, self)
         assert not self._connection.is_held
