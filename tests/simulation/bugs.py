@@ -553,17 +553,15 @@ def fast_path_acknowledges_before_the_sync() -> None:
 
 
 def grant_outlives_a_promise() -> None:
-    """A segment that was granted to a writer once is granted again, although it has promised a newer epoch."""
+    """A writer's segments are still granted after they have promised a newer epoch."""
     from storage_node.connected_writer import ConnectedWriter
 
-    ordinary, granted = ConnectedWriter.ordinary_segments, dict[Any, list[Any]]()
+    ordinary = ConnectedWriter.ordinary_segments
 
-    def remembered(self: Any) -> Any:
-        fenced = [each for each in granted.get(self, ()) if each.chain.promised > self.epoch]
-        granted[self] = ordinary(self) + fenced
-        return granted[self]
+    def also_fenced(self: Any) -> Any:
+        return ordinary(self) + [each for each in self._recent.values() if each.chain.promised > self.epoch]
 
-    ConnectedWriter.ordinary_segments = remembered  # type: ignore[method-assign]
+    ConnectedWriter.ordinary_segments = also_fenced  # type: ignore[method-assign]
 
 
 def three_acknowledgements_counted_as_four() -> None:

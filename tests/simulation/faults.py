@@ -331,6 +331,25 @@ async def nodes_die_between_promise_and_timeline(m: Mischief) -> None:
         await m.world.start_writer()
 
 
+async def old_writer_commits_after_a_promise(m: Mischief) -> None:
+    """The new writer is paused once it has a few promises, and the old one begins a burst of commits."""
+    if len(m.world.writers) != 1:
+        return
+    epoch, (old,) = m.world.control.newest_epoch, m.world.writers
+    new = await m.world.start_writer()
+    for _ in range(500):
+        if sum(_has_promised_after(m.world, name, epoch) for name in m.world.nodes) >= READ_QUORUM:
+            break
+        await asyncio.sleep(0.001)
+    if not new.process.paused:
+        new.process.pause()
+    m.world.begin_bursts()
+    await asyncio.sleep(0.05)
+    new.process.resume()
+    await m.for_a_while()
+    await m.world.stop_writer(old)
+
+
 def _has_promised_after(world: World, name: str, epoch: int) -> bool:
     service = world.nodes[name].service
     return service is not None and any(
@@ -630,6 +649,7 @@ FAULTS: Final[list[tuple[Fault, float]]] = [
     (last_log_is_torn, 5),
     (nodes_die_amid_an_opening, 2),
     (nodes_die_between_promise_and_timeline, 3),
+    (old_writer_commits_after_a_promise, 3),
     (hosts_are_cut_off, 3),
     (network_is_bad, 3),
     (disk_is_slow, 2),
