@@ -21,7 +21,7 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 
 from db_instance.files import ROOT, TEMPORARY_FIRST, FileSystem, PagesMissing, Sync, VolumeTooSmall
 from db_instance.files.file_names import FileNames
-from runtime.clock import Clock
+from runtime.clock import Clock, until_tick
 from runtime.sealed import SEAL_BYTES, Key, Sealer
 from volume.ids import Lsn, PageNumber
 from volume.limits import MIB, PAGE_SIZE_BYTES
@@ -265,7 +265,7 @@ class VolumeFiles:
         while True:
             self._hurry.clear()
             try:
-                await asyncio.wait_for(self._hurry.wait(), _FLUSH_S)
+                await asyncio.wait_for(self._hurry.wait(), until_tick(_FLUSH_S))
             except TimeoutError:
                 pass
             await self._commit_all(own=False)

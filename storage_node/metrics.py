@@ -14,11 +14,13 @@ class _NodeCollector:
         self._node = node
 
     def collect(self) -> Iterator[Metric]:
-        node, host, fast = self._node, self._node.host, self._node.fast_path
+        node, host = self._node, self._node.host
+        fast_batches = node.fast_path.batches if node.fast_path else 0
+        acks = node.acks_sent + fast_batches
         for name, help, value in (
             ("batches", "Batches appended", host.batches),
-            ("fast_path_batches", "Batches appended on the fast path", fast.batches if fast else 0),
-            ("acks", "Acknowledgements sent", node.acks_sent + (fast.batches if fast else 0)),
+            ("fast_path_batches", "Batches appended on the fast path", fast_batches),
+            ("acks", "Acknowledgements sent", acks),
             ("log_bytes", "Bytes appended to the hot log", host.log.bytes_appended),
             ("log_syncs", "Syncs of the hot log", host.log.syncs),
             ("pages_read", "Pages served", host.pages_read),
