@@ -1,33 +1,15 @@
-/* What the two fast paths share (fast_path.py): checksums, message encodings, lent sockets, and waiting.
+/* What the two fast paths share (fast_path.py): frames, message encodings, lent sockets, and waiting.
  *
- * All input is read through `take`, which checks the bounds. A function that returns false or NULL may have set an
- * exception; the fast path then ends, and raises it.
+ * A function that returns false or NULL may have set an exception; the fast path then ends, and raises it.
  */
-#define PY_SSIZE_T_CLEAN
-#define Py_LIMITED_API 0x030B0000
-#include <Python.h>
+#include "native.h"
+
 #include <errno.h>
 #include <poll.h>
-#include <stdbool.h>
-#include <stdint.h>
-#include <string.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
-
-#if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
-#error "the fast paths need a little-endian machine"
-#endif
-
-typedef unsigned long long u64;
-typedef uint32_t u32;
-typedef uint8_t u8;
-
-static inline u32 get32(const u8 *at) { u32 value; memcpy(&value, at, 4); return value; }
-static inline u64 get64(const u8 *at) { u64 value; memcpy(&value, at, 8); return value; }
-static inline u8 *put32(u8 *to, u32 value) { memcpy(to, &value, 4); return to + 4; }
-static inline u8 *put64(u8 *to, u64 value) { memcpy(to, &value, 8); return to + 8; }
 
 static inline long long clock_us(clockid_t clock) {
     struct timespec now;
@@ -36,44 +18,6 @@ static inline long long clock_us(clockid_t clock) {
 }
 
 static inline long long now_us(void) { return clock_us(CLOCK_MONOTONIC); }
-
-/* Appends `item`, and drops the caller's reference to it. */
-static inline bool append_new(PyObject *list, PyObject *item) {
-    bool added = item && PyList_Append(list, item) == 0;
-    Py_XDECREF(item);
-    return added;
-}
-
-/* CRC-32C, as volume/page.py computes it */
-
-#if defined(__x86_64__)
-#include <nmmintrin.h>
-#define CRC_TARGET __attribute__((target("sse4.2")))
-#define HAS_CRC_INSTRUCTION() __builtin_cpu_supports("sse4.2")
-#define CRC_OF_WORD(crc, word) (u32) _mm_crc32_u64(crc, word)
-#define CRC_OF_BYTE(crc, byte) _mm_crc32_u8(crc, byte)
-#elif defined(__aarch64__)
-#include <arm_acle.h>
-#include <sys/auxv.h>
-#define CRC_TARGET __attribute__((target("+crc")))
-#define HAS_CRC_INSTRUCTION() (getauxval(AT_HWCAP) & HWCAP_CRC32)
-#define CRC_OF_WORD(crc, word) __crc32cd(crc, word)
-#define CRC_OF_BYTE(crc, byte) __crc32cb(crc, byte)
-#else
-#error "the fast paths need x86-64 or arm64"
-#endif
-
-CRC_TARGET static u32 extend_checksum(u32 before, const u8 *data, size_t size) {
-    u32 crc = ~before;
-    for (; size >= 8; size -= 8, data += 8) crc = CRC_OF_WORD(crc, get64(data));
-    for (; size; size--) crc = CRC_OF_BYTE(crc, *data++);
-    return ~crc;
-}
-
-static inline PyObject *create_module(PyModuleDef *definition) {
-    if (!HAS_CRC_INSTRUCTION()) return PyErr_Format(PyExc_ImportError, "this processor has no CRC-32C instruction");
-    return PyModule_Create(definition);
-}
 
 /* Frames (volume/frame.py): the offsets of the header's fields */
 
@@ -90,42 +34,9 @@ static inline u32 frame_checksum(const u8 *frame) {
 /* Messages: packets of stream_format.py around the protobuf encoding that our own processes produce.
  * The keys are those of AppendRequest and AppendReply: https://protobuf.dev/programming-guides/encoding */
 
-enum { PACKET_HEAD = 5, PACKET_MESSAGE = 0, VARINT_BYTES_MAX = 10 };
+enum { PACKET_HEAD = 5, PACKET_MESSAGE = 0 };
 enum { KEY_VOLUME = 1 << 3, KEY_EPOCH = 2 << 3, KEY_VDL = 3 << 3, KEY_READ_FLOOR = 4 << 3, KEY_FRAMES = 5 << 3 | 2 };
 enum { KEY_GROUP = 1 << 3 | 2, KEY_SCL = 2 << 3 | 2 };
-
-typedef struct {
-    const u8 *at;
-    size_t left;
-} Input;
-
-/* The next `size` bytes; NULL if fewer are left. */
-static inline const u8 *take(Input *input, u64 size) {
-    if (size > input->left) return NULL;
-    input->at += size;
-    input->left -= size;
-    return input->at - size;
-}
-
-static inline bool take_key(Input *input, u8 key) { return input->left && *input->at == key && take(input, 1); }
-
-/* Refuses a number that is padded with zeros, or has more than 64 bits. */
-static inline bool take_varint(Input *input, u64 *value) {
-    *value = 0;
-    for (int shift = 0;; shift += 7) {
-        const u8 *byte = take(input, 1);
-        if (!byte || (shift && !*byte) || (shift == 63 && *byte > 1)) return false;
-        *value |= (u64)(*byte & 0x7F) << shift;
-        if (*byte < 0x80) return true;
-    }
-}
-
-static inline bool take_bytes(Input *input, u8 key, Input *field) {
-    u64 size;
-    if (!take_key(input, key) || !take_varint(input, &size)) return false;
-    *field = (Input){take(input, size), size};
-    return field->at != NULL;
-}
 
 /* The payload of the next packet, if that is a complete message. */
 static inline bool take_message(Input *input, Input *message) {
@@ -133,12 +44,6 @@ static inline bool take_message(Input *input, Input *message) {
     if (!head || head[4] != PACKET_MESSAGE) return false;
     *message = (Input){take(input, get32(head)), get32(head)};
     return message->at != NULL;
-}
-
-static inline u8 *put_varint(u8 *to, u64 value) {
-    for (; value > 0x7F; value >>= 7) *to++ = (u8)(value | 0x80);
-    *to = (u8)value;
-    return to + 1;
 }
 
 /* Writes the head of the packet that begins at `packet` and ends at `end`. Returns the packet's size. */
@@ -179,14 +84,6 @@ typedef struct {
 static inline int parse_channel(PyObject *tuple, void *into) {
     Channel *channel = into;
     return PyArg_Parse(tuple, "(iOO)", &channel->fd, &channel->decrypt, &channel->encrypt);
-}
-
-static inline bool open_input(PyObject *bytes, Input *input) {
-    char *data;
-    Py_ssize_t size;
-    if (PyBytes_AsStringAndSize(bytes, &data, &size) < 0) return false;
-    *input = (Input){(const u8 *)data, (size_t)size};
-    return true;
 }
 
 /* Reads once, and passes each message to `handle`. False if the connection has ended, or if bytes are left: a message
