@@ -24,6 +24,7 @@ from storage_node.layers.compaction import Plan, plan
 from storage_node.layers.coverage import LayerInfo, Reach
 from storage_node.layers.layer_file import LayerWriter
 from storage_node.layers.layer_map import LayerMap, OpenLayers, Sealed, SortedLog
+from storage_node.layers.native_search import search_natively
 from storage_node.layers.remote import RemoteFile, RemoteLayer
 from storage_node.manifest import clear_folder, manifest_problem, read_manifest, write_manifest
 from storage_node.peer_log import PeerLog
@@ -37,6 +38,7 @@ from volume.frame import FrameHeader, read_header
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, SegmentId, VolumeId
 from volume.limits import GOSSIP_REPLY_BYTES_MAX
 from volume.packed_pages import PackedPages
+from volume.page_parts import PageParts
 from volume.quorum_set import Member, QuorumSet
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
@@ -312,12 +314,7 @@ class SegmentStore:
         self, pages: Sequence[PageNumber], read_lsn: Lsn, required_scl: Lsn, *, in_blocks: bool = True
     ) -> PackedPages:
         """The images and the records of the pages. Raises NotYetComplete, LsnCollected, CorruptPage."""
-        if (scl := self.chain.durable_scl) < required_scl:
-            raise NotYetComplete(f"read {self.id}: it is complete to {scl} of {required_scl}")
-        if not self.layers.retains(read_lsn):
-            raise LsnCollected(
-                f"read page {pages[0]} at lsn {read_lsn}: kept from {self.layers.retained_from} on"
-            )
+        self._check_readable(pages[0], read_lsn, required_scl)
         found, newer = self.memory.look_up(pages, read_lsn)
         missing = [page for page in pages if page not in found] if found else pages
         search = self.layers.search(missing, read_lsn, self.chain.timeline, newer)
@@ -327,6 +324,30 @@ class SegmentStore:
             if page in singles and not singles[page].records:
                 self.memory.hot_pages.remember(page, singles[page])
         return PackedPages(blocks, crcs, {**singles, **found})
+
+    def read_natively(
+        self, id: int, pages: list[PageNumber], read_lsn: Lsn, required_scl: Lsn
+    ) -> bytes | None:
+        """The result of `read_pages` as an encoded reply, with the same errors. None if that method must do the read."""
+        self._check_readable(pages[0], read_lsn, required_scl)
+        timeline, in_memory = self.chain.timeline, self.memory.look_up(pages, read_lsn)
+
+        def read_singly(unusual: list[PageNumber]) -> Mapping[PageNumber, PageParts]:
+            return self.read_pages(unusual, read_lsn, required_scl, in_blocks=False).singles
+
+        layers = self.layers.readers_at(read_lsn, timeline)
+        if reply := search_natively(id, pages, in_memory, layers, read_lsn, timeline, read_singly):
+            searched = len(pages) - len(in_memory[0])
+            self.layer_lookups += searched * len(self.layers.seen_at(read_lsn, timeline))
+        return reply
+
+    def _check_readable(self, page: PageNumber, read_lsn: Lsn, required_scl: Lsn) -> None:
+        if (scl := self.chain.durable_scl) < required_scl:
+            raise NotYetComplete(f"read {self.id}: it is complete to {scl} of {required_scl}")
+        if not self.layers.retains(read_lsn):
+            raise LsnCollected(
+                f"read page {page} at lsn {read_lsn}: kept from {self.layers.retained_from} on"
+            )
 
     # Log going out
 

@@ -82,7 +82,7 @@ class StorageService:
     def _answer(self, stream: Stream, request: pb.ReadPagesRequest) -> bytes | None:
         """None if a task answers later."""
         try:
-            return self._read(request).SerializeToString()
+            return self._read(request)
         except ChunksMissing as error:
             if len(self._waiting_reads) >= _WAITING_READS_MAX:
                 return _refusal(request, VolumeBusy(str(error)))
@@ -95,7 +95,7 @@ class StorageService:
 
     async def _answer_later(self, stream: Stream, request: pb.ReadPagesRequest) -> None:
         async def read() -> bytes:
-            return self._read(request).SerializeToString()
+            return self._read(request)
 
         try:
             answer = await self._node.backup_reads.until_fetched(read)
@@ -104,7 +104,8 @@ class StorageService:
         with suppress(VolumeError):  # the reader has gone
             await stream.send(answer)
 
-    def _read(self, request: pb.ReadPagesRequest) -> pb.ReadPagesReply:
+    def _read(self, request: pb.ReadPagesRequest) -> bytes:
+        """The encoded reply."""
         pages = cast("list[PageNumber]", request.page[:])
         if not 0 < len(pages) <= READ_PAGES_MAX or 0 in pages:
             raise InvalidRequest(f"read {len(pages)} pages: 1 to {READ_PAGES_MAX}, numbered from 1")
@@ -114,9 +115,12 @@ class StorageService:
         segment.check_timeline(Epoch(request.timeline_epoch))
         lsn, required = Lsn(request.read_lsn), Lsn(request.required_scl)
         with segment.noticing_damage():
-            found = segment.read_pages(pages, lsn, required, in_blocks=request.takes_blocks)
+            reply = segment.read_natively(request.id, pages, lsn, required) if request.takes_blocks else None
+            if reply is None:
+                found = segment.read_pages(pages, lsn, required, in_blocks=request.takes_blocks)
+                reply = pages_message(request.id, found, pages).SerializeToString()
         self._host.pages_read += len(pages)
-        return pages_message(request.id, found, pages)
+        return reply
 
     async def promise(self, request: pb.PromiseRequest) -> pb.PromiseReply:
         segment = self._member_segment(request)

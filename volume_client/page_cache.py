@@ -7,11 +7,12 @@ older content arrives from storage, and the older content is dropped.
 
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
+from volume_client.versions import Version as Version
 
 BYTES_PER_PAGE: Final = PAGE_SIZE_BYTES + 200
 """The size of a page and its Python objects: bytes, tuple, dictionary entry."""
@@ -20,11 +21,6 @@ _PAGES_MIN: Final = 16
 _SCAN_PAGES: Final = 16
 _TRIES: Final = 64
 """`trim` gives up after this many pages that must stay. The next commit or read trims again."""
-
-
-class Version(NamedTuple):
-    lsn: Lsn
-    data: bytes
 
 
 class PageCache:

@@ -16,13 +16,14 @@ from volume_client.control_client import VolumeControl
 from volume_client.lifetime import Lifetime
 from volume_client.local.cache import LocalCache
 from volume_client.local.source import CacheSource
-from volume_client.page_cache import PageCache, Version
+from volume_client.page_cache import PageCache
 from volume_client.pins import Pin
 from volume_client.reading.node_stream import NodeStream
 from volume_client.reading.read_batcher import ReadBatcher
 from volume_client.reading.read_plan import GroupRead, ReadCandidate
 from volume_client.reading.segment_chooser import SegmentChooser
 from volume_client.segment_calls import NO_EPOCH, SegmentCalls
+from volume_client.versions import Versions
 
 
 class View:
@@ -101,8 +102,8 @@ class View:
         """Read any number of pages. Waits for storage without limit. Raises LsnCollected."""
         return await self._batcher.read(pages)
 
-    async def _fetch(self, group: GroupId, pages: list[PageNumber]) -> list[Version]:
-        async def attempt() -> list[Version]:
+    async def _fetch(self, group: GroupId, pages: list[PageNumber]) -> Versions:
+        async def attempt() -> Versions:
             try:
                 return await self._chooser.read(
                     GroupRead(group, pages, self.at.lsn, self.at.group_ends[group])

@@ -24,7 +24,7 @@ import struct
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 from runtime.disk import File, Readable
@@ -215,6 +215,17 @@ class LayerReader:
         self._last_block = _Block(b"", array("I"))
         self._holes = array("Q", [0, self.first_page, self.last_page + 1, 1 << 32])
         """Known ranges without entries, ascending: of each its first page, and the page after it."""
+
+    @cached_property
+    def search_handle(self) -> tuple[object, ...]:
+        """What _page_search.c needs to search this layer. It leaves blobs of kind 0 to PageSearch."""
+        kinds = {(PAGES_FORMAT, KIND_DELTA): 1, (LOG_FORMAT, KIND_DELTA): 1}
+        kinds |= {(PAGES_FORMAT, KIND_IMAGE): 2, (BLOCKS_FORMAT, KIND_IMAGE): 3}
+        blobs = kinds.get((self.format, self.kind), 0)
+        # In an unknown kind of image, an entry may stand for any number of pages.
+        holes = self._holes if blobs or self.kind == KIND_DELTA else b""
+        sparse = self._sparse.tobytes()
+        return holes, blobs, sparse, lambda number: self._block(number).entries, self._note_hole, self._read
 
     def edges(self) -> tuple[bytes, bytes]:
         """The first and the last bytes of the file: all that opening it reads. They are checked again."""

@@ -351,6 +351,10 @@ class LayerMap:
             self._seen[at] = found
         return found
 
+    def readers_at(self, lsn: Lsn, timeline: Timeline) -> Iterator[LayerReader]:
+        """The readers of `seen_at`."""
+        return map(self._readers.__getitem__, map(attrgetter("name"), self.seen_at(lsn, timeline)))
+
     def reader(self, name: str) -> LayerReader:
         return self._readers[name]
 

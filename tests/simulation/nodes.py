@@ -27,6 +27,7 @@ import storage_node.layers.compaction
 import storage_node.layers.coverage
 import storage_node.layers.delta_writing
 import storage_node.layers.layer_file
+import storage_node.layers.native_search
 import storage_node.leases
 import storage_node.node
 import storage_node.scrub
@@ -40,6 +41,7 @@ import volume.frame
 import volume.page_parts
 import volume.recovery
 import volume_client.local.cache
+import volume_client.native_pages
 import volume_client.pins
 import volume_client.reading.read_batcher
 import volume_client.writing.bulk_pace
@@ -109,6 +111,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_GAP_BYTES": 300,
         "_READ_BYTES": 2_000,
     },
+    storage_node.layers.native_search: {"find_pages": None},
     storage_node.segment.chain: {"WAITING_BYTES_MAX": 20_000},
     storage_node.segment.hot_pages: {"_PAGES_MAX": 4},
     storage_node.segment.memory_table: {"_FRAMES_A_STEP": 3},
@@ -139,6 +142,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.decisions.rules: {"WINDOW_S": WINDOW_S},
     control_plane.decisions.kept_history: {"_NOTE_EVERY_S": 0.2},
     volume_client.local.cache: {"_SAVE_S": 0.5},
+    volume_client.native_pages: {"native": None},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_TRY_AGAIN_S": PIN_S / 20},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
     volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S, "BEAT_S": 0.5, "STANDSTILL_S": 0.25},
@@ -160,7 +164,10 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 
 
 def small_limits() -> AbstractContextManager[None]:
-    """Layers, compaction, the hot log's rotation and transactions that spill happen in every run."""
+    """Layers, compaction, the hot log's rotation and transactions that spill happen in every run.
+
+    Reads use the Python twins of the C functions, so that planted bugs reach them.
+    """
     return replaced(_SMALL)
 
 

@@ -6,7 +6,6 @@ ask another node. An unused stream is closed, because its pings would wake both 
 
 import asyncio
 from collections.abc import Callable
-from functools import partial
 from typing import Final, NamedTuple
 
 from clients.storage import StorageClient, decode_reply
@@ -23,17 +22,14 @@ from volume.errors import (
 )
 from volume.ids import Epoch, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
-from volume.page_block import DatedPage
-from volume_client.page_cache import Version
+from volume_client import native_pages
 from volume_client.reading.read_plan import GroupRead
+from volume_client.versions import Version, Versions
 
 _UNDER_WAY_MAX: Final = 10_000
 _UNUSED_S: Final = 32.0
-_version: Final[Callable[[DatedPage], Version]] = partial(tuple.__new__, Version)
-"""A faster Version._make."""
 
-
-PagesAnswer = list[Version] | VolumeError
+PagesAnswer = Versions | VolumeError
 """The pages, whose checksums were compared. Or the node's error, CorruptPage, PeerUnavailable, DeadlineExceeded."""
 
 
@@ -68,7 +64,7 @@ class NodeStream:
         self.ask(wanted, answers.put_nowait)
         if isinstance(answer := await answers.get(), VolumeError):
             raise answer
-        return answer
+        return list(answer)
 
     def ask(self, wanted: GroupRead, on_answer: Callable[[PagesAnswer], None]) -> int:
         """Send a request, and return its number. `on_answer` is called once, unless `forget` comes first."""
@@ -162,6 +158,11 @@ class NodeStream:
         stream.cancel()
 
     def _take(self, message: bytes, _more: bool) -> bool:
+        if native := native_pages.native:
+            id = native.reply_id(message)
+            if (waiting := self._waiting.get(id)) and (found := native.unpack_reply(message, waiting.pages)):
+                self._answer(id, Versions(memoryview(found[0]).cast("Q"), found[1]))
+                return True
         reply = decode_reply(pb.ReadPagesReply, message, self._address)
         if (waiting := self._waiting.get(reply.id)) is not None:
             self._answer(reply.id, _unpacked(reply, waiting.pages))
@@ -180,6 +181,6 @@ def _unpacked(reply: pb.ReadPagesReply, pages: list[PageNumber]) -> PagesAnswer:
     if reply.error:
         return error_from_text(reply.error)
     try:
-        return list(map(_version, pages_of(reply, pages).unpack(pages)))
+        return Versions.of(pages_of(reply, pages).unpack(pages))
     except VolumeError as error:
         return error

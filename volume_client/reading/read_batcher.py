@@ -14,9 +14,10 @@ from volume.limits import READ_PAGES_MAX
 from volume_client.lifetime import Lifetime
 from volume_client.local.cache import LocalCache
 from volume_client.local.source import CacheSource
-from volume_client.page_cache import PageCache, Version
+from volume_client.page_cache import PageCache
+from volume_client.versions import Version, Versions
 
-Fetch = Callable[[GroupId, list[PageNumber]], Awaitable[list[Version]]]
+Fetch = Callable[[GroupId, list[PageNumber]], Awaitable[Versions]]
 
 _LARGE_REQUESTS_MAX: Final = 12
 """How many large requests are under way at once: two for each of six segments. More would only wait at the nodes."""
@@ -140,7 +141,7 @@ class ReadBatcher:
         for page, version in sent.items():
             self.cache.arrived(page, version)
 
-    async def _fetched(self, group: GroupId, pages: list[PageNumber]) -> list[Version]:
+    async def _fetched(self, group: GroupId, pages: list[PageNumber]) -> Versions:
         if len(pages) < _LARGE_PAGES:
             return await self._fetch(group, pages)
         async with self._large:

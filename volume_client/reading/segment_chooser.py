@@ -10,7 +10,6 @@ from runtime.clock import Clock
 from runtime.metrics import Durations
 from volume.errors import QuorumLost, VolumeError
 from volume.ids import GroupId
-from volume_client.page_cache import Version
 from volume_client.reading.node_stream import NodeStream, PagesAnswer
 from volume_client.reading.read_plan import (
     GroupRead,
@@ -19,6 +18,7 @@ from volume_client.reading.read_plan import (
     hedge_after,
     read_order,
 )
+from volume_client.versions import Versions
 
 _RECENT_S: Final = 10.0
 _FAILED_S: Final = 0.1
@@ -82,7 +82,7 @@ class SegmentChooser:
         """How long the node takes to answer a small read; 0 if nobody has asked it lately."""
         return round(1e6 * self._latencies.recent(node, self._clock.monotonic(), _RECENT_S))
 
-    async def read(self, wanted: GroupRead) -> list[Version]:
+    async def read(self, wanted: GroupRead) -> Versions:
         """If no segment gives the pages, raises the error that came last."""
         not_asked, weight, answers = deque(self._order(wanted)), wanted.weight, _Answers()
         asked: dict[str, _Asked] = {}

@@ -1,4 +1,4 @@
-"""The C loops pass the comparison with their twins under AddressSanitizer and UndefinedBehaviorSanitizer."""
+"""The C modules pass the comparison with their twins under AddressSanitizer and UndefinedBehaviorSanitizer."""
 
 import os
 import shutil
@@ -11,16 +11,26 @@ from typing import Final
 import pytest
 
 _ROOT: Final = Path(__file__).parents[3]
-_MODULES: Final = ("storage_node/_fast_append", "db_instance/_fast_commit")
-_TESTS: Final = ("tests/unit/storage_node/test_append_twin.py", "tests/unit/db_instance/test_commit_twin.py")
+_MODULES: Final = (
+    "storage_node/_fast_append",
+    "db_instance/_fast_commit",
+    "storage_node/_page_search",
+    "volume_client/_pages",
+)
+_TESTS: Final = (
+    "tests/unit/storage_node/test_append_twin.py",
+    "tests/unit/db_instance/test_commit_twin.py",
+    "tests/unit/test_native_reads.py",
+)
 
 _PYTEST_WITH_MODULES_OF: Final = """
-import sys, pytest, db_instance, storage_node
-for package in (db_instance, storage_node):
+import sys, pytest, db_instance, storage_node, volume_client
+for package in (db_instance, storage_node, volume_client):
     package.__path__.insert(0, sys.argv[1])
 from db_instance import _fast_commit
-from storage_node import _fast_append
-assert all(module.__file__.startswith(sys.argv[1]) for module in (_fast_append, _fast_commit))
+from storage_node import _fast_append, _page_search
+from volume_client import _pages
+assert all(module.__file__.startswith(sys.argv[1]) for module in (_fast_append, _fast_commit, _page_search, _pages))
 sys.exit(pytest.main(sys.argv[2:]))
 """
 

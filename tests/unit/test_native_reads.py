@@ -1,0 +1,228 @@
+"""The C functions of the read path give what their Python twins give, or leave the read to them."""
+
+import random
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import groupby
+from types import SimpleNamespace
+
+import pytest
+from google.protobuf.message import DecodeError
+
+from proto import storage_pb2 as pb
+from runtime.storage_messages import pages_message, pages_of
+from storage_node.layers import delta_writing, layer_file, native_search
+from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, PAGES_FORMAT, LayerReader
+from storage_node.layers.layer_map import LayerMap
+from storage_node.segment.page_changes import changes_up_to
+from tests.simulation.sim_disk import SimDisk
+from tests.simulation.virtual_loop import run
+from tests.unit.storage_node.log_model import GroupLog
+from volume import page_parts
+from volume.errors import CorruptPage, VolumeError
+from volume.page import pack_page
+from volume.page_block import block_of, pack_block
+from volume.redo_record import encode_record
+from volume_client.native_pages import native
+from volume_client.versions import Versions
+
+pytestmark = pytest.mark.skipif(not (native and native_search.find_pages), reason="no C extensions")
+
+SEEDS = [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 60))]
+PAGES = [*range(1, 15), *range(40, 46), 90]
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    small = {"_BLOCK_BYTES": 136, "_ENTRIES_MAX": 4, "_HOLE_PAGES": 4, "_GAP_BYTES": 100, "_READ_BYTES": 500}
+    for name, value in small.items():
+        monkeypatch.setattr(layer_file, name, value)
+    monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 3)
+    monkeypatch.setattr(page_parts, "_RECORDS_BYTES_MAX", 500)
+
+
+class Segment:
+    """Random log in memory, in deltas and in images of both formats, with annulled ranges."""
+
+    def __init__(self, seed: int) -> None:
+        self.dice = random.Random(seed)
+        self.log = GroupLog()
+        self.layers = LayerMap(SimDisk(self.dice), "segment")
+        self.memory: dict[int, list[bytes]] = {}
+        self.left_to_twin = 0
+        run(self._fill())
+
+    async def _fill(self) -> None:
+        flushed = imaged = 0
+        for _ in range(8):
+            self._write()
+            await self.layers.write_delta(self.memory, flushed, self.log.lsn, self.log.timeline)
+            flushed = self.log.lsn
+            if (choice := self.dice.random()) < 0.3:
+                await self._write_image(imaged)
+                imaged = flushed
+            elif choice < 0.5:
+                self.log.truncate(flushed - self.dice.randint(1, 4))
+                flushed = self.log.end
+            last_flushed, self.memory = self.memory, {}
+        has_long_chain = max(map(len, last_flushed.values())) >= delta_writing._LONG_CHAIN
+        if self.log.end == self.log.lsn and not has_long_chain and self.dice.random() < 0.5:
+            self.memory = last_flushed  # for a moment, records are in memory and in a new layer
+        self._write()
+
+    def _write(self) -> None:
+        for page in self.dice.choices(PAGES, k=self.dice.randint(6, 20)):
+            write = self.log.empty if self.dice.random() < 0.15 else self.log.write
+            self.memory.setdefault(page, []).append(encode_record(write(page, cpl=self.dice.random() < 0.5)))
+
+    async def _write_image(self, after: int) -> None:
+        format, lsn = self.dice.choice([BLOCKS_FORMAT, BLOCKS_FORMAT, PAGES_FORMAT]), self.log.lsn
+        changed = {page: found for page in PAGES if (found := self.log.page_at(page, lsn))[0] > after}
+        with self.layers.new_layer(KIND_IMAGE, after, lsn, format) as writer:
+            for _, pages in groupby(changed, block_of):
+                block = {page: changed[page] for page in pages}
+                if format == BLOCKS_FORMAT:
+                    writer.add_block(pack_block(block))
+                    continue
+                for page, (page_lsn, content) in block.items():
+                    writer.add(page, page_lsn, pack_page(content))
+            writer.finish()
+            await self.layers.add(writer)
+
+    def reads(self, count: int) -> Iterator["Read"]:
+        for _ in range(count):
+            first = self.dice.choice(PAGES)
+            neighbours = list(range(first, first + self.dice.choice([1, 2, 9, 50])))
+            scattered = sorted(self.dice.sample(range(1, 47), 12))
+            lsn = self.dice.choice([self.log.lsn, self.dice.choice(self.log.chain).lsn])
+            yield Read(self, self.dice.choice([neighbours, scattered]), lsn)
+
+
+@dataclass
+class Read:
+    segment: Segment
+    pages: list[int]
+    lsn: int
+
+    def expected(self) -> list[tuple[int, bytes]]:
+        return [self.segment.log.page_at(page, self.lsn) for page in self.pages]
+
+    def _newer(self, pages: list[int]) -> dict:
+        return {
+            page: it for page in pages if (it := changes_up_to(self.segment.memory.get(page, []), self.lsn))
+        }
+
+    def _search(self, pages: list[int]):
+        return self.segment.layers.search(pages, self.lsn, self.segment.log.timeline, self._newer(pages))
+
+    def _singly(self, pages: list[int]) -> dict:
+        self.segment.left_to_twin += len(pages)
+        return self._search(pages).packed_singly(pages).singles
+
+    def by_twin(self) -> bytes:
+        return pages_message(7, self._search(self.pages).packed(), self.pages).SerializeToString()
+
+    def natively(self, change: Callable[[LayerReader], object] = lambda reader: reader) -> bytes | None:
+        known = self._search(self.pages[3:4]).packed_singly(self.pages[3:4]).singles if self.lsn % 2 else {}
+        in_memory = known, self._newer([page for page in self.pages if page not in known])
+        timeline = self.segment.log.timeline
+        layers = map(change, self.segment.layers.readers_at(self.lsn, timeline))
+        return native_search.search_natively(
+            7, self.pages, in_memory, layers, self.lsn, timeline, self._singly
+        )
+
+
+def unpacked_by_twin(reply: bytes, pages: list[int]) -> list[tuple[int, bytes]] | None:
+    with suppress(VolumeError, DecodeError):
+        return pages_of(pb.ReadPagesReply.FromString(reply), pages).unpack(pages)
+    return None
+
+
+def unpacked_natively(reply: bytes, pages: list[int]) -> list[tuple[int, bytes]] | None:
+    found = native.unpack_reply(reply, pages)
+    return found and list(Versions(memoryview(found[0]).cast("Q"), found[1]))
+
+
+def flipped(data: bytes, dice: random.Random) -> bytes:
+    at = dice.randrange(len(data))
+    return data[:at] + bytes([data[at] ^ 1 << dice.randrange(8)]) + data[at + 1 :]
+
+
+def damaged(data: bytes, dice: random.Random) -> bytes:
+    at, size = dice.randrange(len(data)), dice.randint(1, 8)
+    replaced = data[:at] + dice.choice([b"\xff" * size, bytes(size), b""]) + data[at + size :]
+    return dice.choice([flipped(data, dice), flipped(data, dice), replaced, data[:at]])
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_searches_and_both_unpackers_give_the_pages_of_the_log(seed: int) -> None:
+    segment, asked = Segment(seed), 0
+    for read in segment.reads(25):
+        asked += len(read.pages)
+        expected = read.expected()
+        for reply in read.natively(), read.by_twin():
+            assert native.reply_id(reply) == 7
+            assert unpacked_natively(reply, read.pages) == unpacked_by_twin(reply, read.pages) == expected
+    assert segment.left_to_twin < asked / 3
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_damaged_reply_is_refused_or_unpacked_as_by_the_twin(seed: int) -> None:
+    segment = Segment(seed)
+    for read in segment.reads(10):
+        reply = read.by_twin()
+        for _ in range(60):
+            message = damaged(reply, segment.dice)
+            native.reply_id(message)
+            if (found := unpacked_natively(message, read.pages)) is not None:
+                assert found == unpacked_by_twin(message, read.pages)
+        assert native.unpack_reply(reply, [*read.pages, read.pages[-1]]) is None
+
+
+def _with_handle(reader: LayerReader, **changed: object) -> SimpleNamespace:
+    names = "holes", "blobs", "sparse", "index_block", "note_hole", "read"
+    return SimpleNamespace(
+        search_handle=tuple((dict(zip(names, reader.search_handle, strict=True)) | changed).values())
+    )
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_flipped_bit_in_a_layer_never_reaches_the_reply(seed: int) -> None:
+    segment, refused = Segment(seed), 0
+
+    def flipping(reader: LayerReader) -> SimpleNamespace:
+        return _with_handle(reader, read=lambda at, size: flipped(reader.file.read(at, size), segment.dice))
+
+    for read in segment.reads(30):
+        reply = read.natively(flipping)
+        refused += reply is None
+        assert reply in (None, read.natively())
+    assert refused
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_search_survives_an_index_that_is_nonsense(seed: int) -> None:
+    """The index has checksums, so only a bug could write such a one. The sanitizers judge this test."""
+    segment = Segment(seed)
+
+    def confused(reader: LayerReader) -> SimpleNamespace:
+        _, _, sparse, index_block, *_ = reader.search_handle
+        changes = [
+            {"sparse": damaged(sparse, segment.dice)},
+            {"index_block": lambda number: damaged(index_block(number), segment.dice)},
+            {"blobs": segment.dice.randint(1, 3)},
+        ]
+        return _with_handle(reader, note_hole=lambda first, after: None, **segment.dice.choice(changes))
+
+    for read in segment.reads(60):
+        with suppress(CorruptPage):
+            if reply := read.natively(confused):
+                native.unpack_reply(reply, read.pages)
+
+
+def test_a_layer_of_an_unknown_format_is_left_to_the_twin() -> None:
+    segment = Segment(1)
+    for reader in segment.layers.readers_at(segment.log.lsn, segment.log.timeline):
+        reader.format = 99
+    assert Read(segment, PAGES, segment.log.lsn - segment.log.lsn % 2).natively() is None

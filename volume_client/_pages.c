@@ -1,0 +1,168 @@
+/* Unpacks and verifies the pages of a storage node's reply. native_pages.py names the Python twin.
+ *
+ * A reply that is damaged or unusual gives None. The twin then reads it, and reports what is wrong.
+ */
+#include "page_reply.h"
+
+#include <dlfcn.h>
+
+/* LZ4_decompress_safe_usingDict, from the library that the twin uses */
+static int (*lz4_decompress)(const u8 *from, u8 *to, int size, int capacity, const u8 *dictionary, int dictionary_size);
+
+typedef struct {
+    Input lsns, image_sizes, image_crcs, records_sizes, parts, pages, blocks, block_crcs;
+} Reply;
+
+typedef struct {
+    Pages pages;
+    u8 *content;
+    u64 lsns[READ_PAGES_MAX];
+    bool is_found[READ_PAGES_MAX];
+} Result;
+
+static bool take_optional(Input *input, u8 key, Input *field) {
+    return !input->left || *input->at != key || take_bytes(input, key, field);
+}
+
+static bool take_id(Input *input, u64 *id) { return take_key(input, KEY_ID) && take_varint(input, id); }
+
+static bool parse_reply(Input input, Reply *reply) {
+    u64 id;
+    if (!take_id(&input, &id) || !take_optional(&input, KEY_PAGE_LSN, &reply->lsns) ||
+        !take_optional(&input, KEY_IMAGE_SIZE, &reply->image_sizes) || !take_optional(&input, KEY_IMAGE_CRC, &reply->image_crcs) ||
+        !take_optional(&input, KEY_RECORDS_SIZE, &reply->records_sizes) || !take_optional(&input, KEY_PARTS, &reply->parts) ||
+        !take_optional(&input, KEY_PAGE, &reply->pages))
+        return false;
+    reply->blocks = input;
+    for (Input block; input.left && *input.at == KEY_BLOCK;)
+        if (!take_bytes(&input, KEY_BLOCK, &block)) return false;
+    reply->blocks.left -= input.left;
+    return take_optional(&input, KEY_BLOCK_CRC, &reply->block_crcs) && !input.left;
+}
+
+static bool decompress(Input packed, u8 *to, int size, const u8 *before) {
+    return packed.left <= INT_MAX && lz4_decompress(packed.at, to, (int)packed.left, size, before, before ? PAGE_BYTES : 0) == size;
+}
+
+static bool unpack_block(Input block, Result *result) {
+    const u8 *header = take(&block, BLOCK_HEADER);
+    if (!header) return false;
+    int indexes[BLOCK_PAGES], count = 0;
+    bool is_in_place = true; /* all pages of the block are wanted, and are neighbours in the result */
+    for (int place = 0; place < BLOCK_PAGES; place++) {
+        u64 lsn = get64(header + BLOCK_LSNS + 8 * place);
+        if (!lsn) continue;
+        int index = indexes[count] = index_of(&result->pages, (u64)get32(header) + (u64)place);
+        is_in_place &= index >= 0 && index == indexes[0] + count;
+        count++;
+        if (index < 0) continue;
+        result->lsns[index] = lsn;
+        result->is_found[index] = true;
+    }
+    if (!count) return false;
+    if (is_in_place) return decompress(block, result->content + indexes[0] * PAGE_BYTES, count * PAGE_BYTES, NULL);
+    u8 content[BLOCK_PAGES * PAGE_BYTES];
+    if (!decompress(block, content, count * PAGE_BYTES, NULL)) return false;
+    for (int i = 0; i < count; i++)
+        if (indexes[i] >= 0) memcpy(result->content + indexes[i] * PAGE_BYTES, content + i * PAGE_BYTES, PAGE_BYTES);
+    return true;
+}
+
+static bool unpack_blocks(Reply reply, Result *result) {
+    for (Input block; take_bytes(&reply.blocks, KEY_BLOCK, &block);) {
+        const u8 *crc = take(&reply.block_crcs, 4);
+        if (!crc || get32(crc) != extend_checksum(0, block.at, block.left) || !unpack_block(block, result)) return false;
+    }
+    return !reply.block_crcs.left;
+}
+
+/* `page` has the earlier content if `has_content`. Otherwise the page was empty. */
+static bool apply_records(Input records, u32 number, u8 *page, bool has_content) {
+    const u8 *header = NULL;
+    u8 before[PAGE_BYTES];
+    for (; records.left; has_content = true) {
+        if (!(header = take(&records, RECORD_HEADER))) return false;
+        Input payload = {take(&records, get32(header + RECORD_SIZE)), get32(header + RECORD_SIZE)};
+        if (!payload.at || (header[RECORD_FLAGS] & FLAG_CPL && !take(&payload, COMMIT_STAMP_BYTES))) return false;
+        bool is_whole = header[RECORD_FLAGS] & FLAG_WHOLE_PAGE;
+        if (!is_whole && has_content) memcpy(before, page, PAGE_BYTES);
+        if (!is_whole && !has_content) memset(before, 0, PAGE_BYTES);
+        if (!decompress(payload, page, PAGE_BYTES, is_whole ? NULL : before)) return false;
+    }
+    if (!has_content) memset(page, 0, PAGE_BYTES);
+    return !header || (get32(header + RECORD_PAGE) == number && get32(header + RECORD_CRC) == extend_checksum(0, page, PAGE_BYTES));
+}
+
+static bool unpack_single(Reply *reply, int index, Result *result) {
+    u64 image_size, image_crc, records_size;
+    if (!take_varint(&reply->lsns, &result->lsns[index]) || !take_varint(&reply->image_sizes, &image_size) ||
+        !take_varint(&reply->image_crcs, &image_crc) || !take_varint(&reply->records_sizes, &records_size))
+        return false;
+    Input image = {take(&reply->parts, image_size), image_size}, records = {take(&reply->parts, records_size), records_size};
+    u8 *page = result->content + index * PAGE_BYTES;
+    if (!image.at || !records.at) return false;
+    if (image_size && (extend_checksum(0, image.at, image_size) != image_crc || !decompress(image, page, PAGE_BYTES, NULL))) return false;
+    bool has_content = image_size || result->is_found[index];
+    result->is_found[index] = true;
+    return apply_records(records, result->pages.numbers[index], page, has_content);
+}
+
+/* With blocks, the reply names the pages that it describes. Without, it describes every page of the request. */
+static bool unpack_singles(Reply reply, Result *result) {
+    bool is_described[READ_PAGES_MAX] = {false};
+    for (int index = 0; !reply.blocks.left && index < result->pages.count; index++)
+        if (!unpack_single(&reply, index, result)) return false;
+    for (u64 number; reply.blocks.left && reply.pages.left;) {
+        int index = take_varint(&reply.pages, &number) ? index_of(&result->pages, number) : -1;
+        if (index < 0 || is_described[index] || !unpack_single(&reply, index, result)) return false;
+        is_described[index] = true;
+    }
+    return !(reply.lsns.left || reply.image_sizes.left || reply.image_crcs.left || reply.records_sizes.left || reply.pages.left);
+}
+
+static PyObject *reply_id(PyObject *Py_UNUSED(module), PyObject *message) {
+    Input input;
+    u64 id;
+    if (!open_input(message, &input)) return NULL;
+    return PyLong_FromUnsignedLongLong(take_id(&input, &id) ? id : 0);
+}
+
+static PyObject *unpack_reply(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *message, *pages;
+    Input input;
+    if (!PyArg_ParseTuple(args, "SO!", &message, &PyList_Type, &pages) || !open_input(message, &input)) return NULL;
+    Reply reply = {.parts = {input.at, 0}};
+    Result result = {.content = NULL};
+    if (!lz4_decompress || !parse_pages(pages, &result.pages) || !parse_reply(input, &reply)) Py_RETURN_NONE;
+    Py_ssize_t count = result.pages.count;
+    PyObject *content = PyBytes_FromStringAndSize(NULL, count * PAGE_BYTES);
+    if (!content) return NULL;
+    result.content = (u8 *)PyBytes_AsString(content);
+    if (unpack_blocks(reply, &result) && unpack_singles(reply, &result) && !memchr(result.is_found, false, (size_t)count))
+        return Py_BuildValue("(y#N)", result.lsns, 8 * count, content);
+    Py_DECREF(content);
+    Py_RETURN_NONE;
+}
+
+/* A function of an extension module that is loaded already, or of a library that it uses; NULL if there is none. */
+static void *function_of(const char *path, const char *name) {
+    void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
+    return library ? dlsym(library, name) : NULL;
+}
+
+static PyObject *bind_libraries(PyObject *Py_UNUSED(module), PyObject *args) {
+    const char *lz4;
+    if (!PyArg_ParseTuple(args, "y", &lz4)) return NULL;
+    lz4_decompress = function_of(lz4, "LZ4_decompress_safe_usingDict");
+    return PyBool_FromLong(lz4_decompress != NULL);
+}
+
+static PyMethodDef functions[] = {
+    {"bind_libraries", bind_libraries, METH_VARARGS, NULL},
+    {"reply_id", reply_id, METH_O, NULL},
+    {"unpack_reply", unpack_reply, METH_VARARGS, NULL},
+    {NULL, NULL, 0, NULL},
+};
+static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_pages", .m_size = -1, .m_methods = functions};
+
+PyMODINIT_FUNC PyInit__pages(void) { return create_module(&definition); }

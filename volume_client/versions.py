@@ -1,0 +1,37 @@
+"""Versions of pages: one at a time, or many in one buffer. Pure."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from volume.ids import Lsn
+from volume.limits import PAGE_SIZE_BYTES
+
+
+class Version(NamedTuple):
+    lsn: Lsn
+    data: bytes
+
+
+class Versions:
+    """The pages of one read, in the order of its request, without a Python object for each page."""
+
+    __slots__ = ("data", "lsns")
+
+    def __init__(self, lsns: Sequence[int], data: bytes | memoryview) -> None:
+        self.lsns = lsns
+        self.data = data
+
+    @classmethod
+    def of(cls, versions: Iterable[tuple[Lsn, bytes]]) -> "Versions":
+        lsns, contents = zip(*versions, strict=True)
+        return cls(lsns, b"".join(contents))
+
+    def __len__(self) -> int:
+        return len(self.lsns)
+
+    def __getitem__(self, index: int) -> Version:
+        at = index * PAGE_SIZE_BYTES
+        return Version(Lsn(self.lsns[index]), bytes(self.data[at : at + PAGE_SIZE_BYTES]))
+
+    def __iter__(self) -> Iterator[Version]:
+        return map(self.__getitem__, range(len(self.lsns)))
