@@ -7,7 +7,7 @@ reader's process.
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from db_instance.volume_files import LocalPages
+from db_instance.volume_files import Content, LocalPages
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
@@ -47,23 +47,16 @@ class PrivateLayer:
     def runs(self) -> "PrivateLayer":
         return self
 
-    def get_run(self, run: range) -> bytes | bytearray | None:
+    def get_run(self, run: range) -> Content | None:
         if self._is_unchanged(run):
             return self._view.runs.get_run(run)
         found = [data for page in run if (data := self.get(PageNumber(page)))]
         return b"".join(found) if len(found) == len(run) else None
 
-    async def read_run(self, run: range) -> bytes:
-        if self._is_unchanged(run):
-            data = await self._view.runs.read_run(run)
-            if self._is_unchanged(run):
-                return data
-        return b"".join(await self.read([PageNumber(page) for page in run]))
-
-    def prefetch(self, run: range, *, keep: bool) -> None:
-        seen = range(run.start, min(run.stop, self._view.size_pages + 1))
-        if any(page not in self._places for page in seen):
-            self._view.runs.prefetch(seen, keep=keep)
+    def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
+        seen = (range(run.start, min(run.stop, self._view.size_pages + 1)) for run in runs)
+        needed = [run for run in seen if any(page not in self._places for page in run)]
+        self._view.runs.prefetch(needed, keep=keep, then=then)
 
     def _is_unchanged(self, run: range) -> bool:
         return run[-1] <= self._view.size_pages and self._places.keys().isdisjoint(run)

@@ -37,11 +37,10 @@ class MemoryStore:
     def get_run(self, run: range) -> bytes:
         return b"".join(map(self.get, run))
 
-    async def read_run(self, run: range) -> bytes:
-        return self.get_run(run)
-
-    def prefetch(self, run: range, *, keep: bool) -> None:
+    def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
         """Everything is in memory."""
+        if then is not None:
+            then()
 
     def commit(self, pages: Mapping[PageNumber, bytes]) -> Lsn:
         self._pages.update(pages.items())

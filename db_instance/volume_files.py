@@ -15,7 +15,6 @@ import os
 import tempfile
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, ParamSpec, Protocol, TypeVar
 
@@ -35,6 +34,8 @@ _SMALL_COMMIT_PAGES: Final = 128
 
 _DIRTY_BYTES_MAX: Final = 64 * MIB
 """Writes wait while more than this is not committed yet."""
+
+Content = bytes | bytearray | memoryview
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -82,9 +83,9 @@ class LocalPages:
 class PageRuns(Protocol):
     """Reads the newest committed content of neighbouring pages in one piece."""
 
-    def get_run(self, run: range) -> bytes | bytearray | None: ...
-    async def read_run(self, run: range) -> bytes: ...
-    def prefetch(self, run: range, *, keep: bool) -> None: ...
+    def get_run(self, run: range) -> Content | None: ...
+    def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
+        """See ReadBatcher.prefetch."""
 
 
 class PageStore(Protocol):
@@ -175,30 +176,36 @@ class VolumeFiles:
             # No other task runs between this read's end and the next try, so these pages are still the newest.
             fetched = dict(zip(wanted, await self.volume.read(wanted), strict=True))
 
-    def read_now(self, ino: int, offset: int, size: int) -> bytes | bytearray | None:
+    def read_now(self, ino: int, offset: int, size: int) -> Content | None:
         """A part of a file, if it can be read without waiting."""
         try:
-            run = self.tree.run_of(ino, offset, size)
-            return self.volume.runs.get_run(run) if run else self.tree.read(ino, offset, size)
+            if not (runs := self.tree.runs_of(ino, offset, size)):
+                return self.tree.read(ino, offset, size)
         except PagesMissing:
             return None
+        pieces = []
+        for run in runs:
+            if (piece := self.volume.runs.get_run(run)) is None:
+                return None
+            pieces.append(piece)
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     async def read(self, ino: int, offset: int, size: int) -> bytes:
-        """A part of a file, as it is at the moment of return."""
-        with suppress(PagesMissing):
-            if run := self.tree.run_of(ino, offset, size):
-                data = await self.volume.runs.read_run(run)
-                if run == self.tree.run_of(
-                    ino, offset, size
-                ):  # else a program has changed the file meanwhile
-                    return data
+        """A part of a file, as it is at the moment of return. Unlike `prefetch`, this holds each page until all are there."""
         return await self.call(self.tree.read, ino, offset, size)
 
-    def prefetch(self, ino: int, offset: int, size: int, *, keep: bool) -> None:
-        """Begin to fetch a part of a file, if the file's inode is in memory. `keep`: store it in the local cache."""
-        with suppress(PagesMissing):
-            for run in self.tree.runs_in(ino, offset, size):
-                self.volume.runs.prefetch(run, keep=keep)
+    def prefetch(
+        self, ino: int, offset: int, size: int, *, keep: bool, then: Callable[[], None] | None = None
+    ) -> None:
+        """Begin to fetch a part of a file, if the file's inode is in memory. `keep`: store it in the local cache.
+
+        `then` is called once, perhaps at once, when `read_now` is likely to succeed. It must not raise.
+        """
+        try:
+            runs = self.tree.runs_in(ino, offset, size)
+        except PagesMissing:
+            runs = []
+        self.volume.runs.prefetch(runs, keep=keep, then=then)
 
     async def read_file(self, path: str) -> bytes | None:
         """The whole content of a small file; None if there is none."""

@@ -1,4 +1,4 @@
-/* Unpacks and verifies the pages of a storage node's reply. native_pages.py names the Python twin.
+/* Unpacks and verifies the pages of a storage node's reply, and hashes pages. native_pages.py names the Python twins.
  *
  * A reply that is damaged or unusual gives None. The twin then reads it, and reports what is wrong.
  */
@@ -8,6 +8,7 @@
 
 /* LZ4_decompress_safe_usingDict, from the library that the twin uses */
 static int (*lz4_decompress)(const u8 *from, u8 *to, int size, int capacity, const u8 *dictionary, int dictionary_size);
+static u64 (*xxh3)(const void *data, size_t size);
 
 typedef struct {
     Input lsns, image_sizes, image_crcs, records_sizes, parts, pages, blocks, block_crcs;
@@ -144,6 +145,20 @@ static PyObject *unpack_reply(PyObject *Py_UNUSED(module), PyObject *args) {
     Py_RETURN_NONE;
 }
 
+static PyObject *hash_pages(PyObject *Py_UNUSED(module), PyObject *data) {
+    Py_buffer buffer;
+    if (!xxh3) return PyErr_Format(PyExc_RuntimeError, "bind_libraries has not found xxhash");
+    if (PyObject_GetBuffer(data, &buffer, PyBUF_SIMPLE) < 0) return NULL;
+    PyObject *hashes = PyBytes_FromStringAndSize(NULL, (buffer.len + PAGE_BYTES - 1) / PAGE_BYTES * 8);
+    u8 *to = hashes ? (u8 *)PyBytes_AsString(hashes) : NULL;
+    for (Input input = {buffer.buf, (size_t)buffer.len}; to && input.left;) {
+        size_t size = input.left < PAGE_BYTES ? input.left : PAGE_BYTES;
+        to = put64(to, xxh3(take(&input, size), size));
+    }
+    PyBuffer_Release(&buffer);
+    return hashes;
+}
+
 /* A function of an extension module that is loaded already, or of a library that it uses; NULL if there is none. */
 static void *function_of(const char *path, const char *name) {
     void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
@@ -151,14 +166,17 @@ static void *function_of(const char *path, const char *name) {
 }
 
 static PyObject *bind_libraries(PyObject *Py_UNUSED(module), PyObject *args) {
-    const char *lz4;
-    if (!PyArg_ParseTuple(args, "y", &lz4)) return NULL;
+    const char *lz4, *xxhash;
+    if (!PyArg_ParseTuple(args, "yy", &lz4, &xxhash)) return NULL;
     lz4_decompress = function_of(lz4, "LZ4_decompress_safe_usingDict");
-    return PyBool_FromLong(lz4_decompress != NULL);
+    /* The first one exists only on x86-64, where it chooses the widest instructions of the processor. */
+    xxh3 = function_of(xxhash, "XXH3_64bits_dispatch") ?: function_of(xxhash, "XXH3_64bits");
+    return PyBool_FromLong(lz4_decompress && xxh3);
 }
 
 static PyMethodDef functions[] = {
     {"bind_libraries", bind_libraries, METH_VARARGS, NULL},
+    {"hash_pages", hash_pages, METH_O, NULL},
     {"reply_id", reply_id, METH_O, NULL},
     {"unpack_reply", unpack_reply, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},

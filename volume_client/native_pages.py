@@ -1,12 +1,13 @@
 """Loads _pages.c, which does the work for each page of a read. Without it, Python does the same work.
 
-The module calls lz4 inside the Python package of that name, so building it needs no system package.
+The module calls lz4 and xxhash inside the Python packages of these names, so building it needs no system package.
 """
 
 import os
 from typing import Protocol, cast
 
 from lz4.block import _block
+from xxhash import _xxhash  # type: ignore[attr-defined]
 
 from volume.ids import PageNumber
 
@@ -21,13 +22,17 @@ class NativePages(Protocol):
         None leaves the reply to the twin, PackedPages.unpack.
         """
 
+    def hash_pages(self, data: bytes | bytearray | memoryview, /) -> bytes:
+        """The twin is the function of this name in local/index.py."""
+
 
 def _load() -> NativePages | None:
     try:
         from volume_client import _pages  # type: ignore[attr-defined]
     except ImportError:
         return None
-    return cast(NativePages, _pages) if _pages.bind_libraries(os.fsencode(_block.__file__)) else None
+    paths = (os.fsencode(module.__file__) for module in (_block, _xxhash))
+    return cast(NativePages, _pages) if _pages.bind_libraries(*paths) else None
 
 
 native = _load()

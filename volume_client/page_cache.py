@@ -3,16 +3,20 @@
 A page above the VDL stays, because storage would return older content. A held page stays, too. A read holds its pages
 until storage has sent all of them. If a commit changes such a page meanwhile, the new content is still here when the
 older content arrives from storage, and the older content is dropped.
+
+The pages of a scan stay in the buffers in which they arrived (run_cache.py). These runs get up to half of the budget.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, cast
 
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
+from volume_client.run_cache import CachedRun, RunCache
 from volume_client.versions import Version as Version
+from volume_client.versions import Versions
 
 BYTES_PER_PAGE: Final = PAGE_SIZE_BYTES + 200
 """The size of a page and its Python objects: bytes, tuple, dictionary entry."""
@@ -29,44 +33,59 @@ class PageCache:
         self._pages_max = max(_PAGES_MIN, budget_bytes // BYTES_PER_PAGE)
         self._pages: OrderedDict[PageNumber, Version] = OrderedDict()
         self._held: dict[PageNumber, int] = {}
+        self._runs = RunCache()
+        self._dropped = 0
+        """How many single pages `trim` has dropped so far. This measures the age of runs."""
 
     @property
     def size_bytes(self) -> int:
-        return len(self._pages) * BYTES_PER_PAGE
+        return (len(self._pages) + self._runs.size_pages) * BYTES_PER_PAGE
 
     def pages(self) -> list[PageNumber]:
-        """The pages in memory, most recently used first."""
-        return list(reversed(self._pages))
+        """The pages in memory, most recently used first. The pages of scans come last."""
+        scanned = (PageNumber(page) for _, run in reversed(self._runs.arrived) for page in run.pages)
+        return [*reversed(self._pages), *(page for page in scanned if page not in self._pages)]
 
     def get(self, page: PageNumber) -> Version | None:
         version = self._pages.get(page)
-        if version is not None:
-            self._pages.move_to_end(page)
+        if version is None:
+            return self._runs.get(page) if self._runs.size_pages else None
+        self._pages.move_to_end(page)
         return version
 
-    def get_run(self, run: range) -> bytes | None:
+    def get_run(self, run: range) -> bytes | memoryview | None:
         """The content of neighbouring pages, if all are in memory. The pages of a scan do not count as used."""
-        pages = cast(Sequence[PageNumber], run)
-        if pages[0] not in self._pages:
-            return None
-        found = [
-            each.data for each in map(self.get if len(run) < _SCAN_PAGES else self._pages.get, pages) if each
-        ]
-        return b"".join(found) if len(found) == len(run) else None
+        if self._runs.size_pages and (data := self._runs.get_run(run)):
+            return data
+        found, get = [], self.get if len(run) < _SCAN_PAGES else self._pages.get
+        for page in cast(Sequence[PageNumber], run):
+            if (version := get(page) or self._runs.get(page)) is None:
+                return None
+            found.append(version.data)
+        return b"".join(found)
 
     def held(self, page: PageNumber) -> bytes:
         """The content of a page that is held and in memory."""
         return self._pages[page].data
 
     def missing(self, pages: Iterable[PageNumber]) -> list[PageNumber]:
-        """The pages that are not in memory, each once."""
+        """Those of the held pages that are not in memory, each once. Pages in runs become single pages, which can be held."""
         known = self._pages
-        return [page for page in dict.fromkeys(pages) if page not in known]
+        absent = [page for page in dict.fromkeys(pages) if page not in known]
+        if not self._runs.size_pages:
+            return absent
+        known.update((page, version) for page in absent if (version := self._runs.get(page)))
+        return [page for page in absent if page not in known]
+
+    def present(self, pages: Iterable[int]) -> set[PageNumber]:
+        """Those of the pages that are in memory as single pages."""
+        return self._pages.keys() & pages
 
     def commit(self, page: PageNumber, version: Version) -> None:
         """A commit has made this the page's newest content."""
         self._pages[page] = version
         self._pages.move_to_end(page)
+        self._runs.mark_stale(page)
 
     def arrived(self, page: PageNumber, version: Version) -> None:
         """Storage has sent the page. It must be held, so that a newer version is still in memory if there is one."""
@@ -75,6 +94,36 @@ class PageCache:
         )
         assert version.lsn <= self.vdl
         self._pages.setdefault(page, version)
+
+    def expect(self, pages: range, part_at: Callable[[int], int]) -> tuple[list[CachedRun], list[CachedRun]]:
+        """Enter runs for those of the neighbouring pages that are neither in memory nor on their way.
+
+        Returns the new runs, which the caller must read and pass to `run_arrived`, and all runs on their way that have some
+        of the pages. `part_at` gives the most pages that a run may have if it begins at a page.
+        """
+        new, coming = [], []
+        for part in self._runs.split(pages):
+            if isinstance(part, CachedRun):
+                coming += [part] if part.versions is None else []
+                continue
+            while part:
+                size = part_at(part.start)
+                some, part = part[:size], part[size:]
+                if len(present := self.present(some)) < len(some):
+                    run = CachedRun(some, {page for page in present if self._pages[page].lsn > self.vdl})
+                    self._runs.add(run)
+                    new.append(run)
+        return new, coming + new
+
+    def run_arrived(self, run: CachedRun, versions: Versions | None) -> None:
+        """None: the read has failed. A few pages become single pages, which stay for as long as they are used."""
+        if versions is not None and len(run.pages) >= _SCAN_PAGES:
+            self._runs.fill(run, versions, self._dropped)
+            return
+        self._runs.remove(run)
+        for page, version in zip(run.pages, versions or (), strict=False):
+            if page not in run.stale:
+                self._pages.setdefault(PageNumber(page), version)
 
     def drop_empty(self, pages: Iterable[PageNumber]) -> None:
         """Drop the pages that are still empty, since nobody will read them."""
@@ -102,13 +151,18 @@ class PageCache:
 
     def trim(self) -> None:
         """Drop the least recently used pages until the budget is kept."""
-        pages = self._pages
-        excess = len(pages) - self._pages_max
+        pages, runs = self._pages, self._runs
+        while runs.arrived and (
+            runs.size_pages > self._pages_max // 2 or self._dropped - runs.arrived[0][0] > self._pages_max
+        ):
+            runs.drop_oldest()
+        excess = len(pages) + runs.size_pages - self._pages_max
         tries = _TRIES + excess
         while excess > 0 and tries > 0:
             tries -= 1
             page, version = pages.popitem(last=False)
             if self._may_go(page, version):
                 excess -= 1
+                self._dropped += 1
             else:
                 pages[page] = version

@@ -84,19 +84,14 @@ class RegularFile:
         data = b"".join(self._read_blocks(first, (skip + size + PAGE - 1) // PAGE))
         return data if len(data) == size else data[skip : skip + size]
 
-    def run_of(self, offset: int, size: int) -> range | None:
-        """The neighbouring pages of the volume whose committed content is exactly this part of the file, if there are such."""
+    def runs_of(self, offset: int, size: int) -> list[range] | None:
+        """The pages of the volume whose committed content is exactly this part of the file, if there are such."""
         if offset % PAGE or size % PAGE or not 0 < size <= self.size - offset:
             return None
-        first, count = offset // PAGE, size // PAGE
-        page, length = self.body.extents.find(first)
-        if not 0 < page < TEMPORARY_FIRST or length < count:
+        if self._new and self._new.has_any(range(offset // PAGE, (offset + size) // PAGE)):
             return None
-        return (
-            None
-            if self._new and self._new.has_any(range(first, first + count))
-            else range(page, page + count)
-        )
+        runs = self.runs_in(offset, size)
+        return runs if sum(map(len, runs)) * PAGE == size else None
 
     def runs_in(self, offset: int, size: int) -> list[range]:
         """The pages of the volume that hold committed content of this part of the file."""

@@ -72,8 +72,8 @@ class FileSystem:
     def read(self, ino: int, offset: int, size: int) -> bytes:
         return self._file(self._inodes.inode(ino)).read(offset, size)
 
-    def run_of(self, ino: int, offset: int, size: int) -> range | None:
-        return self._file(self._inodes.inode(ino)).run_of(offset, size)
+    def runs_of(self, ino: int, offset: int, size: int) -> list[range] | None:
+        return self._file(self._inodes.inode(ino)).runs_of(offset, size)
 
     def runs_in(self, ino: int, offset: int, size: int) -> list[range]:
         return self._file(self._inodes.inode(ino)).runs_in(offset, size)

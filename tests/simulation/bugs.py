@@ -499,6 +499,12 @@ def empty_pages_missing_in_newer_images() -> None:
     compaction._omits_empty = lambda wanted: True
 
 
+def commit_leaves_a_run_current() -> None:
+    from volume_client.run_cache import RunCache
+
+    RunCache.mark_stale = lambda self, page: None  # type: ignore[method-assign]
+
+
 def older_block_wins() -> None:
     import volume.packed_pages as packed_pages
 
@@ -617,6 +623,7 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     commits_answered_at_once,
     evicted_above_the_vdl,
     old_content_arrives_over_new,
+    commit_leaves_a_run_current,
     local_cache_trusted_after_a_restart,
     changed_pages_without_deltas,
     local_cache_ignores_commits,

@@ -42,6 +42,7 @@ import volume.page_parts
 import volume.recovery
 import volume_client.local.cache
 import volume_client.native_pages
+import volume_client.page_cache
 import volume_client.pins
 import volume_client.reading.read_batcher
 import volume_client.writing.bulk_pace
@@ -143,6 +144,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.decisions.kept_history: {"_NOTE_EVERY_S": 0.2},
     volume_client.local.cache: {"_SAVE_S": 0.5},
     volume_client.native_pages: {"native": None},
+    volume_client.page_cache: {"_SCAN_PAGES": 3},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_TRY_AGAIN_S": PIN_S / 20},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
     volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S, "BEAT_S": 0.5, "STANDSTILL_S": 0.25},

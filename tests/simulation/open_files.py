@@ -105,6 +105,11 @@ class OpenFiles:
         if (data := files.read_now(inode, offset, size)) is not None:
             return bytes(data)
         files.prefetch(inode, offset + size, size, keep=True)
+        fetched = asyncio.Event()
+        files.prefetch(inode, offset, size, keep=True, then=fetched.set)
+        await fetched.wait()
+        if (data := files.read_now(inode, offset, size)) is not None:
+            return bytes(data)
         return await files.read(inode, offset, size)
 
     async def write(self, inode: int, offset: int, data: bytes) -> None:

@@ -59,9 +59,9 @@ class SimCacheFiles:
         await self._wait()
         self.writes += 1
         for offset, pages in pieces:
-            for at, page in enumerate(pages):
+            for at in range(0, len(pages), PAGE_SIZE_BYTES):
                 if not self._is_unlucky():
-                    self.pages[offset + at * PAGE_SIZE_BYTES] = page
+                    self.pages[offset + at] = pages[at : at + PAGE_SIZE_BYTES]
 
     async def load_index(self) -> bytes:
         await self._wait()

@@ -64,6 +64,7 @@ PURE: Final = (
     "volume_client/writing/frames.py",
     "volume_client/writing/lease.py",
     "volume_client/page_cache.py",
+    "volume_client/run_cache.py",
     "volume_client/versions.py",
     "volume_client/local/index.py",
     "volume_client/reading/read_plan.py",

@@ -24,6 +24,8 @@ from volume.errors import CorruptPage, VolumeError
 from volume.page import pack_page
 from volume.page_block import block_of, pack_block
 from volume.redo_record import encode_record
+from volume_client import native_pages
+from volume_client.local.index import hash_pages
 from volume_client.native_pages import native
 from volume_client.versions import Versions
 
@@ -226,3 +228,10 @@ def test_a_layer_of_an_unknown_format_is_left_to_the_twin() -> None:
     for reader in segment.layers.readers_at(segment.log.lsn, segment.log.timeline):
         reader.format = 99
     assert Read(segment, PAGES, segment.log.lsn - segment.log.lsn % 2).natively() is None
+
+
+@pytest.mark.parametrize("size", [0, 1, 4095, 4096, 4097, 5 * 4096])
+def test_both_hashes_of_pages_are_the_same(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = random.Random(size).randbytes(size)
+    monkeypatch.setattr(native_pages, "native", None)
+    assert native.hash_pages(memoryview(data)) == hash_pages(data)

@@ -10,7 +10,8 @@ What always holds:
 
 import asyncio
 import errno
-from collections.abc import Iterable, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from typing import Final
@@ -116,14 +117,15 @@ class LocalCache:
 
     # Changing
 
-    def keep(self, pages: Mapping[PageNumber, bytes]) -> None:
-        """Storage has sent these pages, ascending, and no commit has changed them since."""
-        self.misses += len(pages)
+    def keep(self, pages: Sequence[int], data: bytes | memoryview, changed: Collection[int]) -> None:
+        """Storage has sent `data` for these ascending pages. Those in `changed` may have newer content, and are left out."""
+        current = [page for page in pages if page not in changed] if changed else pages
+        self.misses += len(current)
         if self.state is not CacheState.OK or self._unwritten_pages > _UNWRITTEN_PAGES_MAX:
             return
-        contents, at = list(pages.values()), 0
-        for run in self._index.runs_of(list(pages)):
-            piece, at = contents[at : at + len(run)], at + len(run)
+        for run in self._index.runs_of(current):
+            at = bisect_left(pages, run.start) * PAGE_SIZE_BYTES
+            piece = bytes(data[at : at + len(run) * PAGE_SIZE_BYTES])
             if self._index.admit(run, piece):
                 self._unwritten.append((self._index.offset_of(run.start), piece))
                 self._unwritten_pages += len(run)

@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 T = TypeVar("T")
 
-Piece = tuple[int, Sequence[bytes]]
+Piece = tuple[int, bytes]
 """An offset in the file of pages, and the pages from there on."""
 
 _READERS: Final = 8
@@ -119,7 +119,7 @@ class CacheFolder:
         return await self._readers.run(lambda: os.pread(self._pages, size, offset))
 
     async def write(self, pieces: Sequence[Piece]) -> None:
-        await self._writer.run(lambda: [os.pwrite(self._pages, b"".join(pages), at) for at, pages in pieces])
+        await self._writer.run(lambda: [os.pwrite(self._pages, pages, at) for at, pages in pieces])
 
     async def load_index(self) -> bytes:
         try:

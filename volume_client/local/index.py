@@ -21,6 +21,7 @@ from xxhash import xxh3_64_intdigest as hash_of
 
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 from volume.limits import PAGE_SIZE_BYTES
+from volume_client import native_pages
 
 INDEX_FORMAT: Final = 1
 
@@ -44,6 +45,14 @@ class CacheStamp(NamedTuple):
 
 
 NO_STAMP: Final = CacheStamp(VolumeId(0), 0, LSN_ZERO)
+
+
+def hash_pages(data: bytes | bytearray | memoryview) -> bytes:
+    """The hash of each page, in 8 bytes."""
+    if native_pages.native:
+        return native_pages.native.hash_pages(data)
+    view, starts = memoryview(data), range(0, len(data), PAGE_SIZE_BYTES)
+    return array("Q", [hash_of(view[at : at + PAGE_SIZE_BYTES]) for at in starts]).tobytes()
 
 
 class CacheIndex:
@@ -82,14 +91,13 @@ class CacheIndex:
 
     def confirms(self, run: range, data: bytes | bytearray) -> bool:
         """Is this the content of pages that are here? Then they count as used."""
-        slot, view = run.start % self.slots, memoryview(data)
-        hashes = [hash_of(view[at : at + PAGE_SIZE_BYTES]) for at in range(0, len(data), PAGE_SIZE_BYTES)]
-        if hashes != self._hashes[slot : slot + len(run)].tolist():
+        slot = run.start % self.slots
+        if hash_pages(data) != self._hashes[slot : slot + len(run)].tobytes():
             return False
         self._used[slot : slot + len(run)] = b"\1" * len(run)
         return True
 
-    def admit(self, run: range, contents: Sequence[bytes]) -> bool:
+    def admit(self, run: range, data: bytes) -> bool:
         """Give slots to a run of `runs_of`. False if other pages keep the slots this time."""
         first = run.start % self.slots
         slots = slice(first, first + len(run))
@@ -102,7 +110,7 @@ class CacheIndex:
             return False
         self.count += self._pages[slots].count(0)
         self._pages[slots] = array("I", run)
-        self._hashes[slots] = array("Q", map(hash_of, contents))
+        self._hashes[slots] = array("Q", hash_pages(data))
         self._used[slots] = b"\1" * len(run)
         return True
 

@@ -28,7 +28,7 @@ class SealedCacheFiles:
 
     async def write(self, pieces: Sequence[Piece]) -> None:
         seal, place = self._pages.seal_pieces, self._pages.stored_range
-        await self._files.write([(place(at, 0)[0], [seal(b"".join(pages), at)]) for at, pages in pieces])
+        await self._files.write([(place(at, 0)[0], seal(pages, at)) for at, pages in pieces])
 
     async def load_index(self) -> bytes:
         return self._index.open(await self._files.load_index()) or b""

@@ -1,11 +1,13 @@
 """Reads pages from memory, from the local cache, or else from storage.
 
-Reads of the same turn of the event loop share requests.
+The content of files is read in runs of neighbouring pages, with no work in Python for each page: `prefetch`, then `get_run`.
+`read` takes any pages, and holds them until all are there. Its calls in the same turn of the event loop share requests.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, cast
 
 from volume.errors import VolumeError
@@ -15,6 +17,7 @@ from volume_client.lifetime import Lifetime
 from volume_client.local.cache import LocalCache
 from volume_client.local.source import CacheSource
 from volume_client.page_cache import PageCache
+from volume_client.run_cache import CachedRun
 from volume_client.versions import Version, Versions
 
 Fetch = Callable[[GroupId, list[PageNumber]], Awaitable[Versions]]
@@ -32,8 +35,6 @@ class _Request:
     done: asyncio.Future[None]
     pages: list[PageNumber] = field(default_factory=list)
     failed: VolumeError | None = None
-    keep: bool = True
-    """The pages go into the local cache."""
 
 
 class ReadBatcher:
@@ -48,27 +49,65 @@ class ReadBatcher:
         self._gathering: dict[GroupId, _Request] = {}
         """Requests of this turn of the event loop. They can take more pages."""
         self._large = asyncio.Semaphore(_LARGE_REQUESTS_MAX)
+        self._coming_runs: dict[CachedRun, None] = {}
+        lifetime.ended.add_done_callback(self._give_up_runs)
 
     def use(self, local: LocalCache, source: CacheSource) -> None:
         """Use the local cache until the volume or view is closed."""
         self.local = local
         self._lifetime.spawn(local.serve(source)).add_done_callback(lambda _: setattr(self, "local", None))
 
-    def get_run(self, run: range) -> bytes | bytearray | None:
+    # Runs
+
+    def get_run(self, run: range) -> bytes | bytearray | memoryview | None:
         """The content of neighbouring pages, if it can be had in one piece without waiting."""
         return self.cache.get_run(run) or (self.local.get_run(run) if self.local else None)
 
-    async def read_run(self, run: range) -> bytes:
-        """The content of neighbouring pages at the moment of return."""
-        if self.local and (data := await self.local.read_run(run)):
-            return data
-        return b"".join(await self.read(cast(Sequence[PageNumber], run)))
+    def prefetch(self, runs: Iterable[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
+        """Begin to bring neighbouring pages into memory. `keep`: store them in the local cache, too.
 
-    def prefetch(self, run: range, *, keep: bool) -> None:
-        """Begin to bring neighbouring pages into memory, unless the local cache has them. `keep`: store them there."""
-        if not (self.local and self.local.has(run)) and not self._lifetime.ended.done():
-            for request in self._request(self.cache.missing(cast(Sequence[PageNumber], run))):
-                request.keep &= keep
+        `then` is called once, perhaps at once, when no read of these pages is under way any more. They are then likely to be
+        in memory, but not certain. It must not raise.
+        """
+        awaited = []
+        for pages in () if self._lifetime.ended.done() else runs:
+            if then is None and self.local and self.local.has(pages):
+                continue
+            new, coming = self.cache.expect(pages, self._request_pages_from)
+            awaited += coming
+            for run in new:
+                self._coming_runs[run] = None
+                self._lifetime.spawn(self._bring_run(run, keep))
+        if then is not None:
+            _call_after(awaited, then)
+
+    def _request_pages_from(self, page: int) -> int:
+        """The most neighbouring pages that one request can have."""
+        return min(READ_PAGES_MAX, self._pages_per_group - (page - 1) % self._pages_per_group)
+
+    async def _bring_run(self, run: CachedRun, keep: bool) -> None:
+        pages = cast(Sequence[PageNumber], run.pages)
+        group, changed = group_of(pages[0], self._pages_per_group), (lambda: run.stale) if keep else None
+        try:
+            self._finish_run(run, await self._load(group, pages, changed))
+        except VolumeError:
+            self._finish_run(run, None)
+
+    def _finish_run(self, run: CachedRun, versions: Versions | None) -> None:
+        if (waiters := run.waiters) is None:
+            return
+        run.waiters = None
+        del self._coming_runs[run]
+        self.cache.run_arrived(run, versions)
+        for call in waiters:
+            call()
+        self.cache.trim()
+
+    def _give_up_runs(self, _ended: object) -> None:
+        for run in list(self._coming_runs):
+            self._finish_run(run, None)
+
+    # Any pages
 
     async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
         """The pages' content at the moment of return. Waits for storage without limit."""
@@ -114,9 +153,10 @@ class ReadBatcher:
         pages = sorted(request.pages)
         self.cache.hold(pages)
         try:
-            if remote := await self._bring_local(pages):
-                versions = await self._fetched(request.group, remote)
-                self._take(dict(zip(remote, versions, strict=True)), keep=request.keep)
+            # A page that a commit changes meanwhile is held, and so stays in memory.
+            versions = await self._load(request.group, pages, partial(self.cache.present, pages))
+            for page, version in zip(pages, versions, strict=True):
+                self.cache.arrived(page, version)
         except VolumeError as error:
             request.failed = error
         finally:
@@ -126,23 +166,41 @@ class ReadBatcher:
                 del self._coming[page]
             request.done.set_result(None)
 
-    async def _bring_local(self, pages: list[PageNumber]) -> list[PageNumber]:
-        """Bring held pages from the local cache into memory. Returns the pages that storage must send."""
-        found = await self.local.read(pages) if self.local else {}
-        for page, data in found.items():
-            # Without an LSN, the page's next change is logged whole. So the log never builds on the local disk.
-            self.cache.arrived(page, Version(LSN_ZERO, data))
-        return [page for page in pages if page not in found] if found else pages
+    # Both
 
-    def _take(self, sent: dict[PageNumber, Version], *, keep: bool) -> None:
-        """Storage has sent held pages. Those that a commit has changed meanwhile are in memory already."""
-        if self.local and keep:
-            self.local.keep({page: sent[page].data for page in self.cache.missing(sent)})
-        for page, version in sent.items():
-            self.cache.arrived(page, version)
+    async def _load(
+        self, group: GroupId, pages: Sequence[PageNumber], changed: Callable[[], Collection[int]] | None
+    ) -> Versions:
+        """Ascending pages from the local cache or else from storage, each as it was at some moment of this call.
+
+        `changed` names at least the pages that may have newer content by then. If it is None, the local cache gets no pages.
+        """
+        # Pages from the local cache have no LSN, so their next change is logged whole. The log never builds on the local disk.
+        run = range(pages[0], pages[-1] + 1)
+        if self.local and len(run) == len(pages) and (data := await self.local.read_run(run)):
+            return Versions(bytes(len(run)), data)
+        found = await self.local.read(pages) if self.local else {}
+        remote = [page for page in pages if page not in found] if found else list(pages)
+        versions = {page: Version(LSN_ZERO, content) for page, content in found.items()}
+        if remote:
+            fetched = await self._fetched(group, remote)
+            if self.local and changed:
+                self.local.keep(remote, fetched.data, changed())
+            if not found:
+                return fetched
+            versions.update(zip(remote, fetched, strict=True))
+        return Versions.of(versions[page] for page in pages)
 
     async def _fetched(self, group: GroupId, pages: list[PageNumber]) -> Versions:
         if len(pages) < _LARGE_PAGES:
             return await self._fetch(group, pages)
         async with self._large:
             return await self._fetch(group, pages)
+
+
+def _call_after(runs: list[CachedRun], call: Callable[[], None]) -> None:
+    while runs:
+        if (waiters := runs.pop().waiters) is not None:
+            waiters.append(partial(_call_after, runs, call))
+            return
+    call()

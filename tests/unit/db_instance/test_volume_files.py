@@ -61,7 +61,7 @@ def test_a_read_that_waits_for_storage_sees_a_write_that_overtakes_it(
         files = VolumeFiles(layer, SimClock(), LocalPages(tmp_path), FILE_NAMES)
         await files.open(0, 0)
         await files.call(files.tree.read, ino, 0, 1)
-        assert files.tree.run_of(ino, 0, 4 * len(old))
+        assert files.tree.runs_of(ino, 0, 4 * len(old))
         reading = asyncio.create_task(files.read(ino, 0, 4 * len(old)))
         await asyncio.sleep(1e-6)
         files.tree.write(ino, 0, 2 * new)

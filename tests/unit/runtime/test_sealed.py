@@ -136,9 +136,9 @@ async def test_objects_keep_their_ranges_and_sizes(tmp_path) -> None:
 async def test_cached_pages_are_sealed_anew_and_only_for_their_slot(tmp_path) -> None:
     files, page = SealedCacheFiles(CacheFolder(tmp_path), KEY), TEXT[:4096]
     await files.open()
-    await files.write([(4096, [page, page])])
+    await files.write([(4096, 2 * page)])
     first = (tmp_path / "pages").read_bytes()
-    await files.write([(4096, [page, page])])
+    await files.write([(4096, 2 * page)])
     assert b"table" not in first != (tmp_path / "pages").read_bytes()
     await files.save_index([b"in", b"dex"])
     assert await files.read(0, 3 * 4096) == bytes(4096) + 2 * page

@@ -34,6 +34,14 @@ async def _open(world: World, files: SimCacheFiles) -> tuple[Volume, LocalCache]
     return volume, cache
 
 
+async def _read_run(store: Volume | View) -> bytes:
+    """As the mount reads."""
+    fetched = asyncio.Event()
+    store.runs.prefetch([RUN], keep=True, then=fetched.set)
+    await fetched.wait()
+    return bytes(store.runs.get_run(RUN) or b"".join(await store.read(PAGES)))
+
+
 async def _write(world: World, contents: list[bytes]) -> None:
     """A writer without the cache changes the first pages."""
     volume = await world.open("other", alone=False)
@@ -132,7 +140,7 @@ def test_a_reader_that_becomes_the_writer_keeps_its_cache() -> None:
         view.use(cache)
         await until_checked(cache)
         await writer.durable(writer.commit({PAGES[0]: NEW}))
-        assert await view.runs.read_run(RUN) == b"".join(OLD)
+        assert await _read_run(view) == b"".join(OLD)
         await view.close()
         volume = await world.open("r", alone=False)
         volume.use(cache)
@@ -155,7 +163,7 @@ def test_a_commit_overtakes_a_read(from_storage: bool) -> None:
             await files.erase()
         volume, cache = await _open(world, files)
         files.in_memory_rate = 0.0
-        reading = asyncio.create_task(volume.runs.read_run(RUN))
+        reading = asyncio.create_task(_read_run(volume))
         await asyncio.sleep(1e-6)
         volume.commit({PAGES[0]: NEW})
         assert await reading == b"".join([NEW, *OLD[1:]])
@@ -197,20 +205,20 @@ def test_versions_with_the_same_crc32c_are_told_apart() -> None:
     old, new = (each[:-4] + checksum(each[:-4]).to_bytes(4, "little") for each in (OLD[0], NEW))
     assert checksum(old) == checksum(new)
     index = CacheIndex(8)
-    index.admit(RUN[:1], [new])
+    index.admit(RUN[:1], new)
     assert index.confirms(RUN[:1], new) and not index.confirms(RUN[:1], old)
 
 
 def test_a_page_in_use_keeps_its_slot_once() -> None:
     index = CacheIndex(8)
     assert list(index.runs_of([1, 2, 6, 7, 8, 9])) == [range(1, 3), range(6, 8), range(8, 10)]
-    assert [index.admit(range(first, first + 1), [NEW]) for first in (1, 9, 9)] == [True, False, True]
+    assert [index.admit(range(first, first + 1), NEW) for first in (1, 9, 9)] == [True, False, True]
     assert (index.among(RUN), index.count) == ([9], 1)
 
 
 def test_an_index_that_is_damaged_or_of_another_size_is_empty() -> None:
     index = CacheIndex(8)
-    index.admit(RUN[:2], OLD[:2])
+    index.admit(RUN[:2], OLD[0] + OLD[1])
     data = b"".join(index.encode(NO_STAMP))
     assert [CacheIndex.decode(data, slots)[0].count for slots in (8, 9)] == [2, 0]
     for at in range(len(data)):
@@ -221,7 +229,7 @@ def test_an_index_that_is_damaged_or_of_another_size_is_empty() -> None:
 async def test_files_on_a_real_disk(tmp_path: Path) -> None:
     files = CacheFolder(tmp_path / "cache")
     await files.open()
-    await files.write([(MIB, OLD[:2])])
+    await files.write([(MIB, OLD[0] + OLD[1])])
     await files.save_index([b"in", b"dex"])
     await files.open()
     assert await files.read(MIB, MIB) == OLD[0] + OLD[1]

@@ -16,6 +16,7 @@ from volume_client import page_cache
 from volume_client.lifetime import Lifetime
 from volume_client.page_cache import PageCache, Version
 from volume_client.reading.read_batcher import ReadBatcher
+from volume_client.versions import Versions
 
 _SMALL = 4
 
@@ -30,27 +31,30 @@ class Storage:
         self._dice = dice
         self._pages_per_group = pages_per_group
 
-    async def fetch(self, group: GroupId, pages: list[PageNumber]) -> list[Version]:
+    async def fetch(self, group: GroupId, pages: list[PageNumber]) -> Versions:
         assert {group_of(page, self._pages_per_group) for page in pages} == {group}
         self.asked.append(pages)
         found = [self.newest(page, self.vdl) for page in pages]
         await asyncio.sleep(self._dice.random())
-        return found
+        return Versions.of(found)
 
     def newest(self, page: PageNumber, lsn: Lsn) -> Version:
         known = [version for version in self.versions.get(page, ()) if version.lsn <= lsn]
-        return known[-1] if known else Version(Lsn(0), b"")
+        return known[-1] if known else Version(Lsn(0), ZERO_PAGE)
 
 
 commits = st.tuples(st.just("commit"), st.sets(st.integers(1, 8), min_size=1, max_size=3))
 reads = st.tuples(st.just("read"), st.lists(st.integers(1, 8), min_size=1, max_size=6))
 empties = st.tuples(st.just("empty"), st.sets(st.integers(1, 8), min_size=1, max_size=3))
+scans = st.tuples(st.just("scan"), st.builds(range, st.integers(1, 4), st.integers(5, 9)))
 others = st.tuples(st.sampled_from(["durable", "pass", "give up"]), st.integers(0, 5))
 
 
 @settings(max_examples=100, deadline=None)
 @given(
-    st.lists(st.one_of(commits, empties, reads, others), max_size=40), st.integers(0, 6), st.integers(0, 99)
+    st.lists(st.one_of(commits, empties, reads, scans, scans, others), max_size=40),
+    st.sampled_from([0, 1, 3, 6, 16]),
+    st.integers(0, 99),
 )
 def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_pages: int, seed: int) -> None:
     async def main() -> None:
@@ -64,17 +68,33 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
             found = await pages.read(wanted)
             assert found == [storage.newest(page, last).data for page in wanted]
 
+        def check_memory() -> None:
+            for page in map(PageNumber, range(1, 9)):
+                assert cache.get(page) in (None, storage.newest(page, last))
+                run = range(page, min(9, page + 3))
+                assert pages.get_run(run) in (None, b"".join(storage.newest(each, last).data for each in run))
+
+        async def scan(run: range) -> None:
+            fetched = asyncio.Event()
+            pages.prefetch([run], keep=True, then=fetched.set)
+            await fetched.wait()
+            check_memory()
+
         reading = []
         for step, what in steps:
+            check_memory()
             if step in ("commit", "empty"):
                 for page in sorted(what):
                     last = Lsn(last + 1)
-                    version = Version(last, f"{page} at {last}".encode() if step == "commit" else ZERO_PAGE)
+                    content = f"{page} at {last}".encode().ljust(len(ZERO_PAGE))
+                    version = Version(last, content if step == "commit" else ZERO_PAGE)
                     storage.versions.setdefault(page, []).append(version)
                     cache.commit(page, version)
                 cache.trim()
             elif step == "read":
                 reading.append(asyncio.create_task(read(what)))
+            elif step == "scan":
+                reading.append(asyncio.create_task(scan(what)))
             elif step == "durable":
                 cache.vdl = storage.vdl = Lsn(max(storage.vdl, last - what))
                 cache.drop_empty(map(PageNumber, range(1, 9)))
@@ -88,11 +108,13 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
         await asyncio.sleep(2)
         assert not cache._held, "nothing stays held"
         cache.trim()
-        assert len(cache._pages) <= max(cached_pages, storage.vdl < last and 8)
+        check_memory()
+        assert cache.size_bytes // page_cache.BYTES_PER_PAGE <= max(cached_pages, storage.vdl < last and 16)
         await lifetime.stop()
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(page_cache, "_PAGES_MIN", 0)
+        patch.setattr(page_cache, "_SCAN_PAGES", 3)
         run(main())
 
 
@@ -112,5 +134,74 @@ def test_reads_of_one_turn_share_requests_for_neighbouring_pages() -> None:
         await pages.read(many)
         assert len(storage.asked) == 3, "all of them are in memory"
         await lifetime.stop()
+
+    run(main())
+
+
+def _batcher(cached_pages: int) -> tuple[ReadBatcher, Storage, Lifetime]:
+    dice = random.Random(1)
+    storage, lifetime = Storage(dice, 1000), Lifetime(dice, StaleEpoch)
+    cache = PageCache(cached_pages * page_cache.BYTES_PER_PAGE, Lsn(0))
+    return ReadBatcher(cache, 1000, storage.fetch, lifetime), storage, lifetime
+
+
+def test_a_scan_asks_for_each_page_once_and_in_the_largest_requests() -> None:
+    async def main() -> None:
+        (pages, storage, _), found = _batcher(4000), asyncio.Queue[object]()
+        pages.prefetch([range(700, 800)], keep=True)
+        run = range(400, 1100)
+        pages.prefetch([run], keep=True, then=lambda: found.put_nowait(pages.get_run(run)))
+        assert await found.get() == ZERO_PAGE * len(run)
+        await pages.read([PageNumber(500)])
+        asked = sorted((each[0], each[-1]) for each in storage.asked)
+        assert asked == [(400, 655), (656, 699), (700, 799), (800, 1000), (1001, 1099)]
+
+    run(main())
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+@pytest.mark.parametrize("commit_after_s", [None, 0.0, 2.0])
+def test_a_run_never_gives_a_page_that_a_commit_has_changed(
+    commit_after_s: float | None, is_durable: bool
+) -> None:
+    async def main() -> None:
+        (pages, _, _), page, version = _batcher(64), PageNumber(5), Version(Lsn(1), b"x" * len(ZERO_PAGE))
+        cache = pages.cache
+        if commit_after_s is None:
+            cache.commit(page, version)
+        pages.prefetch([range(1, 21)], keep=True)
+        if commit_after_s is not None:
+            await asyncio.sleep(commit_after_s)
+            cache.commit(page, version)
+        await asyncio.sleep(2)
+        assert pages.get_run(range(4, 6)) == ZERO_PAGE + version.data
+        cache.vdl = Lsn(is_durable)
+        await pages.read([PageNumber(other) for other in range(100, 150)])
+        assert cache.get(page) == (None if is_durable else version)
+        assert cache.get(PageNumber(4)) == (0, ZERO_PAGE)
+
+    run(main())
+
+
+def test_scans_get_half_of_the_memory_and_give_it_back() -> None:
+    async def main() -> None:
+        pages, _, _ = _batcher(1024)
+        pages.prefetch([range(1, 5001)], keep=True)
+        await asyncio.sleep(10)
+        assert 256 < len(pages.cache.pages()) <= 512
+        for first in range(6000, 8500, 100):
+            await pages.read([PageNumber(page) for page in range(first, first + 100)])
+        assert len(pages.cache.pages()) == 1024 and min(pages.cache.pages()) > 5000
+
+    run(main())
+
+
+def test_the_end_of_the_volume_ends_the_wait_for_a_run() -> None:
+    async def main() -> None:
+        (pages, _, lifetime), fetched = _batcher(64), asyncio.Event()
+        pages.prefetch([range(1, 21)], keep=True, then=fetched.set)
+        await lifetime.stop()
+        await fetched.wait()
+        assert pages.get_run(range(1, 21)) is None
 
     run(main())

@@ -1,0 +1,99 @@
+"""Runs of neighbouring pages in memory, each in one buffer. This is the part of the page cache that scans use. Pure.
+
+A run is entered when it is requested, and runs never overlap. Its buffer never changes. Instead, a commit marks a page as
+stale, also while the run is still on its way. So every page that is not stale has its newest committed content.
+"""
+
+from bisect import bisect_left, bisect_right, insort
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from volume.limits import PAGE_SIZE_BYTES
+from volume_client.versions import Version, Versions
+
+
+@dataclass(slots=True, eq=False)
+class CachedRun:
+    """Neighbouring pages of one group that are in memory, or on their way."""
+
+    pages: range
+    stale: set[int]
+    versions: Versions | None = None
+    waiters: list[Callable[[], None]] | None = field(default_factory=list)
+    """None once the run has arrived, or its read has failed."""
+
+
+class RunCache:
+    """Runs leave in the order of their arrival."""
+
+    def __init__(self) -> None:
+        self.size_pages = 0
+        """Of the runs that have arrived."""
+        self._by_first: dict[int, CachedRun] = {}
+        self._firsts: list[int] = []
+        """Ascending."""
+        self.arrived: deque[tuple[int, CachedRun]] = deque()
+        """Oldest first, each with the caller's time of its arrival."""
+
+    def find(self, page: int) -> CachedRun | None:
+        at = bisect_right(self._firsts, page)
+        return run if at and page in (run := self._by_first[self._firsts[at - 1]]).pages else None
+
+    def split(self, pages: range) -> list[CachedRun | range]:
+        """The runs that have some of these pages, and the gaps between them, ascending."""
+        parts: list[CachedRun | range] = []
+        page, firsts = pages.start, self._firsts
+        for first in firsts[max(0, bisect_right(firsts, page) - 1) : bisect_left(firsts, pages.stop)]:
+            run = self._by_first[first]
+            if first > page:
+                parts.append(range(page, first))
+            if run.pages.stop > page:
+                parts.append(run)
+                page = run.pages.stop
+        if page < pages.stop:
+            parts.append(range(page, pages.stop))
+        return parts
+
+    def get(self, page: int) -> Version | None:
+        run = self.find(page)
+        if run is None or run.versions is None or page in run.stale:
+            return None
+        return run.versions[page - run.pages.start]
+
+    def get_run(self, pages: range) -> bytes | memoryview | None:
+        """The content of neighbouring pages, if all have arrived and none is stale."""
+        pieces, page = [], pages.start
+        while page < pages.stop:
+            run = self.find(page)
+            if run is None or run.versions is None or (run.stale and not run.stale.isdisjoint(pages)):
+                return None
+            start, stop = page - run.pages.start, pages.stop - run.pages.start
+            pieces.append(memoryview(run.versions.data)[start * PAGE_SIZE_BYTES : stop * PAGE_SIZE_BYTES])
+            page = run.pages.stop
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+
+    def mark_stale(self, page: int) -> None:
+        if self._firsts and (run := self.find(page)):
+            run.stale.add(page)
+
+    def add(self, run: CachedRun) -> None:
+        """The run must lie in a gap."""
+        self._by_first[run.pages.start] = run
+        insort(self._firsts, run.pages.start)
+
+    def fill(self, run: CachedRun, versions: Versions, time: int) -> None:
+        run.versions = versions
+        self.arrived.append((time, run))
+        self.size_pages += len(run.pages)
+
+    def remove(self, run: CachedRun) -> None:
+        """Remove a run that was not filled."""
+        del self._by_first[run.pages.start]
+        del self._firsts[bisect_left(self._firsts, run.pages.start)]
+
+    def drop_oldest(self) -> None:
+        _, run = self.arrived.popleft()
+        self.size_pages -= len(run.pages)
+        run.versions = None
+        self.remove(run)
