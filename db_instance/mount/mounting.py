@@ -9,6 +9,7 @@ The thread that answers the kernel must never look into the folder that it serve
 import errno
 import grp
 import os
+import re
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -68,6 +69,19 @@ def mount(folder: Path) -> int:
         os.close(device)
         raise CannotMount(_why_refused(error)) from None
     return device
+
+
+def raise_read_ahead(folder: Path, size_bytes: int) -> None:
+    """Let the kernel read this far ahead in the mount's files, if it allows that: only for root, and with a writable /sys.
+
+    Call this after the answer to INIT, which can only lower the limit.
+    """
+    with suppress(OSError):
+        path = os.fsencode(folder.parent.resolve() / folder.name)
+        escaped = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % found[0][0], path)
+        mounts = [line.split(b" ") for line in Path("/proc/self/mountinfo").read_bytes().split(b"\n")]
+        if devices := [words[2] for words in mounts if words[4:5] == [escaped] and _TYPE.encode() in words]:
+            Path("/sys/class/bdi", devices[-1].decode(), "read_ahead_kb").write_text(str(size_bytes // 1024))
 
 
 def unmount(folder: Path) -> None:

@@ -1,6 +1,7 @@
 """Guesses which part of a file a program will read next, so that storage is asked before the kernel asks us. Pure.
 
-The kernel reads 128 KiB ahead, and waits for storage each time. We read as far ahead as the program has already read in
+Unless the mount could raise that limit, the kernel reads 128 KiB ahead, and waits for storage each time.
+We then read as far ahead as the program has already read in
 sequence, up to 4 MiB in several requests, which different nodes answer at the same time. All files together use a quarter
 of the page cache, so that the pages are still there when the program needs them.
 A scan begins with three reads that follow each other closely: reads by key rarely do that by chance. After that, a read
@@ -59,6 +60,8 @@ class ReadAhead:
 
     def on_read(self, node: int, offset: int, size: int, *, missed: bool) -> FilePart | None:
         """A program reads a part of a file; `missed`: the part was not in memory. Returns the part to fetch now."""
+        if size > _CLOSE_BYTES:
+            return None  # the kernel reads far ahead itself
         stream = self._streams.get(node)
         end = offset + size
         if stream is None or not stream.is_continued_at(offset):
