@@ -65,8 +65,13 @@ OpenLayers = dict[LayerInfo, LayerReader]
 
 
 def _newest_first(infos: Iterable[LayerInfo]) -> list[LayerInfo]:
-    # An image comes before the delta that it was made of: it ends the search.
-    return sorted(infos, key=lambda info: (info.lsn_to, info.kind == "image", info.lsn_from), reverse=True)
+    """An image comes before the layers that it was made of, also before one that ends at the same LSN: it ends the search."""
+
+    def rank(info: LayerInfo) -> tuple[Lsn, bool, int]:
+        is_image = info.kind == "image"
+        return info.lsn_to, is_image, -info.lsn_from if is_image else info.lsn_from
+
+    return sorted(infos, key=rank, reverse=True)
 
 
 class LayerMap:

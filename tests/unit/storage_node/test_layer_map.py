@@ -436,6 +436,23 @@ def test_emptied_pages_leave_the_disk() -> None:
     run(main())
 
 
+def test_a_pin_does_not_make_compaction_repeat_a_merge() -> None:
+    async def main() -> None:
+        layered = Layered()
+        for change in (layered.write, layered.empty):
+            for page in range(1, 5):
+                change(page)
+                await layered.flush()
+            layered.durable(0)
+            await layered.compact(0)
+        layered.pin(layered.vdl)
+        steps = [await layered.compact(layered.vdl) for _ in range(6)]
+        assert [step.kind for step in steps if step].count("merge") == 1
+        layered.check()
+
+    run(main())
+
+
 def _with_one_delta(work: Callable[[Layered], Awaitable[None]]) -> None:
     async def main() -> None:
         layered = Layered()
