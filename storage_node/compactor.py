@@ -2,6 +2,8 @@
 
 After each millisecond of work compaction rests, for longer if the node has more to serve (`rest_after`). It stops while
 an instance opens a volume: clients wait for that, and opening a volume reads thousands of pages at once.
+
+Volumes with a writer come first: the others get an image only while those need none.
 """
 
 import asyncio
@@ -11,11 +13,15 @@ from typing import Final
 from runtime.clock import RESTING_TICK_S, until_tick
 from runtime.events import get_logger
 from storage_node.flusher import Flusher
-from storage_node.layers.compaction import Plan, write_image
+from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan, write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
+from storage_node.leases import Leases
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
+from storage_node.sharing import LayerSharing
+from volume.ids import LSN_ZERO
 from volume.limits import MIB, RESERVE_BYTES
+from volume.quorum import COPIES
 
 events = get_logger("storage_node.compactor")
 
@@ -53,6 +59,9 @@ _OPENING_S: Final = 10.0
 _HISTORY_BYTES: Final = 2 * RESERVE_BYTES
 """With less free space than this, old history is removed. Only with even less space, tables may no longer grow."""
 
+_STEP_BYTES: Final = 512 * MIB
+"""About the largest image of deltas."""
+
 _SYNC_BYTES: Final = 8 * MIB
 """A large layer is synced in portions: one sync of the whole layer would delay the syncs of the hot log."""
 
@@ -69,9 +78,16 @@ def rest_after(worked_s: float, *, log_came: bool, pages_read: int, is_behind: b
     return min(_PAUSE_S, _QUIET_FACTOR * worked_s)
 
 
+def _has_backlog(segment: SegmentStore) -> bool:
+    backlog = segment.layers.backlog
+    return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA > _BACKLOG_LAYERS
+
+
 class Compactor:
-    def __init__(self, host: SegmentHost, flusher: Flusher) -> None:
+    def __init__(self, host: SegmentHost, flusher: Flusher, leases: Leases) -> None:
         self._flusher = flusher
+        self._leases = leases
+        self._sharing = LayerSharing(host)
         self._host = host
         self._clock = host.clock
         self._opening_until_s = 0.0
@@ -89,18 +105,28 @@ class Compactor:
         while True:
             idle_s = until_tick(RESTING_TICK_S) if self._host.rests else _IDLE_TICK_S
             await asyncio.sleep(_TICK_S if found_work else idle_s)
-            found_work = False
-            for segment in list(self._host.segments.values()):
-                if segment.failed is None:
-                    layers = segment.layers.layers
-                    self._begin_slice()
-                    await self._host.guard(segment, self.compact(segment))
-                    found_work |= segment.layers.layers is not layers
-                    if self._worked_s > _PAUSE_S:  # after a start, even planning reads layers
-                        await asyncio.sleep(_PAUSE_S)
+            found_work = await self.compact_all()
             retired = sum(segment.layers.retired_bytes for segment in self._host.segments.values())
             if self._host.free_bytes + retired < _HISTORY_BYTES:
                 self._shorten_history()
+
+    async def compact_all(self) -> bool:
+        """Do one step for each segment. One without a writer gets an image only if none before it had work, so a writer
+        waits for at most one such image. False if there was nothing to do."""
+        found_work = False
+        for segment in sorted(self._host.segments.values(), key=self._has_writer, reverse=True):
+            if segment.failed is None:
+                layers = segment.layers.layers
+                self._begin_slice()
+                step = self.compact(segment, may_write=self._has_writer(segment) or not found_work)
+                await self._host.guard(segment, step)
+                found_work |= segment.layers.layers is not layers
+                if self._worked_s > _PAUSE_S:  # after a start, even planning reads layers
+                    await asyncio.sleep(_PAUSE_S)
+        return found_work
+
+    def _has_writer(self, segment: SegmentStore) -> bool:
+        return self._leases.hears_writer(segment.volume)
 
     def _shorten_history(self) -> None:
         """Remove some history of the segment with the largest layers. The next look shows whether that was enough."""
@@ -118,17 +144,38 @@ class Compactor:
                 )
                 return
 
-    async def compact(self, segment: SegmentStore) -> None:
+    async def compact(self, segment: SegmentStore, *, may_write: bool = True) -> None:
         """Do the most useful step for this segment, if there is one. Raises CorruptPage, SegmentFailed, OSError."""
+        await self._sharing.offer_images(segment)
         segment.retention.expire_pins(self._clock.monotonic())
-        wanted = segment.worth_doing()
-        if wanted is None or (wanted.kind == "images" and self._can_wait(segment, wanted)):
+        if (wanted := self._due(segment)) is None:
             return
         if wanted.kind == "drop":
             await segment.finish(wanted, None)
-            return
+        elif may_write:
+            await self._make_image(segment, wanted)
+            await self._sharing.offer_images(segment)  # before another segment makes the same image
+
+    def _due(self, segment: SegmentStore) -> Plan | None:
+        """The step that this segment should do now. Raises CorruptPage."""
+        wanted = segment.worth_doing(self._exemptions(segment)) if segment.failed is None else None
+        if wanted is None or wanted.kind == "drop":
+            return wanted
+        if wanted.kind == "images" and self._can_wait(segment, wanted):
+            return None
         if self._host.spare_bytes < sum(info.size_bytes for info in wanted.inputs):
-            return  # the remaining space is for the log
+            return None  # the remaining space is for the log
+        return wanted
+
+    def _exemptions(self, segment: SegmentStore) -> Exemptions:
+        """History can be shortened only up to an image. So bulk deltas get theirs while the disk still has room for one on
+        each of the six nodes that may share it."""
+        ends, backlog = self._sharing.shared_ends(segment), segment.layers.backlog
+        needed = _HISTORY_BYTES + COPIES * min(backlog.bulk_bytes, _STEP_BYTES)
+        bulk = backlog.bulk if backlog.bulk and self._host.free_bytes >= needed else frozenset()
+        return Exemptions(segment.layers.inherited_end if ends else LSN_ZERO, ends, bulk)
+
+    async def _make_image(self, segment: SegmentStore, wanted: Plan) -> None:
         timeline = segment.chain.timeline
         format = self._image_format(segment)
         with segment.layers.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
@@ -144,14 +191,25 @@ class Compactor:
         return min(BLOCKS_FORMAT, self._host.formats.readable_in(segment.place))
 
     def _can_wait(self, segment: SegmentStore, images: Plan) -> bool:
-        return (
-            len(images.inputs) <= _BACKLOG_LAYERS
-            and self._flusher.since_flush_s(segment) < _CALM_S
-            and segment.layer_lookups < _WORTH_LOOKS * sum(info.page_count for info in images.inputs)
-        )
+        if segment.layer_lookups >= _WORTH_LOOKS * sum(info.page_count for info in images.inputs):
+            return False
+        is_calm = self._flusher.since_flush_s(segment) >= _CALM_S
+        return images.only_if_read or not (is_calm or _has_backlog(segment))
+
+    async def _writers_wait(self) -> bool:
+        """Does a volume with a writer need a step?"""
+        waiting = []
+
+        async def look(segment: SegmentStore) -> None:
+            waiting.append(self._due(segment) is not None)
+
+        for segment in list(filter(self._has_writer, self._host.segments.values())):
+            await self._host.guard(segment, look(segment))
+        return any(waiting)
 
     async def _write(self, writer: LayerWriter, segment: SegmentStore, wanted: Plan) -> bool:
-        """Write the image. False if a peer's layers have replaced the inputs meanwhile."""
+        """Write the image. False if a peer's layers have replaced the inputs meanwhile, or if a volume with a writer would
+        have to wait for a large merge."""
         synced = 0
         known = segment.layers.layers
         self._begin_slice()
@@ -162,6 +220,8 @@ class Compactor:
             if writer.file.size - synced >= _SYNC_BYTES:
                 synced = writer.file.size
                 await writer.file.sync()
+                if wanted.is_large and not self._has_writer(segment) and await self._writers_wait():
+                    return False
             if segment.layers.layers is not known:
                 known = segment.layers.layers
                 if not segment.layers.holds(wanted.inputs):
@@ -179,8 +239,7 @@ class Compactor:
             self._worked_s,
             log_came=host.batches != batches,
             pages_read=host.pages_read - pages,
-            is_behind=segment.layers.deltas_behind > _BACKLOG_LAYERS
-            and self._flusher.since_flush_s(segment) < _STILL_COMING_S,
+            is_behind=_has_backlog(segment) and self._flusher.since_flush_s(segment) < _STILL_COMING_S,
         )
         await asyncio.sleep(max(rest_s, self._opening_until_s - self._clock.monotonic()))
         self._begin_slice()

@@ -64,8 +64,8 @@ class StorageNode:
         self.fast_path = FastAppend(host, self.flusher, run_append) if run_append else None
         self.gossip = Gossip(host, transport, dice)
         self.scrub = Scrub(host, self.flusher, self.gossip.copier, dice)
-        self.compactor = Compactor(host, self.flusher)
         self.leases = Leases(host)
+        self.compactor = Compactor(host, self.flusher, self.leases)
         self.retention = VolumeRetention(host)
         self.backup_reads = BackupReads(keyring or Keyring(None))
         self.restorer = Restorer(host, self.backup_reads, self._add)

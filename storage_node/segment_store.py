@@ -20,7 +20,7 @@ from runtime.disk import Disk
 from runtime.events import get_logger
 from runtime.uninterrupted import runs_to_its_end
 from storage_node.bulk_file import BulkFile, LoadDetector
-from storage_node.layers.compaction import Plan, plan
+from storage_node.layers.compaction import NO_EXEMPTIONS, Exemptions, Plan, plan
 from storage_node.layers.coverage import LayerInfo, Reach
 from storage_node.layers.layer_file import LayerWriter
 from storage_node.layers.layer_map import LayerMap, OpenLayers, Sealed, SortedLog
@@ -73,8 +73,8 @@ class SegmentStore:
         self.folder = f"segments/{volume}-{id.group}"
         self.layers = LayerMap(disk, self.folder)
         self.peer_log = PeerLog(self.layers, volume, id.group)
-        self._at_rest: tuple[object, ...] | None = None
-        """The state in which compaction last found nothing to do."""
+        self._planned: tuple[object, Plan | None] = None, None
+        """The state for which compaction was last planned, and the plan."""
         self._missing: tuple[LayerInfo, ...] = ()
         """Layers that could not be opened. The manifest names them until a peer's layers replace them. Otherwise the
         segment would seem complete after the next start."""
@@ -396,23 +396,22 @@ class SegmentStore:
                 self.fail(f"write layer: {error}", health_after(error), error)
                 raise
 
-    def worth_doing(self) -> Plan | None:
+    def counted_end(self, info: LayerInfo) -> Lsn:
+        return self.layers.counted_end(info, self.chain.timeline)
+
+    def worth_doing(self, exempt: Exemptions = NO_EXEMPTIONS) -> Plan | None:
         """What compaction should do next; None if there is nothing to do."""
-        layers, timeline, kept = self.layers, self.chain.timeline, self.retention.kept
-        # LSNs above the layers make no difference. Cut off there, they stay equal while a segment gets no new layers.
-        vdl, since = (min(lsn, layers.complete_lsn) for lsn in (self.chain.known_vdl, kept.since))
-        facts = layers.layers, timeline.epoch, vdl, since, kept.points
-        if facts == self._at_rest or layers.remote:
+        layers, kept = self.layers, self.retention.kept
+        if layers.remote:
             return None
-        wanted = plan(
-            layers.layers,
-            lambda info: layers.counted_end(info, timeline),
-            vdl,
-            replace(kept, since=since),
-            layers.inherited_end,
-        )
-        self._at_rest = facts if wanted is None else None
-        return wanted
+        since = max(kept.since, layers.inherited_end)  # a fork has no history before its beginning
+        # LSNs above the layers make no difference. Cut off there, they stay equal while a segment gets no new layers.
+        vdl, since = (min(lsn, layers.complete_lsn) for lsn in (self.chain.known_vdl, since))
+        facts = layers.layers, self.chain.timeline.epoch, vdl, since, kept.points, exempt
+        if facts != self._planned[0]:
+            wanted = plan(layers.layers, self.counted_end, vdl, replace(kept, since=since), exempt)
+            self._planned = facts, wanted
+        return self._planned[1]
 
     async def finish(self, done: Plan, image: LayerWriter | None) -> None:
         """Complete a plan: add its image, or, without one, remove its inputs. Do nothing if the inputs are gone already."""
@@ -443,6 +442,21 @@ class SegmentStore:
             source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.DAMAGED)
             raise CorruptPage(f"fork {source.id}: {source.failed}")
         self._begin_at(lsn, end, timeline)
+
+    async def link_image(self, owner: "SegmentStore", image: LayerInfo, fits: Callable[[], bool]) -> None:
+        """Add another segment's image, durably, if it `fits` once nothing else changes this segment. Raises OSError."""
+        async with self._lock:
+            if not fits():
+                return
+            name = self.layers.new_name(image.kind, image.lsn_from, image.lsn_to)
+            self.layers.link(owner.layers, image.name, name)
+            try:
+                await self.layers.add_linked(name, Sealed(image.crc, *image.commit, image.emptied))
+            except CorruptPage as error:
+                owner.fail(f"layer damaged: {error}", SegmentHealth.DAMAGED, error)
+                return
+            self.layer_lookups = 0
+            await self.save()
 
     async def restore(
         self,

@@ -1,17 +1,19 @@
 """Turns deltas into images and merges images, so that a cold read searches few layers.
 
-    images   makes one image of four or more deltas (up to the VDL) that no image covers
+    images   makes one image of the oldest deltas (up to the VDL) that no image covers
     merge    makes one image of several images, each not much larger than all newer ones together
     drop     removes layers that no read needs any more (coverage.py)
 
 A writer makes the pages of deleted files empty. An image that begins at the first LSN omits such pages, which frees disk
 space. Images are made and merged earlier if many of their pages are empty.
+
+Invariant: no delta without an image lies below an image. A merge reads only images, and would lose that delta's pages.
 """
 
 import heapq
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
-from itertools import groupby, islice
+from dataclasses import dataclass, replace
+from itertools import accumulate, groupby, islice
 from typing import Final
 
 from storage_node.layers.coverage import NEWEST, KeptHistory, LayerInfo, base_of, seen_at, unneeded
@@ -31,6 +33,19 @@ _IMAGES_MAX: Final = 4
 _GROWTH: Final = 2
 _BLOCKS_A_STEP: Final = 8
 
+_STEP_DELTAS: Final = 32
+_STEP_PAGES: Final = 256 * 1024
+"""The inputs of one image are limited to this, because a restart discards an unfinished image."""
+
+BULK_PER_DELTA: Final = 4
+"""This many bulk deltas slow reads down about as much as one other delta: they hold whole pages, in few ranges."""
+
+_BULK_MAX: Final = 256
+"""At most this many bulk deltas stay without an image."""
+
+_MANY_IMAGES: Final = 32
+"""If a read searches this many images, they are merged even if they are large or shared."""
+
 _EMPTIED: Final = 5
 """If more than one page in this many has become empty, older layers are rewritten: at most three bytes are written for each
 byte that is freed."""
@@ -45,6 +60,28 @@ class Plan:
     lsn_to: Lsn = LSN_ZERO
     """After "drop": everything from here on stays readable, and these points below it."""
     points: frozenset[Lsn] = frozenset()
+    only_if_read: bool = False
+    """The image takes additional space, and is worth that only if many reads search its inputs."""
+
+    @property
+    def is_large(self) -> bool:
+        """Is it a merge of more pages than a step should read?"""
+        return self.kind == "merge" and sum(info.page_count for info in self.inputs) > _STEP_PAGES
+
+
+@dataclass(frozen=True, slots=True)
+class Exemptions:
+    """The layers that compaction should leave as they are for as long as it can."""
+
+    inherited_end: Lsn = LSN_ZERO
+    """Deltas that begin below this LSN are shared with a fork's source, which makes their images."""
+    shared_ends: frozenset[Lsn] = frozenset()
+    """Up to each of these LSNs, another segment has the same layers. It can link an image that ends there (sharing.py)."""
+    bulk: frozenset[str] = frozenset()
+    """The names of deltas of a bulk load. They read almost as fast as an image."""
+
+
+NO_EXEMPTIONS: Final = Exemptions()
 
 
 def plan(
@@ -52,35 +89,87 @@ def plan(
     counted_end: Callable[[LayerInfo], Lsn],
     vdl: Lsn,
     kept: KeptHistory,
-    inherited_end: Lsn = LSN_ZERO,
+    exempt: Exemptions = NO_EXEMPTIONS,
 ) -> Plan | None:
     """The most useful step now; None if there is none.
 
     A layer covers LSNs up to the last one that counts (`counted_end`). So an image whose LSN was annulled covers nothing.
-
-    `inherited_end`: up to this LSN, a fork shares its layers with its source. A fork that rewrites them takes as much space
-    as the source. So it waits until it has changes of its own, or so many layers that reads are slow.
     """
     if gone := unneeded(layers, kept, vdl, counted_end):
-        images = (info for info in layers if info.kind == "image" and counted_end(info))
-        base = max((info.lsn_to for info in base_of(images, kept)), default=LSN_ZERO)
+        counted = (info for info in layers if info.kind == "image" and counted_end(info))
+        base = max((info.lsn_to for info in base_of(counted, kept)), default=LSN_ZERO)
         return Plan("drop", tuple(gone), lsn_to=base, points=kept.points)
-    images_now = [info for info in seen_at(layers, NEWEST, counted_end) if info.kind == "image"]
-    covered = images_now[0].lsn_to if images_now else LSN_ZERO
+    images = [info for info in seen_at(layers, NEWEST, counted_end) if info.kind == "image"]
+    covered = images[0].lsn_to if images else LSN_ZERO
     ready = [
         info
-        for info in layers
+        for info in reversed(layers)
         if info.kind == "delta" and covered < info.lsn_to <= vdl and covered < counted_end(info)
     ]
-    own = sum(info.lsn_from >= inherited_end for info in ready)
-    if own >= DELTAS_MAX or len(ready) >= _SLOW_DELTAS or (own and _much_is_empty(ready, images_now)):
-        end = max(counted_end(info) for info in ready)
-        return Plan("images", tuple(ready), min(i.lsn_from for i in ready), end)
-    if covered > inherited_end and (
-        tier := _with_waste(images_now, kept, inherited_end) or _tier(images_now)
-    ):
+    if due := _due_deltas(ready, images, kept, exempt):
+        return _image_of_oldest(due, counted_end, exempt)
+    if covered > exempt.inherited_end and (tier := _due_images(images, kept, exempt)):
         return Plan("merge", tuple(tier), min(i.lsn_from for i in tier), tier[0].lsn_to)
+    inherited = [info for info in ready if info.lsn_from < exempt.inherited_end]
+    if len(inherited) > _BULK_MAX or sum(info.name not in exempt.bulk for info in inherited) >= _SLOW_DELTAS:
+        return replace(_image_of_oldest(inherited, counted_end, exempt), only_if_read=True)
     return None
+
+
+def _due_deltas(
+    ready: list[LayerInfo], images: list[LayerInfo], kept: KeptHistory, exempt: Exemptions
+) -> list[LayerInfo]:
+    """Those of the deltas, oldest first, that should get images.
+
+    Within the retention window, an image of bulk deltas would only store their pages twice. So they wait until the window
+    has passed them, or until enough other deltas lie above them.
+    """
+    has_own = bool(ready) and ready[-1].lsn_from >= exempt.inherited_end
+    bulk = others = due = 0
+    for count, info in enumerate(ready, 1):
+        is_own = info.lsn_from >= exempt.inherited_end
+        if info.name in exempt.bulk and (info.lsn_to > kept.since or not is_own):
+            bulk += 1
+        elif is_own:
+            others += 1
+            if others >= max(DELTAS_MAX, min(_SLOW_DELTAS, bulk // BULK_PER_DELTA)):
+                due = count
+    if has_own and (bulk > _BULK_MAX or (not bulk and _much_is_empty(ready, images))):
+        return ready
+    return ready[:due]
+
+
+def _image_of_oldest(
+    deltas: list[LayerInfo], counted_end: Callable[[LayerInfo], Lsn], exempt: Exemptions
+) -> Plan:
+    """One step's image of these deltas, oldest first. It ends where another segment stops sharing them."""
+    inputs = []
+    for info in _within_a_step(deltas[:_STEP_DELTAS]):
+        inputs.append(info)
+        if counted_end(info) in exempt.shared_ends:
+            break
+    return Plan("images", tuple(inputs), min(i.lsn_from for i in inputs), max(map(counted_end, inputs)))
+
+
+def _within_a_step(layers: list[LayerInfo]) -> list[LayerInfo]:
+    """The first of the layers, and as many of the following ones as one step may read."""
+    totals = accumulate(info.page_count for info in layers)
+    return layers[: max(1, sum(total <= _STEP_PAGES for total in totals))]
+
+
+def _due_images(images: list[LayerInfo], kept: KeptHistory, exempt: Exemptions) -> list[LayerInfo]:
+    """Those of the images, newest first, that should be merged.
+
+    Large images wait until the retention window has passed them, and shared ones until no other segment has them: till
+    then, the disk would hold their pages twice.
+    """
+    shared_end = max(exempt.shared_ends, default=LSN_ZERO)
+    own = [info for info in images if info.lsn_to > shared_end]
+    return (
+        _with_waste(base_of(images, kept), shared_end)
+        or _tier(images if len(images) >= _MANY_IMAGES else _within_a_step(own))
+        or _tier(base_of(own, kept))
+    )
 
 
 def _much_is_empty(newer: Sequence[LayerInfo], older: Sequence[LayerInfo] = ()) -> bool:
@@ -89,22 +178,17 @@ def _much_is_empty(newer: Sequence[LayerInfo], older: Sequence[LayerInfo] = ()) 
     return emptied * _EMPTIED > sum(info.page_count for info in (*newer, *older))
 
 
-def _with_waste(images: list[LayerInfo], kept: KeptHistory, inherited_end: Lsn) -> list[LayerInfo]:
-    """The images that can be removed right after they are merged, if merging them frees much space.
-
-    Images inside the window must wait: the disk would hold their pages twice until the window has passed. Images that a
-    fork shares with its source must wait, too.
-    """
-    old = [info for info in images if info.lsn_to <= kept.since]
-    if len(old) < 2 or old[-1].lsn_to <= inherited_end:
-        return []
-    return old if _much_is_empty(old) else []
+def _with_waste(old: list[LayerInfo], shared_end: Lsn) -> list[LayerInfo]:
+    """All of these images if merging them frees much space, and more than the copy of the shared ones takes."""
+    shared_pages = sum(info.page_count for info in old if info.lsn_to <= shared_end)
+    is_worth = len(old) > 1 and _much_is_empty(old) and sum(info.emptied for info in old) > shared_pages
+    return old if is_worth else []
 
 
 def _tier(images: list[LayerInfo]) -> list[LayerInfo]:
     """The newest images that are worth merging: each not much larger than all newer ones together."""
-    tier = [images[0]]
-    size = images[0].size_bytes
+    tier = images[:1]
+    size = sum(info.size_bytes for info in tier)
     for info in images[1:]:
         if info.size_bytes > _GROWTH * size:
             break

@@ -134,6 +134,23 @@ def _covers(image: LayerInfo, info: LayerInfo, end: Lsn) -> bool:
     return image.lsn_from <= info.lsn_from and end <= image.lsn_to and not same
 
 
+def replaced_by(image: LayerInfo, seen: Sequence[LayerInfo], counted_end: CountedEnd) -> list[LayerInfo]:
+    """The layers that another segment's image would replace for reads. `seen`: the layers that the newest read searches.
+
+    Empty unless whole layers fill the image's range, and no delta without an image lies below them.
+    """
+    covered = max((info.lsn_to for info in seen if info.kind == "image"), default=LSN_ZERO)
+    if any(covered < counted_end(info) <= image.lsn_from for info in seen):
+        return []
+    inside = [info for info in seen if info.lsn_from < image.lsn_to and counted_end(info) > image.lsn_from]
+    fills = (
+        min((info.lsn_from for info in inside), default=None) == image.lsn_from
+        and max(map(counted_end, inside)) == image.lsn_to
+        and all(_covers(image, info, counted_end(info)) for info in inside)
+    )
+    return inside if fills else []
+
+
 def unbroken_starts(layers: Sequence[LayerInfo]) -> list[Lsn]:
     """The last LSN of all layers, and where each delta begins, descending, down to the first gap between deltas."""
     starts = [layers[0].lsn_to if layers else LSN_ZERO]

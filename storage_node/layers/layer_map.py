@@ -60,6 +60,25 @@ class SortedLog(NamedTuple):
     lsn_to: Lsn
 
 
+class Backlog(NamedTuple):
+    """The delta layers that no image covers yet: every read searches them."""
+
+    deltas: int = 0
+    bulk: frozenset[str] = frozenset()
+    """The names of those that were bulk files."""
+    bulk_bytes: int = 0
+
+
+class _Summary(NamedTuple):
+    """Facts about these layers, which the compactor asks for every second."""
+
+    layers: tuple[LayerInfo, ...]
+    by_file: Mapping[int, LayerInfo]
+    backlog: Backlog
+
+
+_NO_LAYERS: Final = _Summary((), {}, Backlog())
+
 OpenLayers = dict[LayerInfo, LayerReader]
 """Layers that are open for reading, but not in the map yet."""
 
@@ -92,6 +111,7 @@ class LayerMap:
         self._seen: dict[Lsn, Sequence[LayerInfo]] = {}
         """By LSN: the layers that a read searches. This holds for the layers and the epoch of `_seen_in`."""
         self._seen_in: tuple[tuple[LayerInfo, ...], Epoch] = (), Epoch(0)
+        self._summarized = _NO_LAYERS
         self.layers: tuple[LayerInfo, ...] = ()
         self.remote: dict[str, RemoteFile] = {}
         """Layers whose files are still in a backup. All of them are inherited. The caller sets this before `open`."""
@@ -166,10 +186,20 @@ class LayerMap:
         return sum(info.size_bytes for info in self.layers)
 
     @property
-    def deltas_behind(self) -> int:
-        """How many delta layers no image covers yet: every read searches them."""
-        covered = max((info.lsn_to for info in self.layers if info.kind == "image"), default=LSN_ZERO)
-        return sum(info.kind == "delta" and info.lsn_to > covered for info in self.layers)
+    def backlog(self) -> Backlog:
+        return self._summary().backlog
+
+    def _summary(self) -> _Summary:
+        if self._summarized.layers is not self.layers:
+            covered = max((info.lsn_to for info in self.layers if info.kind == "image"), default=LSN_ZERO)
+            behind = [info for info in self.layers if info.kind == "delta" and info.lsn_to > covered]
+            bulk = {
+                info.name: info.size_bytes for info in behind if self.reader(info.name).format == LOG_FORMAT
+            }
+            backlog = Backlog(len(behind), frozenset(bulk), sum(bulk.values()))
+            by_file = {self.file_number(info): info for info in self.local}
+            self._summarized = _Summary(self.layers, by_file, backlog)
+        return self._summarized
 
     def counted_end(self, info: LayerInfo, timeline: Timeline) -> Lsn:
         """The layer's last LSN that counts; 0 if none does. An image has only one LSN."""
@@ -278,6 +308,7 @@ class LayerMap:
         await self._disk.sync_folder(self._folder)
         self._readers[name] = self._local_reader(name)
         del self.remote[name]
+        self._summarized = _NO_LAYERS
 
     def replace(self, opened: OpenLayers) -> list[str]:
         """Replace all layers by these. Returns the names of the old layers, whose files stay until `retire`."""
@@ -449,12 +480,24 @@ class LayerMap:
         else:
             self._disk.link(other.path(its_name), self.path(name))
 
+    async def add_linked(self, name: str, sealed: Sealed) -> None:
+        """Take a linked layer into the map. The link is on disk when this returns, and is removed if this fails."""
+        self._take(await self.open_copied({name: sealed}))
+
     def path(self, name: str) -> str:
         return f"{self._folder}/{name}"
 
+    def file_number(self, info: LayerInfo) -> int:
+        """Segments that share a file have the same number for it."""
+        return self._readers[info.name].file.number
+
     def files(self) -> list[tuple[int, int]]:
-        """Each layer's file number and size. Segments that share a file have the same number."""
-        return [(self._readers[info.name].file.number, info.size_bytes) for info in self.local]
+        """Each local layer's file number and size."""
+        return [(self.file_number(info), info.size_bytes) for info in self.local]
+
+    def by_file(self) -> Mapping[int, LayerInfo]:
+        """The local layers by file number, newest first."""
+        return self._summary().by_file
 
     # Copying to a peer
 

@@ -512,6 +512,14 @@ def older_block_wins() -> None:
     packed_pages.unpack_blocks = lambda blocks: unpack(reversed(blocks))
 
 
+def a_step_skips_the_oldest_delta() -> None:
+    """It stays below the image, and the next merge leaves out its pages."""
+    import storage_node.layers.compaction as compaction
+
+    oldest = compaction._image_of_oldest
+    compaction._image_of_oldest = lambda deltas, *rest: oldest(deltas[1:] or deltas, *rest)
+
+
 def changed_block_copied() -> None:
     """Compaction overlooks the records above a block."""
     import storage_node.layers.compaction as compaction
@@ -636,6 +644,7 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     pages_emptied_that_a_file_has_again,
     empty_pages_missing_in_newer_images,
     older_block_wins,
+    a_step_skips_the_oldest_delta,
     changed_block_copied,
     hole_of_a_layer_too_long,
     half_a_rename,

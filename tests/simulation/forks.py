@@ -530,6 +530,9 @@ class ForkWorld(UnwatchedWorld):
                 await asyncio.sleep(0.1)
             await self._compare_copies(writer)
             await self.stop_writer(writer)
+        for node in self.nodes.values():
+            for segment in node.service.host.segments.values() if node.service else ():
+                _check_images(segment)
 
     async def _is_whole(self) -> bool:
         volumes = {volume.id: volume for volume in await self.control.metadata.volumes()}
@@ -585,6 +588,17 @@ class ForkWorld(UnwatchedWorld):
                 raise
             except VolumeError:
                 await asyncio.sleep(0.1)
+
+
+def _check_images(segment: SegmentStore) -> None:
+    """No image was made or linked twice, and every delta below an image has one, too."""
+    layers, where = segment.layers, f"{segment.id} of volume {segment.volume}"
+    ranges = [(info.lsn_from, info.lsn_to) for info in layers.layers if info.kind == "image"]
+    assert len(set(ranges)) == len(ranges), f"{where} has an image twice: {ranges}"
+    for info in layers.seen_at(layers.complete_lsn, segment.chain.timeline):
+        end = segment.counted_end(info)
+        if info.kind == "delta" and info.lsn_from < end and any(end <= start for start, _ in ranges):
+            assert any(start < end <= to for start, to in ranges), f"{where}: {info.name} has no image"
 
 
 def _compare(what: str, lsn: Lsn, found: Pages, wanted: Pages) -> None:

@@ -103,7 +103,14 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
     storage_node.fast_append: {"BULK_FRAME_BYTES": 1_500, "_RUN_BYTES_MAX": 3_000},
     storage_node.hot_log: {"_FILE_BYTES": 30_000},
-    storage_node.layers.compaction: {"_BLOCKS_A_STEP": 1},
+    storage_node.layers.compaction: {
+        "_BLOCKS_A_STEP": 1,
+        "_STEP_DELTAS": 3,
+        "_STEP_PAGES": 200,
+        "_SLOW_DELTAS": 5,
+        "_BULK_MAX": 6,
+        "_MANY_IMAGES": 6,
+    },
     storage_node.layers.delta_writing: {"_LONG_CHAIN": 6, "_PAGES_A_PORTION": 4, "_RECORDS_A_PORTION": 4},
     storage_node.layers.layer_file: {
         "_BLOCK_BYTES": 200,

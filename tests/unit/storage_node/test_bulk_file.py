@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from proto import storage_pb2 as pb
-from storage_node import bulk_file
+from storage_node import bulk_file, compactor
 from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT, PAGES_FORMAT
 from storage_node.node import StorageNode
 from storage_node.segment import chain
@@ -23,6 +23,7 @@ from tests.unit.volume.quorum_model import quorum_set
 from tests.unit.volume_client.volume_world import World, in_world
 from volume.errors import UnknownFormat
 from volume.ids import LSN_ZERO, SegmentId
+from volume.limits import PIN_S
 from volume.redo_record import FLAG_WHOLE_PAGE
 
 
@@ -97,6 +98,29 @@ def test_nodes_learn_the_formats_of_their_peers_and_write_a_load_once() -> None:
         await volume.close()
 
     in_world(scene)
+
+
+@pytest.mark.parametrize("until", ["the window has passed it", "the disk fills"])
+def test_a_load_is_not_rewritten_until(until: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work(loaded: LoadedNode) -> None:
+        node, segment = loaded.node, loaded.segment
+        for first in range(1, 120, 20):
+            await loaded.write(range(first, first + 20))
+            await loaded.flush()
+        segment.hear_writer(loaded.log.timeline.epoch, loaded.log.end, loaded.log.end)
+        await asyncio.sleep(PIN_S)
+        loaded.check()
+        assert not await node.compactor.compact_all()
+        assert _formats(segment) == 6 * [LOG_FORMAT]
+        if until == "the disk fills":
+            monkeypatch.setattr(compactor, "_HISTORY_BYTES", node.host.free_bytes)
+        else:
+            node.retention.set_window(VOLUME, loaded.log.end)
+        await node.compactor.compact_all()
+        assert segment.layers.backlog.deltas == 0
+        loaded.check()
+
+    _with_node(work)
 
 
 @pytest.mark.parametrize("seed", range(24))

@@ -159,8 +159,8 @@ def _in_the_background(work: Callable[[GroupLog, StorageNode], Awaitable[None]])
     _with_node(begin)
 
 
-def test_a_fork_leaves_inherited_layers_as_they_are() -> None:
-    """Ten forks that made images of them would take ten times the room."""
+def test_a_fork_shares_the_image_that_its_source_makes() -> None:
+    """Ten forks that made their own images would take ten times the room."""
 
     async def work(log: GroupLog, node: StorageNode) -> None:
         for _ in range(3):
@@ -169,11 +169,10 @@ def test_a_fork_leaves_inherited_layers_as_they_are() -> None:
         await _append(node, log, [1])
         fork = await _fork(node, _origin(log, log.end))
         segment.chain.known_vdl = log.end
-        inherited = fork.layers.layers
-        assert len(inherited) == 4
+        assert len(fork.layers.layers) == 4
         await asyncio.sleep(2 * PIN_S)
-        assert fork.layers.layers == inherited
-        assert [info.kind for info in segment.layers.layers] != [info.kind for info in inherited]
+        assert [info.kind for info in fork.layers.layers] == ["image"]
+        assert node.host.shared_bytes()[fork.key] == fork.layers.size_bytes
 
     _in_the_background(work)
 

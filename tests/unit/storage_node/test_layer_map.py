@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from storage_node.layers import coverage, delta_writing
-from storage_node.layers.compaction import DELTAS_MAX, Plan, plan
+from storage_node.layers.compaction import DELTAS_MAX, Exemptions, Plan, plan
 from storage_node.layers.coverage import KeptHistory, LayerInfo
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.layers.layer_map import LayerMap
@@ -394,9 +394,9 @@ def test_layers_that_are_mostly_waste_are_written_anew() -> None:
         return replace(_info(kind, lsn_from, lsn_to), page_count=pages, emptied=emptied)
 
     def wanted(layers: list[LayerInfo], since: int = 9, inherited_end: int = 0) -> tuple[str, int] | None:
-        found = plan(
-            tuple(layers), lambda info: info.lsn_to, Lsn(9), KeptHistory(Lsn(since)), Lsn(inherited_end)
-        )
+        end = Lsn(inherited_end)
+        exempt = Exemptions(end, frozenset([end]))
+        found = plan(tuple(layers), lambda info: info.lsn_to, Lsn(9), KeptHistory(Lsn(since)), exempt)
         return (found.kind, len(found.inputs)) if found else None
 
     image = layer("image", 0, 5, pages=100)

@@ -113,7 +113,7 @@ async def test_log_scrub_and_compaction_do_not_need_the_backup(group: RestoredGr
     with pytest.raises(StoreUnavailable):
         await group.ask()
     group.objects.faults.refused = 0.0
-    await group.until(lambda: group.segment("a").layers.deltas_behind == 0, 200)
+    await group.until(lambda: group.segment("a").layers.backlog.deltas == 0, 200)
     group.check("a")
 
 

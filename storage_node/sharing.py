@@ -1,0 +1,118 @@
+"""Keeps a fork and its source on the same files when compaction replaces the layers that they share.
+
+Whichever segment makes an image of shared layers, the others link it. Nothing records who was forked from whom: two
+segments have the same history up to an LSN if a file that both have ends there, and their timelines agree up to there.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+
+from storage_node.layers.coverage import NEWEST, LayerInfo, replaced_by
+from storage_node.segment_host import SegmentHost
+from storage_node.segment_store import SegmentStore
+from volume.ids import LSN_ZERO, Lsn
+
+
+@dataclass(slots=True)
+class _Shared:
+    """What one segment shares with the others."""
+
+    state: object
+    """The segment's layers and timeline for which this holds."""
+    ends: frozenset[Lsn]
+    offers: list[tuple[SegmentStore, LayerInfo]]
+    """The images that other segments have yet to link, oldest first."""
+
+
+class LayerSharing:
+    """Finds the layers that segments of a node share, and links their images."""
+
+    def __init__(self, host: SegmentHost) -> None:
+        self._host = host
+        self._segments: list[SegmentStore] = []
+        self._shared: dict[SegmentStore, _Shared] = {}
+
+    def shared_ends(self, segment: SegmentStore) -> frozenset[Lsn]:
+        """For each segment that shares a file with this one: up to which LSN it could link an image. Raises CorruptPage."""
+        return self._shared_by(segment).ends if _can_share(segment) else frozenset()
+
+    async def offer_images(self, owner: SegmentStore) -> None:
+        """Link the segment's images into all segments that have their inputs. Raises CorruptPage.
+
+        Call this before the segment drops layers: only the inputs prove that an image fits.
+        """
+        offers = self._shared_by(owner).offers if _can_share(owner) else []
+        for taker, image in list(offers):
+            if self._is_allowed(owner, taker, image):
+                offers.remove((taker, image))
+                fits = partial(self._can_link, owner, taker, image)
+                await self._host.guard(taker, taker.link_image(owner, image, fits))
+
+    def _shared_by(self, segment: SegmentStore) -> _Shared:
+        if (segments := list(self._host.segments.values())) != self._segments:
+            self._segments = segments
+            self._shared.clear()
+        state = segment.layers.layers, segment.chain.timeline.epoch
+        if segment not in self._shared or self._shared[segment].state != state:
+            ends = dict(self._ends_with_others(segment))
+            images = [info for info in _seen_now(segment) if info.kind == "image"] if ends else []
+            offers = [
+                (other, image)
+                for image in reversed(images)
+                for other, end in ends.items()
+                if image.lsn_to <= end and segment.layers.file_number(image) not in other.layers.by_file()
+            ]
+            self._shared[segment] = _Shared(state, frozenset(ends.values()), offers)
+        return self._shared[segment]
+
+    def _ends_with_others(self, segment: SegmentStore) -> Iterator[tuple[SegmentStore, Lsn]]:
+        own = segment.layers.by_file()
+        for other in self._segments:
+            if other is segment or other.id.group != segment.id.group or not _can_share(other):
+                continue
+            if not own.keys().isdisjoint(its := other.layers.by_file()):
+                common = ((info, its[number]) for number, info in own.items() if number in its)
+                ends = (_common_end(segment, info, other, its_info) for info, its_info in common)
+                yield other, next(filter(None, ends), LSN_ZERO)
+
+    def _is_allowed(self, owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
+        """Is the image's log durable for the taker, too, and can all members of the taker's group read its format?"""
+        return (
+            _can_share(owner)
+            and _can_share(taker)
+            and image in owner.layers.layers
+            and image.lsn_to <= taker.chain.known_vdl
+            and owner.layers.reader(image.name).format <= self._host.formats.readable_in(taker.place)
+        )
+
+    def _can_link(self, owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
+        return self._is_allowed(owner, taker, image) and image_fits(owner, taker, image)
+
+
+def image_fits(owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
+    """Would the taker make the same image of its own layers?"""
+    inputs, files = replaced_by(image, _seen_now(taker), taker.counted_end), owner.layers.by_file()
+    return (
+        bool(inputs)
+        and all(taker.layers.file_number(info) in files for info in inputs)
+        and _timelines_agree(owner, taker, image.lsn_to)
+    )
+
+
+def _common_end(one: SegmentStore, info: LayerInfo, other: SegmentStore, its_info: LayerInfo) -> Lsn:
+    """Where a shared layer ends, if the same records of it count in both segments; otherwise 0."""
+    end = one.counted_end(info)
+    return end if end == other.counted_end(its_info) and _timelines_agree(one, other, end) else LSN_ZERO
+
+
+def _timelines_agree(one: SegmentStore, other: SegmentStore, up_to: Lsn) -> bool:
+    return one.chain.timeline.kept(Lsn(1), up_to) == other.chain.timeline.kept(Lsn(1), up_to)
+
+
+def _can_share(segment: SegmentStore) -> bool:
+    return segment.failed is None and not segment.layers.remote
+
+
+def _seen_now(segment: SegmentStore) -> list[LayerInfo]:
+    return list(segment.layers.seen_at(NEWEST, segment.chain.timeline))
