@@ -284,6 +284,7 @@ def _segment_report(told: pb.SegmentStatus) -> SegmentReport:
         fill=Fill(fill.source, fill.bytes_done, fill.bytes_total, fill.bytes_per_s) if fill.source else None,
         retained_from=Lsn(told.retained_from),
         shared_bytes=told.shared_bytes,
+        history_bytes=told.history_bytes,
         window_from=Lsn(told.window_from),
         hears_writer=told.hears_writer,
         writer_is_overdue=told.writer_is_overdue,

@@ -114,13 +114,17 @@ def facts_of(
     own = [report for report in reports if report.volume == volume.id]
     source = volume.origin.source if volume.origin is not None else None
     shared_bytes = sum(report.shared_bytes for report in own)
+    layer_bytes = sum(report.layer_bytes for report in own)
+    history_bytes = sum(report.history_bytes for report in own)
     return pb.VolumeFacts(
         name=volume.name,
         engine=volume.engine,
         source=next((each.name for each in volumes if each.id == source), ""),
         window_s=volume.window_s,
         readable_since_s=math.ceil(time_of(forkable_from(volume, own), moments) or 0),
-        own_bytes=sum(report.layer_bytes for report in own) - shared_bytes,
+        own_bytes=layer_bytes - shared_bytes,
         shared_bytes=shared_bytes,
+        live_bytes=layer_bytes - history_bytes,
+        history_bytes=history_bytes,
         ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
     )

@@ -305,6 +305,8 @@ class VolumeFacts(_message.Message):
     SHARED_BYTES_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
     ENGINE_FIELD_NUMBER: _builtins.int
+    LIVE_BYTES_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     source: _builtins.str
     """of a fork: the volume it was made of, empty if that one is deleted"""
@@ -320,6 +322,10 @@ class VolumeFacts(_message.Message):
     """false while a fork is being made"""
     engine: _builtins.str
     """"postgres" or "mysql" """
+    live_bytes: _builtins.int
+    """of own_bytes and shared_bytes: what reads of the present search"""
+    history_bytes: _builtins.int
+    """the rest of them"""
     def __init__(
         self,
         *,
@@ -331,12 +337,21 @@ class VolumeFacts(_message.Message):
         shared_bytes: _builtins.int = ...,
         ready: _builtins.bool = ...,
         engine: _builtins.str = ...,
+        live_bytes: _builtins.int | None = ...,
+        history_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["engine", b"engine", "name", b"name", "own_bytes", b"own_bytes", "readable_since_s", b"readable_since_s", "ready", b"ready", "shared_bytes", b"shared_bytes", "source", b"source", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "engine", b"engine", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes", "name", b"name", "own_bytes", b"own_bytes", "readable_since_s", b"readable_since_s", "ready", b"ready", "shared_bytes", b"shared_bytes", "source", b"source", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__history_bytes: _TypeAlias = _typing.Literal["history_bytes"]  # noqa: Y015
+    _WhichOneofArgType__history_bytes: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__live_bytes: _TypeAlias = _typing.Literal["live_bytes"]  # noqa: Y015
+    _WhichOneofArgType__live_bytes: _TypeAlias = _typing.Literal["_live_bytes", b"_live_bytes"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__history_bytes) -> _WhichOneofReturnType__history_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__live_bytes) -> _WhichOneofReturnType__live_bytes | None: ...
 
 Global___VolumeFacts: _TypeAlias = VolumeFacts  # noqa: Y015
 

@@ -504,6 +504,8 @@ class VolumeSize(_message.Message):
     USED_BYTES_FIELD_NUMBER: _builtins.int
     USED_UP_TO_FIELD_NUMBER: _builtins.int
     DISK_BYTES_FIELD_NUMBER: _builtins.int
+    LIVE_BYTES_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     segment_size: _builtins.int
     groups: _builtins.int
@@ -515,6 +517,10 @@ class VolumeSize(_message.Message):
     """the high-water mark"""
     disk_bytes: _builtins.int
     """of all copies"""
+    live_bytes: _builtins.int
+    """of disk_bytes: what reads of the present search"""
+    history_bytes: _builtins.int
+    """the rest of disk_bytes"""
     def __init__(
         self,
         *,
@@ -526,17 +532,27 @@ class VolumeSize(_message.Message):
         used_bytes: _builtins.int | None = ...,
         used_up_to: _builtins.int | None = ...,
         disk_bytes: _builtins.int = ...,
+        live_bytes: _builtins.int | None = ...,
+        history_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "disk_bytes", b"disk_bytes", "groups", b"groups", "name", b"name", "segment_size", b"segment_size", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "disk_bytes", b"disk_bytes", "groups", b"groups", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes", "name", b"name", "segment_size", b"segment_size", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__history_bytes: _TypeAlias = _typing.Literal["history_bytes"]  # noqa: Y015
+    _WhichOneofArgType__history_bytes: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__live_bytes: _TypeAlias = _typing.Literal["live_bytes"]  # noqa: Y015
+    _WhichOneofArgType__live_bytes: _TypeAlias = _typing.Literal["_live_bytes", b"_live_bytes"]  # noqa: Y015
     _WhichOneofReturnType__short_since_s: _TypeAlias = _typing.Literal["short_since_s"]  # noqa: Y015
     _WhichOneofArgType__short_since_s: _TypeAlias = _typing.Literal["_short_since_s", b"_short_since_s"]  # noqa: Y015
     _WhichOneofReturnType__used_bytes: _TypeAlias = _typing.Literal["used_bytes"]  # noqa: Y015
     _WhichOneofArgType__used_bytes: _TypeAlias = _typing.Literal["_used_bytes", b"_used_bytes"]  # noqa: Y015
     _WhichOneofReturnType__used_up_to: _TypeAlias = _typing.Literal["used_up_to"]  # noqa: Y015
     _WhichOneofArgType__used_up_to: _TypeAlias = _typing.Literal["_used_up_to", b"_used_up_to"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__history_bytes) -> _WhichOneofReturnType__history_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__live_bytes) -> _WhichOneofReturnType__live_bytes | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__short_since_s) -> _WhichOneofReturnType__short_since_s | None: ...
     @_typing.overload

@@ -1515,6 +1515,7 @@ class SegmentStatus(_message.Message):
     REMOTE_BYTES_FIELD_NUMBER: _builtins.int
     REMOTE_PROBLEM_FIELD_NUMBER: _builtins.int
     REMOTE_DAMAGED_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     slot: _builtins.int
@@ -1546,6 +1547,8 @@ class SegmentStatus(_message.Message):
     """why they do not come"""
     remote_damaged: _builtins.bool
     """the reason is damage to the backup"""
+    history_bytes: _builtins.int
+    """of layer_bytes: in layers that only reads of the past search"""
     @_builtins.property
     def fill(self) -> Global___Fill:
         """while it copies a peer's layers"""
@@ -1576,10 +1579,11 @@ class SegmentStatus(_message.Message):
         remote_bytes: _builtins.int = ...,
         remote_problem: _builtins.str = ...,
         remote_damaged: _builtins.bool = ...,
+        history_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fill", b"fill"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delta_layers", b"delta_layers", "failure", b"failure", "fill", b"fill", "group", b"group", "hears_writer", b"hears_writer", "hot_bytes", b"hot_bytes", "image_layers", b"image_layers", "known_vdl", b"known_vdl", "layer_bytes", b"layer_bytes", "membership_epoch", b"membership_epoch", "promised_epoch", b"promised_epoch", "remote_bytes", b"remote_bytes", "remote_damaged", b"remote_damaged", "remote_problem", b"remote_problem", "retained_from", b"retained_from", "scl", b"scl", "shared_bytes", b"shared_bytes", "slot", b"slot", "state", b"state", "timeline_epoch", b"timeline_epoch", "volume", b"volume", "window_from", b"window_from", "writer_is_overdue", b"writer_is_overdue"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delta_layers", b"delta_layers", "failure", b"failure", "fill", b"fill", "group", b"group", "hears_writer", b"hears_writer", "history_bytes", b"history_bytes", "hot_bytes", b"hot_bytes", "image_layers", b"image_layers", "known_vdl", b"known_vdl", "layer_bytes", b"layer_bytes", "membership_epoch", b"membership_epoch", "promised_epoch", b"promised_epoch", "remote_bytes", b"remote_bytes", "remote_damaged", b"remote_damaged", "remote_problem", b"remote_problem", "retained_from", b"retained_from", "scl", b"scl", "shared_bytes", b"shared_bytes", "slot", b"slot", "state", b"state", "timeline_epoch", b"timeline_epoch", "volume", b"volume", "window_from", b"window_from", "writer_is_overdue", b"writer_is_overdue"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

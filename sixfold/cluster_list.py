@@ -7,7 +7,7 @@ import typer
 from rich import box
 from rich.table import Table
 
-from proto.control_pb2 import ClusterFacts
+from proto.control_pb2 import ClusterFacts, VolumeFacts
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console, size_text
@@ -27,7 +27,19 @@ def clusters(
         typer.echo(json.dumps([_object(each) for each in found]))
         return
     ends = ["expires"] if any(each.expires_s for each in found) else []
-    headings = "name", "engine", "address", "instances", "source", "own", "shared", "since", *ends
+    headings = (
+        "name",
+        "engine",
+        "address",
+        "instances",
+        "source",
+        "own",
+        "shared",
+        "live",
+        "history",
+        "since",
+        *ends,
+    )
     table = Table(*headings, box=box.SIMPLE_HEAD)
     for each in found:
         table.add_row(*_row(each)[: len(headings)])
@@ -49,6 +61,7 @@ def _row(facts: ClusterFacts) -> list[str]:
         volume.source,
         size_text(volume.own_bytes),
         size_text(volume.shared_bytes),
+        *("" if size is None else size_text(size) for size in _live_and_history(volume).values()),
         *(to_second(each) if each else "" for each in (volume.readable_since_s, facts.expires_s)),
     ]
 
@@ -66,9 +79,19 @@ def _object(facts: ClusterFacts) -> dict[str, Any]:
         "source": volume.source or None,
         "own_bytes": volume.own_bytes,
         "shared_bytes": volume.shared_bytes,
+        **_live_and_history(volume),
         "window_s": volume.window_s,
         "readable_since_s": volume.readable_since_s or None,
         "expires_s": facts.expires_s or None,
+    }
+
+
+def _live_and_history(volume: VolumeFacts) -> dict[str, int | None]:
+    """A control plane of an older release reports neither."""
+    is_known = volume.HasField("history_bytes")
+    return {
+        "live_bytes": volume.live_bytes if is_known else None,
+        "history_bytes": volume.history_bytes if is_known else None,
     }
 
 

@@ -152,6 +152,8 @@ def draw(found: pb.ClusterStatus) -> None:
 
 def size_of(volume: pb.VolumeSize) -> str:
     disks = f"{size_text(volume.disk_bytes)} on disk"
+    if volume.HasField("history_bytes"):
+        disks += f" ({size_text(volume.live_bytes)} live, {size_text(volume.history_bytes)} history)"
     if not volume.used_bytes:
         return disks
     return f"{size_text(volume.used_bytes)} used   high-water mark {size_text(volume.used_up_to)}   {disks}"

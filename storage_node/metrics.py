@@ -39,15 +39,28 @@ class _NodeCollector:
         vdl = GaugeMetricFamily("sixfold_known_vdl", "Highest VDL heard of", labels=["volume", "segment"])
         layers = GaugeMetricFamily("sixfold_layers", "Layers", labels=["volume", "segment", "kind"])
         size = GaugeMetricFamily("sixfold_layer_bytes", "Bytes in layers", labels=["volume", "segment"])
+        history = GaugeMetricFamily(
+            "sixfold_history_bytes",
+            "Bytes in layers that only reads of the past need",
+            labels=["volume", "segment"],
+        )
+        live = GaugeMetricFamily(
+            "sixfold_live_bytes",
+            "Bytes in layers that reads of the present search",
+            labels=["volume", "segment"],
+        )
         for segment in host.segments.values():
             labels = [str(segment.volume), str(segment.id)]
             scl.add_metric(labels, segment.chain.durable_scl)
             vdl.add_metric(labels, segment.chain.known_vdl)
             size.add_metric(labels, segment.layers.size_bytes)
+            history_bytes = segment.layers.history_bytes(segment.chain.timeline)
+            history.add_metric(labels, history_bytes)
+            live.add_metric(labels, segment.layers.size_bytes - history_bytes)
             for kind in ("delta", "image"):
                 count = sum(info.kind == kind for info in segment.layers.layers)
                 layers.add_metric([*labels, kind], count)
-        yield from (scl, vdl, layers, size)
+        yield from (scl, vdl, layers, size, live, history)
 
 
 def registry_of(node: StorageNode) -> CollectorRegistry:

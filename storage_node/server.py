@@ -369,6 +369,7 @@ class StorageService:
                 delta_layers=kinds.count("delta"),
                 image_layers=kinds.count("image"),
                 layer_bytes=segment.layers.size_bytes,
+                history_bytes=segment.layers.history_bytes(segment.chain.timeline),
                 membership_epoch=segment.place.membership.epoch,
                 retained_from=segment.layers.retained_from,
                 window_from=segment.retention.window_from,

@@ -405,6 +405,8 @@ class SegmentReport:
     remote_problem: str = ""
     remote_damaged: bool = False
     """Of a restore: what is still in the backup, why it does not come, and whether the reason is damage."""
+    history_bytes: int = 0
+    """Of layer_bytes: what only reads of the past search. Nodes of older releases report none."""
 
     @property
     def state_text(self) -> str:

@@ -102,6 +102,8 @@ def _volume(view: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
     writer = view.instance_reports.get(volume.writer)
     names = [each.volume for each in view.writer_group.members] if view.writer_group else [volume.name]
     copies = [it for each in view.volumes if each.name in names for it in _reports_of(view, each.id).values()]
+    disk_bytes = sum(report.layer_bytes + report.hot_bytes for report in copies)
+    history_bytes = sum(report.history_bytes for report in copies)
     return pb.VolumeSize(
         name=volume.name,
         segment_size=volume.segment_size,
@@ -109,7 +111,9 @@ def _volume(view: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
         window_s=volume.window_s,
         short_since_s=view.short_since_s.get(volume.id),
         **_fields(writer and writer.report, "used_bytes", "used_up_to"),
-        disk_bytes=sum(report.layer_bytes + report.hot_bytes for report in copies),
+        disk_bytes=disk_bytes,
+        live_bytes=disk_bytes - history_bytes,
+        history_bytes=history_bytes,
     )
 
 

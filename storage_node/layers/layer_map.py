@@ -17,7 +17,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from runtime.disk import TOO_MANY_FILES, Disk, File
-from storage_node.layers.coverage import LayerInfo, seen_at, unbroken_starts
+from storage_node.layers.coverage import NEWEST, LayerInfo, seen_at, unbroken_starts
 from storage_node.layers.delta_writing import LoggedRecords, write_records
 from storage_node.layers.layer_file import (
     KIND_DELTA,
@@ -184,6 +184,10 @@ class LayerMap:
     @property
     def size_bytes(self) -> int:
         return sum(info.size_bytes for info in self.layers)
+
+    def history_bytes(self, timeline: Timeline) -> int:
+        """The size of the layers that only reads of the past search."""
+        return self.size_bytes - sum(info.size_bytes for info in self.seen_at(NEWEST, timeline))
 
     @property
     def backlog(self) -> Backlog:

@@ -239,6 +239,34 @@ def test_a_disk_that_is_lost_holds_what_forks_share_once_when_it_is_filled_again
     in_world(scene)
 
 
+def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
+    async def scene(world: World) -> None:
+        async def sizes() -> tuple[int, int]:
+            await _supervise(world, 3)
+            volumes = await world.metadata.volumes()
+            nodes = world.observer.node_reports().values()
+            facts = facts_of(volumes[0], volumes, [it for seen in nodes for it in seen.report.segments], ())
+            assert facts.live_bytes + facts.history_bytes == facts.own_bytes
+            return facts.live_bytes, facts.history_bytes
+
+        source = await world.open("w1")
+        for turn in range(4):
+            await source.durable(source.commit({ONE: page(f"commit {turn}")}))
+            await asyncio.sleep(1)
+            await _flush(world)
+        _, history = await sizes()
+        assert history == 0
+        for node in world.nodes.values():
+            for segment in node.host.segments.values():
+                if wanted := segment.worth_doing():
+                    await node.compactor._make_image(segment, wanted)
+        live, history = await sizes()
+        assert 0 < live < history
+        await source.close()
+
+    in_world(scene)
+
+
 def test_damage_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_mended_for_all() -> None:
     async def scene(world: World) -> None:
         await world.metadata.remove_node(NodeId("g"))

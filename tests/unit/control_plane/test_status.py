@@ -51,6 +51,7 @@ def node_report(slot: int, scl: int, state: SegmentState = SegmentState.OK) -> N
         delta_layers=1,
         image_layers=1,
         layer_bytes=100,
+        history_bytes=30,
     )
     return NodeReport((report,), 1 << 30)
 
@@ -84,6 +85,11 @@ def test_the_writer_tells_the_vdl_while_it_answers_and_the_segments_after() -> N
     found = shown(view())
     assert (found["cluster"], found["writer"], found["epoch"], found["vdl"]) == ("main", "w1", 3, 95)
     assert shown(view(instance_ago_s=SILENT))["vdl"] == 98
+
+
+def test_the_space_on_disk_is_divided_into_live_data_and_history() -> None:
+    size = shown(view())["volume"]
+    assert (size["disk_bytes"], size["live_bytes"], size["history_bytes"]) == (440, 320, 120)
 
 
 def test_each_segment_says_how_it_is_and_how_far_behind() -> None:
