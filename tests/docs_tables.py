@@ -161,7 +161,9 @@ def _metrics_in(file: Path) -> Iterator[tuple[str, str, str]]:
             case ast.Call(function, [ast.Constant(str(name)), ast.Constant(str(meaning)), *_]):
                 if kind := _METRIC_TYPES.get(ast.unparse(function).rpartition(".")[2]):
                     yield name, kind, meaning
-            case ast.Tuple([ast.Constant(str(name)), ast.Constant(str(meaning)), ast.Attribute()]):
+            case ast.Tuple(
+                [ast.Constant(str(name)), ast.Constant(str(meaning)), ast.Attribute() | ast.Name()]
+            ):
                 yield name, "counter", meaning  # a storage node lists its counters as tuples
             case ast.AnnAssign(
                 ast.Name("_GAUGES"), _, table
