@@ -125,6 +125,7 @@ def layers(ours: SixfoldSide, kind: str) -> int:
 
 def until_compacted(ours: SixfoldSide, longest_s: float) -> bool:
     say("waiting for compaction")
+    ours.command("window", "0 s")  # within the retention window, a bulk load gets no images
     deadline = time.monotonic() + longest_s
     while not layers(ours, "image") and time.monotonic() < deadline:
         time.sleep(0.5)
