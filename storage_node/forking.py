@@ -5,13 +5,18 @@ read them. The layers may have newer records of the source. The fork's timeline 
 the source never reaches. The fork's chain continues after the group's last record at or below the LSN.
 """
 
+import asyncio
 from dataclasses import dataclass
+from typing import Final
 
 from storage_node.flusher import Flusher
 from storage_node.segment_store import SegmentStore
 from volume.errors import LsnCollected, NotYetComplete, StaleTimeline
 from volume.ids import Epoch, Lsn, VolumeId
+from volume.limits import BATCH_S
 from volume.timeline import Timeline
+
+_LOOKS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +48,10 @@ def _check_source(source: SegmentStore, origin: SegmentOrigin) -> None:
 
 async def prepare_source(source: SegmentStore, origin: SegmentOrigin, flusher: Flusher) -> None:
     """Return when the source's layers have all log of the fork. Raises NotYetComplete, StaleTimeline, LsnCollected."""
+    for _ in range(_LOOKS):  # the writer may be deferring this node's last frames
+        if source.chain.durable_scl >= origin.end:
+            break
+        await asyncio.sleep(2 * BATCH_S / _LOOKS)
     _check_source(source, origin)
     if source.flushed_lsn < origin.end:  # the source writes its log to layers first
         await flusher.flush(source)

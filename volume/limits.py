@@ -65,6 +65,9 @@ BEAT_S: Final = 1.0
 BUSY_BEAT_S: Final = 0.25
 """How often a writer asks storage to confirm its epoch: while it is idle, and while it commits."""
 
+BATCH_S: Final = 0.05
+"""Under load, two of the six storage nodes receive a commit up to this much later (thrifty_quorum.py)."""
+
 PIN_S: Final = 60.0
 """A pin ends if its holder does not renew it for this long. The holder renews it four times as often."""
 

@@ -10,13 +10,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from volume.ids import GroupId
-from volume.limits import KIB
+from volume.limits import BATCH_S, KIB
 from volume.quorum import WRITE_QUORUM
 from volume_client.writing.log_writer import LogWriter
 from volume_client.writing.node_client import NodeClient
 from volume_client.writing.send_queue import Batch
 
-BATCH_S: Final = 0.05
 HEDGE_S: Final = 0.01
 """On a busy machine, healthy nodes often need 5 ms. Each needless hedge costs CPU, which makes more commits late."""
 

@@ -90,7 +90,8 @@ def test_a_replacement_stands_below_the_node_that_holds_the_slot() -> None:
     segments[1] = segment(1, "s2", "unreachable")
     filling = segment(1, "s7", "filling", reason="repair")
     lines = drawn(segments=[filling, *segments]).splitlines()
-    voters = next(index for index, line in enumerate(lines) if "pg0" in line)
+    voters = next(index for index, line in enumerate(lines) if "s1 ok" in line)
+    assert "Degraded: 5 of 6 copies of pg0 are available. Commits continue." in lines
     assert lines[voters + 1].strip() == "s7 filling"
     assert lines[voters].index("s2 unreachable") == lines[voters + 1].index("s7 filling")
 
