@@ -84,7 +84,7 @@ class Process:
     def pause(self) -> None:
         assert not self.paused
         self.paused = True
-        asyncio.get_running_loop().paused += 1  # type: ignore[attr-defined]
+        asyncio.get_running_loop().paused.append(self)  # type: ignore[attr-defined]
 
     def resume(self) -> None:
         """Go on with all that was due meanwhile."""
@@ -92,7 +92,7 @@ class Process:
             return
         self.paused = False
         deferred, self.deferred = self.deferred, []
-        asyncio.get_running_loop().resume(deferred)  # type: ignore[attr-defined]
+        asyncio.get_running_loop().resume(self, deferred)  # type: ignore[attr-defined]
 
     async def kill(self) -> None:
         """End every task; returns when none is left."""

@@ -14,7 +14,7 @@ from contextvars import Context
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, TypeVar
 
-from tests.simulation.process import current_process, is_outside
+from tests.simulation.process import Process, current_process, is_outside
 
 T = TypeVar("T")
 _TURNS_WITHOUT_TIME_MAX: Final = 200_000
@@ -53,7 +53,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         super().__init__()
         self.now = 0.0
         self.created = 0
-        self.paused = 0
+        self.paused: list[Process] = []
         """Processes that are stopped in their tracks."""
         self.runs = 0
         """Processes that are in a run of a fast path."""
@@ -141,9 +141,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.runs -= 1
         self._ready.extendleft(reversed(held))
 
-    def resume(self, deferred: Iterable[asyncio.Handle]) -> None:
+    def resume(self, process: Process, deferred: Iterable[asyncio.Handle]) -> None:
         """A process is paused no more: what it had to do meanwhile is due now."""
-        self.paused -= 1
+        self.paused.remove(process)
         self._ready.extend(deferred)
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -207,6 +207,8 @@ def _cancel_all(loop: VirtualLoop) -> None:
     """Until none is left: a cancelled statement may wait once more while SQLite plays its transaction back."""
     loop.allow_turns()
     while tasks := sorted(asyncio.all_tasks(loop), key=hash):
+        for process in loop.paused:  # its tasks could not end
+            loop.call_soon(process.resume, context=Context())
         for task in tasks:
             task.cancel()
         loop.run_until_complete(asyncio.wait(tasks, timeout=1.0))
