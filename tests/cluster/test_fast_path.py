@@ -1,7 +1,9 @@
 """Commits on the fast paths, with both engines, while processes are traced, frozen and killed."""
 
+import os
 import re
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
 
@@ -40,10 +42,10 @@ def test_a_zone_and_one_node_lose_their_disks_right_after_an_acknowledgement(clu
             for _ in range(9):  # two nodes have not got the last ones yet
                 connection.execute("INSERT INTO t VALUES (%s, %s)", (count, text_of(count)))
                 count += 1
-            cluster.kill_at_once([pids[name] for name in (writer, *lost)])
+            os.kill(pids[writer], signal.SIGKILL)  # first, so that it sends no deferred frames
+            cluster.kill_everything({name: pid for name, pid in pids.items() if name != writer})
         for name in lost:
             shutil.rmtree(cluster.folder.path / name)
-        cluster.down()
         cluster.up()
         check_rows(cluster, count)
         cluster.until(lambda: _is_repaired(cluster))
