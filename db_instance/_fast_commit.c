@@ -52,7 +52,7 @@ struct Run {
     Node nodes[NODES];
     u64 volume, epoch, next_lsn, last_lsn, vdl, stamp;
     u32 group, size_pages;
-    long long stamp_offset_us, hedge_us;
+    long long stamp_offset_us, hedge_us, blocking_us;
     Py_ssize_t log_bytes_max, commit_pages_max;
 
     Buffer log, scratch;
@@ -351,6 +351,11 @@ static bool receive_acknowledgements(Run *run) {
     return true;
 }
 
+/* The general path would need longer to complete a commit, so the event loop's work waits a moment for it. */
+static bool wait_for_commit(Run *run) {
+    return wait_for_input(&run->loop, run->sent_us + run->hedge_us, run->sent_us + run->blocking_us);
+}
+
 static void serve(Run *run) {
     struct pollfd *nodes = run->loop.lent, *device = &run->loop.lent[NODES];
     for (;;) {
@@ -363,7 +368,7 @@ static void serve(Run *run) {
         if (awaited < 0 && !on_durable(run)) return;
         /* All four must answer, so waiting for one at a time saves wake-ups. */
         for (int i = 0; i < NODES; i++) nodes[i].events = awaited < 0 || i == awaited ? POLLIN : 0;
-        if (!wait_for_input(&run->loop, awaited < 0 ? run->loop.until_us : run->sent_us + run->hedge_us)) return;
+        if (!(awaited < 0 ? wait_for_input(&run->loop, run->loop.until_us, 0) : wait_for_commit(run))) return;
         for (int i = 0; i < NODES; i++)
             if (nodes[i].revents && i != awaited) return;
         if (awaited >= 0 && nodes[awaited].revents && !receive_acknowledgements(run)) return;
@@ -478,11 +483,11 @@ static PyObject *run_commits(PyObject *Py_UNUSED(module), PyObject *args) {
     Node *nodes = run.nodes;
     Py_ssize_t request_size;
     PyObject *windows, *found = NULL;
-    if (!PyArg_ParseTuple(args, "O&(iw*nO)(O&O&O&O&)(KKIKKKKLI)LO!Knn", parse_loop, &run.loop, &run.device, &run.request, &request_size,
+    if (!PyArg_ParseTuple(args, "O&(iw*nO)(O&O&O&O&)(KKIKKKKLI)LLO!Knn", parse_loop, &run.loop, &run.device, &run.request, &request_size,
                           &run.serve_other, parse_channel, &nodes[0].channel, parse_channel, &nodes[1].channel, parse_channel,
                           &nodes[2].channel, parse_channel, &nodes[3].channel, &run.volume, &run.epoch, &run.group, &run.next_lsn,
-                          &run.last_lsn, &run.vdl, &run.stamp, &run.stamp_offset_us, &run.size_pages, &run.hedge_us, &PyList_Type,
-                          &windows, &run.commit_alignment, &run.commit_pages_max, &run.log_bytes_max))
+                          &run.last_lsn, &run.vdl, &run.stamp, &run.stamp_offset_us, &run.size_pages, &run.hedge_us,
+                          &run.blocking_us, &PyList_Type, &windows, &run.commit_alignment, &run.commit_pages_max, &run.log_bytes_max))
         return NULL;
     for (int i = 0; i < NODES; i++) {
         nodes[i].run = &run;

@@ -171,12 +171,15 @@ static inline void set_muted(Loop *loop, bool is_muted) {
     loop->is_muted = is_muted;
 }
 
-/* Waits for input, and sets `revents` in `lent`. False if the event loop has work, a timer is due, or `until_us` is over. */
-static inline bool wait_for_input(Loop *loop, long long until_us) {
-    long long left_us = (until_us < loop->until_us ? until_us : loop->until_us) - now_us();
+/* Waits for input, and sets `revents` in `lent`. False if the event loop has work, a timer is due, or `until_us` is over.
+ * The event loop's work and timers count only from `yield_from_us` on. */
+static inline bool wait_for_input(Loop *loop, long long until_us, long long yield_from_us) {
+    long long now = now_us();
+    bool yields = now >= yield_from_us;
+    long long limit_us = yields ? loop->until_us : yield_from_us, left_us = (until_us < limit_us ? until_us : limit_us) - now;
     if (left_us <= 0) return false;
     set_muted(loop, true);
-    loop->lent[loop->count] = (struct pollfd){loop->epoll_fd, POLLIN, 0};
+    loop->lent[loop->count] = (struct pollfd){yields ? loop->epoll_fd : -1, POLLIN, 0};
     int ready;
     Py_BEGIN_ALLOW_THREADS
     ready = poll(loop->lent, (nfds_t)loop->count + 1, (int)((left_us + 999) / 1000));

@@ -7,12 +7,13 @@ db_instance/fast_commit.py in the writer. It has three phases:
     run     C serves requests while they fit the grant, and decides nothing
     book    Python enters the run's report into its state
 
-A run begins in a callback of the event loop, and waits in the loop's place. It ends as soon as the loop has other work or a
+A run begins in a callback of the event loop, and waits in the loop's place. It ends when the loop has other work or a
 timer is due. So no other code sees the state between grant and booking, and nothing needs a lock.
 """
 
 import asyncio
 import ctypes
+import mmap
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -37,6 +38,8 @@ class FileEnd(NamedTuple):
     offset: int
     encrypt: Callable[[bytes], bytes] | None = None
     """Must be called once for all appended bytes, in their order."""
+    blocks: mmap.mmap | None = None
+    """If `fd` is open for direct I/O: aligned memory that begins with the file's last, incomplete block."""
 
 
 class LoopState(NamedTuple):

@@ -1,7 +1,7 @@
 /* The storage node's fast path: receive, verify, append, sync, acknowledge. fast_append.py describes grant and report. */
 #include "fast_path.h"
 
-enum { SEGMENTS_MAX = 8, ACK_BYTES_MAX = PACKET_HEAD + 2 * (2 + VARINT_BYTES_MAX) };
+enum { BLOCK_BYTES = 4096, SEGMENTS_MAX = 8, ACK_BYTES_MAX = PACKET_HEAD + 2 * (2 + VARINT_BYTES_MAX) };
 
 typedef struct {
     u32 group;
@@ -26,6 +26,7 @@ struct Run {
     int file;
     long long offset;
     PyObject *encrypt; /* borrowed; None without encryption at rest */
+    Py_buffer blocks;  /* without a buffer unless the file is open for direct I/O */
     Py_ssize_t room, frame_bytes_max;
     double slow_sync_s;
     Buffer unsynced;
@@ -95,18 +96,42 @@ static bool accept_message(void *context, Input message) {
     return true;
 }
 
-/* Returns 0 or an errno. */
-static int write_and_sync(Run *run, Input data) {
+/* These three return 0 or an errno. */
+
+static int write_all(int file, Input data, long long offset) {
     while (data.left) {
-        ssize_t written = pwrite(run->file, data.at, data.left, run->offset);
+        ssize_t written = pwrite(file, data.at, data.left, offset);
         if (written < 0 && errno == EINTR) continue;
         if (written <= 0) return written ? errno : EIO;
         take(&data, (u64)written);
-        run->offset += written;
+        offset += written;
     }
-    while (fdatasync(run->file))
-        if (errno != EINTR) return errno;
     return 0;
+}
+
+/* Appends in whole blocks. `blocks` begins with the file's last, incomplete block, before and after. */
+static int append_directly(Run *run, Input data) {
+    u8 *blocks = run->blocks.buf;
+    for (long long offset = run->offset; data.left;) {
+        size_t head = (size_t)(offset % BLOCK_BYTES), space = (size_t)run->blocks.len - head;
+        size_t count = data.left < space ? data.left : space, end = head + count, tail = end % BLOCK_BYTES;
+        size_t zeros = tail ? BLOCK_BYTES - tail : 0;
+        memcpy(blocks + head, take(&data, count), count);
+        memset(blocks + end, 0, zeros);
+        int error = write_all(run->file, (Input){blocks, end + zeros}, offset - (long long)head);
+        if (error) return error;
+        memmove(blocks, blocks + end - tail, tail);
+        offset += (long long)count;
+    }
+    return 0;
+}
+
+static int write_and_sync(Run *run, Input data) {
+    int error = run->blocks.buf ? append_directly(run, data) : write_all(run->file, data, run->offset);
+    run->offset += (long long)data.left;
+    while (!error && fdatasync(run->file))
+        if (errno != EINTR) error = errno;
+    return error;
 }
 
 /* Makes the accepted frames durable. Returns how many seconds that took; below 0 with an exception. */
@@ -166,7 +191,7 @@ static void serve(Run *run) {
             goes_on &= took_s < run->slow_sync_s;
             for (int i = 0; i < run->writer_count && !PyErr_Occurred(); i++) goes_on &= acknowledge(&run->writers[i]);
         }
-        if (!goes_on || !wait_for_input(&run->loop, run->loop.until_us)) return;
+        if (!goes_on || !wait_for_input(&run->loop, run->loop.until_us, 0)) return;
         for (int i = 0; i < run->writer_count; i++) {
             if (run->loop.lent[i].revents) goes_on &= receive(&run->writers[i].channel, accept_message, &run->writers[i]);
             if (PyErr_Occurred()) return;
@@ -192,6 +217,12 @@ static bool parse_writer(Run *run, PyObject *tuple) {
         if (!(segment->frames = PyList_New(0)) || !(segment->last_lsns = PyList_New(0))) return false;
     }
     return true;
+}
+
+static bool parse_blocks(Run *run, PyObject *blocks) {
+    if (blocks == Py_None) return true;
+    if (PyObject_GetBuffer(blocks, &run->blocks, PyBUF_WRITABLE) < 0) return false;
+    return (run->blocks.len && run->blocks.len % BLOCK_BYTES == 0) || PyErr_Format(PyExc_ValueError, "expected whole blocks");
 }
 
 static PyObject *report(Run *run) {
@@ -220,6 +251,7 @@ static void clear_run(Run *run) {
     }
     Py_XDECREF(run->sync_times);
     PyMem_Free(run->unsynced.data);
+    PyBuffer_Release(&run->blocks);
 }
 
 static PyObject *run_append(PyObject *Py_UNUSED(module), PyObject *args) {
@@ -227,12 +259,13 @@ static PyObject *run_append(PyObject *Py_UNUSED(module), PyObject *args) {
     run.loop = (Loop){0};
     run.writer_count = 0;
     run.unsynced = (Buffer){0};
-    PyObject *message, *writers, *found = NULL;
+    run.blocks = (Py_buffer){0};
+    PyObject *message, *writers, *blocks, *found = NULL;
     Input first;
-    if (!PyArg_ParseTuple(args, "O&SO!(iLO)nnd", parse_loop, &run.loop, &message, &PyList_Type, &writers, &run.file,
-                          &run.offset, &run.encrypt, &run.room, &run.frame_bytes_max, &run.slow_sync_s))
+    if (!PyArg_ParseTuple(args, "O&SO!(iLOO)nnd", parse_loop, &run.loop, &message, &PyList_Type, &writers, &run.file,
+                          &run.offset, &run.encrypt, &blocks, &run.room, &run.frame_bytes_max, &run.slow_sync_s))
         return NULL;
-    bool is_parsed = (run.sync_times = PyList_New(0)) && open_input(message, &first);
+    bool is_parsed = (run.sync_times = PyList_New(0)) && open_input(message, &first) && parse_blocks(&run, blocks);
     for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(writers); i++) is_parsed = parse_writer(&run, PyList_GetItem(writers, i));
     if (is_parsed && run.writer_count && accept_message(run.writers, first)) {
         serve(&run);

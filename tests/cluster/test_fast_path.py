@@ -14,7 +14,7 @@ from runtime.stream_format import HEAD
 from tests.cluster.fast_path import check_rows, counter, insert_on_the_fast_path, needs_fast_path, text_of
 from tests.cluster.real_cluster import Cluster
 from volume.database import EngineName
-from volume.frame import read_header, split_frames
+from volume.frame import MAGIC_BYTES, read_header
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), needs_fast_path]
 
@@ -92,8 +92,9 @@ def _checked_acknowledgements(calls: list[str]) -> int:
     for call in calls:
         name = call.partition("(")[0]
         data = bytes.fromhex(found[1].replace("\\x", "")) if (found := re.search(r'"([^"]*)"', call)) else b""
-        if name == "pwrite64" and data.startswith(b"SXFR"):
-            first, written = first or read_header(data).first_lsn, split_frames(data)[-1][0].last_lsn
+        if name == "pwrite64" and MAGIC_BYTES in data:
+            written = read_header(data, data.rindex(MAGIC_BYTES)).last_lsn
+            first = first or written
         elif name == "fdatasync" and call.endswith("= 0"):
             synced = written
         elif name == "io_submit":

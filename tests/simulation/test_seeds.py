@@ -26,7 +26,7 @@ from tests.simulation.world import is_encrypted
 pytestmark = pytest.mark.timeout(600)
 """They wait for worker processes, which have limits of their own."""
 
-_SEEDS: Final = (14, 37, 40, 41, 44, 42, 18, 21, 34, 31, 10, 7, 35, 23, 43)
+_SEEDS: Final = (4500221, 4500246, 4500292, 14, 37, 40, 41, 44, 42, 18, 21, 34, 31, 10, 7, 35, 23, 43)
 """Between them they meet every kind of trouble; the most varied come first. `make sim-long` lives through new ones."""
 
 _MORE_SEEDS: Final = range(50, 110)

@@ -1,7 +1,7 @@
 """The volume's part of the writer's fast path (db_instance/fast_commit.py): lends the end of the log, and books new commits."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from runtime.events import get_logger
 from runtime.transport import Stream
@@ -19,6 +19,9 @@ from volume_client.writing.send_queue import Batch
 from volume_client.writing.thrifty_quorum import HEDGE_S, ThriftyQuorum
 
 events = get_logger("volume_client.writing.fast_log")
+
+QUICK_COMMIT_S: Final = 0.004
+"""A run lets the event loop wait this long for a commit. With slower commits, it would gain nothing."""
 
 
 class LogEnd(NamedTuple):
@@ -43,6 +46,8 @@ class LogGrant(NamedTuple):
     streams: Sequence[Stream]
     """Of the four clients. A commit is durable when all of them have acknowledged it."""
     hedge_s: float
+    blocking_s: float
+    """How long the event loop's other work waits for a commit that is under way."""
 
 
 class LogReport(NamedTuple):
@@ -87,7 +92,7 @@ class FastLog:
     def is_open(self) -> bool:
         """False if `grant` would refuse any group."""
         frontier = self._log.frontier
-        return (
+        return self._log.mean_commit_s < QUICK_COMMIT_S and (
             self._quorum.is_thrifty and frontier.vdl == frontier.last_sent and not self._lifetime.ended.done()
         )
 
@@ -113,7 +118,7 @@ class FastLog:
             *(stamp, make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s)),
             len(frontier.groups) * layout.pages_per_group,
         )
-        return LogGrant(end, clients, streams, HEDGE_S)
+        return LogGrant(end, clients, streams, HEDGE_S, QUICK_COMMIT_S)
 
     def book(self, grant: LogGrant, report: LogReport) -> None:
         group = grant.end.group

@@ -20,6 +20,8 @@ from volume_client.writing.frames import Change, Frame, Framer, Unacknowledged
 _UNACKNOWLEDGED_BYTES_MAX: Final = 1 * MIB
 """Bulk work waits while more log than this is on its way. A client's commit would have to wait behind that log."""
 
+_SMOOTHING: Final = 0.1
+
 
 class LogWriter:
     def __init__(
@@ -40,6 +42,7 @@ class LogWriter:
         self.commits = 0
         self.fast_path_commits = 0
         self.commit_times = Durations()
+        self.mean_commit_s = 0.0
         self._framer = Framer(layout.volume, layout.epoch, layout.pages_per_group, recovered.next_lsn)
         self._clock = clock
         self._sent: deque[tuple[Lsn, float]] = deque()
@@ -108,10 +111,14 @@ class LogWriter:
         self.bytes_written += sum(sizes)
         self.write_units += sum([-(-size // WRITE_UNIT_BYTES) for size in sizes])
         for took_s in times:
-            self.commit_times.observe(took_s)
+            self._observe(took_s)
         if len(sizes) > len(times):
             self._progress_s = self._clock.monotonic() - waited_s
             self._sent.append((self.frontier.last_sent, self._progress_s))
+
+    def _observe(self, took_s: float) -> None:
+        self.commit_times.observe(took_s)
+        self.mean_commit_s += _SMOOTHING * (took_s - self.mean_commit_s)
 
     # News from the storage nodes
 
@@ -134,5 +141,5 @@ class LogWriter:
         if vdl_moved:
             self._progress_s = self._clock.monotonic()
             while self._sent and self._sent[0][0] <= self.frontier.vdl:
-                self.commit_times.observe(self._progress_s - self._sent.popleft()[1])
+                self._observe(self._progress_s - self._sent.popleft()[1])
             self._on_progress(self.frontier.vdl)

@@ -133,7 +133,11 @@ def _case(seed: int) -> Case:
         *(last_lsn, dice.choice([0, last_lsn]), _END.stamp, 0, any_number(dice, 32)),
     )
     grant = CommitGrant(
-        *(LogGrant(end, (), (), 0.0 if dice.random() < 0.05 else 60.0), windows, dice.choice([0, 2 * PAGE])),
+        *(
+            LogGrant(end, (), (), 0.0 if dice.random() < 0.05 else 60.0, dice.choice([0.0, 60.0])),
+            windows,
+            dice.choice([0, 2 * PAGE]),
+        ),
         *(dice.choice([2, 15, 15, 15]), dice.choice([dice.randrange(9000), 2**17, 2**17])),
     )
     attributes = tuple(None if dice.random() < 0.1 else dice.randbytes(104) for _ in windows)
@@ -197,7 +201,7 @@ def _in_c(case: Case, machine: _Machine) -> Any:
     windows = [(*window, each) for window, each in zip(grant.windows, case.attributes, strict=True)]
     return run_commits(
         *(machine.loop.state, device, tuple(node.channel for node in machine.nodes), grant.log.end),
-        *(int(1e6 * grant.log.hedge_s), windows, *grant[2:]),
+        *(int(1e6 * grant.log.hedge_s), int(1e6 * grant.log.blocking_s), windows, *grant[2:]),
     )
 
 
@@ -209,7 +213,8 @@ def _in_twin(case: Case, machine: _Machine) -> Any:
     while size and twin.on_request(bytes(machine.buffer[:size])):
         size = 0
         is_late = twin.deadline_s is not None and twin.deadline_s <= clock.monotonic()
-        if not twin.goes_on or is_late or machine.loop.has_work:
+        blocks = twin.deadline_s is not None and case.grant.log.blocking_s
+        if not twin.goes_on or is_late or (machine.loop.has_work and not blocks):
             break
         if ready := [index for index in twin.watched if nodes[index].is_readable]:
             twin.on_readable(ready)
@@ -284,7 +289,7 @@ def test_c_and_twin_agree(seeds: int) -> None:
 def _one_commit(before: bytes | None, after: bytes, end: LogEnd = _END) -> Case:
     known = [] if before is None else [KnownPage(700, 900, before, None)]
     grant = CommitGrant(
-        LogGrant(end, (), (), 60.0), [Window(7, 0, [700], known, PAGE, PAGE, None)], 0, 15, 2**17
+        LogGrant(end, (), (), 60.0, 0.0), [Window(7, 0, [700], known, PAGE, PAGE, None)], 0, 15, 2**17
     )
     return Case(grant, [_write(2, 7, 0, after), _sync(3, 7), _NODES_ANSWER])
 

@@ -1,5 +1,6 @@
 """_fast_append.c does what its twin does: the same bytes in sockets and file, the same calls, and the same report."""
 
+import mmap
 import os
 import random
 import socket
@@ -134,7 +135,7 @@ def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
             fd = stack.enter_context(open(os.devnull, "wb" if "syncs" in case.file else "rb")).fileno()
 
         def on_call(writer: int | None, name: str, data: bytes) -> None:
-            calls.append((writer, name, data, os.fstat(file).st_size))
+            calls.append((writer, name, data, len(os.pread(file, 1 << 20, 0).rstrip(b"\0"))))
 
         def encrypt(data: bytes) -> bytes:
             on_call(None, "append", data)
@@ -152,13 +153,15 @@ def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
             loop.add_work()
         try:
             end = FileEnd(fd, 16, encrypt if case.file in ("encrypted", "raises") else None)
+            if len(case.message) % 2:  # as with direct I/O, but in memory of only one block
+                end = end._replace(blocks=mmap.mmap(-1, 4096))
             if (report := run(case, loop, wires, end)) is not None:
                 seen = {"appended": report[0], "syncs": len(report[1]), "leftovers": report[2]}
         except (OSError, LookupError, TypeError) as error:
             seen = {"error": (type(error), getattr(error, "errno", None))}
         assert loop.hears_all()
         sockets = {"sent": [wire.sent() for wire in wires], "waiting": [drain(wire.near) for wire in wires]}
-        return seen | sockets | {"calls": calls, "file": os.pread(file, 1 << 20, 0)}
+        return seen | sockets | {"calls": calls, "file": os.pread(file, 1 << 20, 0).rstrip(b"\0")}
 
 
 @pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
