@@ -229,7 +229,7 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
     before = _instances(rds)
     page.press("Add reader")
     assert not page.confirm()
-    added = page.one("#toasts span").text.split()[0]
+    added = page.one("#toasts span").text.split()[1]
     page.sees(f'#zones [data-key="{added}"]', "lag")
     page.press("Fail over")
     page.one("dialog select").send_keys(added)
