@@ -43,18 +43,25 @@ def value_of(connection: psycopg.Connection[Any], query: str, *parameters: objec
     return value
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class WalReplication:
     """Connections to a PostgreSQL primary and to one of its standbys."""
 
     writer: psycopg.Connection[Any]
     reader: psycopg.Connection[Any]
+    reader_dsn: str
 
     def position(self) -> str:
         return str(value_of(self.writer, "SELECT pg_current_wal_flush_lsn()"))
 
     def has_replayed(self, position: str) -> bool:
-        return bool(value_of(self.reader, "SELECT pg_last_wal_replay_lsn() >= %s::pg_lsn", position))
+        """False while the reader restarts, so that the restart counts as lag."""
+        try:
+            if self.reader.closed:
+                self.reader = psycopg.connect(self.reader_dsn, autocommit=True)
+            return bool(value_of(self.reader, "SELECT pg_last_wal_replay_lsn() >= %s::pg_lsn", position))
+        except psycopg.OperationalError:
+            return False
 
 
 @contextmanager
@@ -62,8 +69,9 @@ def wal_replication(writer_dsn: str, reader_dsn: str | None) -> Iterator[WalRepl
     if reader_dsn is None:
         yield None
         return
-    with (
-        psycopg.connect(writer_dsn, autocommit=True) as writer,
-        psycopg.connect(reader_dsn, autocommit=True) as reader,
-    ):
-        yield WalReplication(writer, reader)
+    with psycopg.connect(writer_dsn, autocommit=True) as writer:
+        replication = WalReplication(writer, psycopg.connect(reader_dsn, autocommit=True), reader_dsn)
+        try:
+            yield replication
+        finally:
+            replication.reader.close()
