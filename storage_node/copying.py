@@ -17,9 +17,10 @@ from proto import storage_pb2 as pb
 from runtime.disk import File, UncachedFile
 from runtime.events import get_logger
 from runtime.transport import Stream, Transport
+from storage_node import layer_changes
 from storage_node.layers.coverage import Identity, LayerInfo, Reach
 from storage_node.layers.layer_file import LAYER_FORMAT
-from storage_node.layers.layer_map import LayerMap, Sealed
+from storage_node.layers.layer_folder import LayerFolder, Sealed
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
 from volume.errors import CorruptPage, DeadlineExceeded, PeerUnavailable, VolumeBusy, VolumeError
@@ -73,7 +74,7 @@ class Copier:
             segment.on_copy_planned(fits=True)
             return False
         copied = await self._copy_all(source, segment, listed)
-        return await segment.adopt(copied, reach)
+        return await layer_changes.adopt(segment, copied, reach)
 
     async def mend(self, source: Member, segment: SegmentStore) -> bool:
         """Replace damaged layers by the peer's, which must reach as far. False if they do not."""
@@ -82,7 +83,7 @@ class Copier:
         if not reach.covers(segment.flushed_lsn):
             return False  # another peer may be further, or this peer later
         copied = await self._copy_all(source, segment, listed)
-        if not await segment.mend(copied, reach):
+        if not await layer_changes.mend(segment, copied, reach):
             return False
         events.info("segment.mended", segment=str(segment.id), source=source.node, layers=len(copied))
         return True
@@ -144,11 +145,11 @@ class Copier:
                     raise VolumeBusy(
                         f"copy {fill.bytes_total} bytes of {segment.id}: the disk has no room for them"
                     )
-                name = segment.layers.new_name("copied", Lsn(0), Lsn(0))
+                name = segment.layers.folder.new_name("copied", Lsn(0), Lsn(0))
                 copied[name] = _sealed(layer)
                 if await self._link(segment, name, layer, here):
                     continue
-                file = segment.layers.create(name)
+                file = segment.layers.folder.create(name)
                 try:
                     await self._copy_layer(stream, segment, layer, file, fill)
                     # The disk syncs one layer while the next one comes.
@@ -163,7 +164,7 @@ class Copier:
         except (VolumeError, OSError, asyncio.CancelledError):
             if syncing is not None:
                 await asyncio.gather(syncing, return_exceptions=True)
-            segment.layers.retire(copied)
+            segment.layers.folder.retire(copied)
             raise
         finally:
             stream.cancel()
@@ -179,19 +180,23 @@ class Copier:
         return copied
 
     async def _link(
-        self, segment: SegmentStore, name: str, layer: pb.Layer, here: Mapping[Identity, tuple[LayerMap, str]]
+        self,
+        segment: SegmentStore,
+        name: str,
+        layer: pb.Layer,
+        here: Mapping[Identity, tuple[LayerFolder, str]],
     ) -> bool:
         """Link the layer if this node has it already and its file is sound. False if the layer must be copied."""
         if _identity(layer) not in here:
             return False
         try:
-            segment.layers.link(*here[_identity(layer)], name)
+            segment.layers.folder.link(*here[_identity(layer)], name)
         except OSError:
             return False  # the file was removed meanwhile
         with suppress(OSError):  # a file that cannot be read is not sound
-            if await self._is_sound(segment.layers.open_file(name), layer.crc):
+            if await self._is_sound(segment.layers.folder.open_file(name), layer.crc):
                 return True
-        segment.layers.retire([name])
+        segment.layers.folder.retire([name])
         return False
 
     async def _is_sound(self, file: File, crc: int) -> bool:

@@ -13,6 +13,7 @@ from typing import Final
 from archive.contents import PART_BYTES
 from runtime.disk import File
 from runtime.events import get_logger
+from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
 from storage_node.copying import Copier
 from storage_node.layers.coverage import LayerInfo
@@ -102,7 +103,7 @@ class LayerFetcher:
                     disk.link(here[0].path(here[1]), _INCOMING)
                 else:
                     await self._download(segment, info, source)
-                await segment.take_fetched(info.name, _INCOMING)
+                await layer_changes.take_fetched(segment, info.name, _INCOMING)
             finally:
                 disk.remove(_INCOMING)
         except OSError as error:

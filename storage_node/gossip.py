@@ -19,6 +19,7 @@ from runtime.clock import until_tick
 from runtime.events import get_logger
 from runtime.storage_messages import membership_message, membership_of
 from runtime.transport import Transport
+from storage_node import segment_reads
 from storage_node.copying import Copier, pick_source
 from storage_node.layers.layer_file import LAYER_FORMAT
 from storage_node.segment.condition import SegmentHealth
@@ -275,7 +276,7 @@ class Gossip:
             if ask.timeline_epoch <= chain.timeline.epoch:
                 segment.hear_peer(Lsn(ask.known_vdl))
             if room > 0 and not ask.no_frames and (chain.scl > ask.scl or chain.has_gap):
-                answer.frames, answer.log_start = segment.frames_after(Lsn(ask.scl), room)
+                answer.frames, answer.log_start = segment_reads.frames_after(segment, Lsn(ask.scl), room)
                 room -= len(answer.frames)
         return reply
 

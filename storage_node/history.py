@@ -11,7 +11,8 @@ from functools import cache
 from typing import NamedTuple
 
 from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.layer_map import LayerMap, commits_in
+from storage_node.layers.delta_records import commits_in
+from storage_node.layers.layer_map import LayerMap
 from storage_node.segment_store import SegmentStore
 from volume.frame import frame_records, read_header
 from volume.ids import Lsn
@@ -36,7 +37,7 @@ CommitsOf = Callable[[str], list[Commit]]
 
 def commit_reader(segment: SegmentStore, timeline: Timeline) -> CommitsOf:
     """Lists the counted commits of a delta layer, ascending. The searches of one request share it, and read a layer once."""
-    return cache(lambda name: commits_in(segment.layers.records_of(name, timeline)))
+    return cache(lambda name: commits_in(segment.layers.deltas.records_of(name, timeline)))
 
 
 async def last_commit(
@@ -61,7 +62,7 @@ def _last_in_layers(
     # Each backtrack leaves a layer whose end is annulled, and only reading it tells its last commit. Older ones are skipped.
     for info in sorted(layers.layers, key=lambda each: each.commit, reverse=True):
         if info.commit > best:
-            ends[info] = layers.last_commit(info, timeline)
+            ends[info] = layers.deltas.last_commit(info, timeline)
             best = max(best, ends[info]) if bound.allows(ends[info]) else best
     beyond = [info for info, commit in ends.items() if info.kind == "delta" and commit > best]
     if not beyond:

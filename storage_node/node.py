@@ -15,6 +15,7 @@ from runtime.events import get_logger
 from runtime.keyring import Keyring
 from runtime.transport import Transport
 from runtime.uninterrupted import runs_to_its_end
+from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
 from storage_node.compactor import Compactor
 from storage_node.fast_append import FastAppend, RunAppend
@@ -176,7 +177,7 @@ class StorageNode:
                 if origin is not None:
                     source = self.host.segment(origin.volume, id.group)
                     await prepare_source(source, origin, self.flusher)
-                    await segment.inherit(source, origin.lsn, origin.end, origin.timeline)
+                    await layer_changes.inherit(segment, source, origin.lsn, origin.end, origin.timeline)
             except OSError as error:
                 raise SegmentFailed(f"create {id}: {error}") from None
             await segment.save()

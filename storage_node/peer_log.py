@@ -44,7 +44,7 @@ class PeerLog:
     def _read(self, layer: str, chain: Chain) -> _Kept:
         self._kept = None  # before the next one is in memory
         counts = chain.timeline.counts
-        records = [encode_record(each) for each in self._layers.records_of(layer) if counts(each.lsn)]
+        records = [encode_record(each) for each in self._layers.deltas.records_of(layer) if counts(each.lsn)]
         epoch = chain.timeline.epoch
         frames = seal_frames(self._volume, self._group, epoch, records, chain.known_vdl)
         return _Kept(layer, epoch, [frame for _, frame in frames], [last_lsn for last_lsn, _ in frames])

@@ -12,6 +12,7 @@ from typing import Final
 from archive.recipes import GroupRecipe
 from archive.store import Archive
 from runtime.events import get_logger
+from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
 from storage_node.hot_log import SegmentKey
 from storage_node.layers.layer_map import SortedLog
@@ -90,7 +91,7 @@ class Restorer:
         try:
             async with self._turn:
                 log = _log_above_base(segment, origin, self._reads.archive(origin.url))
-                await segment.restore(base, log, origin.lsn, end, origin.timeline)
+                await layer_changes.restore(segment, base, log, origin.lsn, end, origin.timeline)
             await segment.save()
         except (VolumeError, OSError) as error:
             await self._host.guard(segment, segment.erase())

@@ -214,7 +214,7 @@ class Scrub:
 
     async def _error_in(self, segment: SegmentStore, info: LayerInfo) -> Exception | None:
         try:
-            found = await self._read_back(UncachedFile(segment.layers.open_file(info.name)), info)
+            found = await self._read_back(UncachedFile(segment.layers.folder.open_file(info.name)), info)
         except OSError as error:
             found = error
         # If compaction has removed the layer meanwhile, nobody needs it.

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 
+from storage_node import layer_changes
 from storage_node.layers.coverage import NEWEST, LayerInfo, replaced_by
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
@@ -47,7 +48,7 @@ class LayerSharing:
             if self._is_allowed(owner, taker, image):
                 offers.remove((taker, image))
                 fits = partial(self._can_link, owner, taker, image)
-                await self._host.guard(taker, taker.link_image(owner, image, fits))
+                await self._host.guard(taker, layer_changes.link_image(taker, owner, image, fits))
 
     def _shared_by(self, segment: SegmentStore) -> _Shared:
         if (segments := list(self._host.segments.values())) != self._segments:
@@ -61,7 +62,8 @@ class LayerSharing:
                 (other, image)
                 for image in reversed(images)
                 for other, end in ends.items()
-                if image.lsn_to <= end and segment.layers.file_number(image) not in other.layers.by_file()
+                if image.lsn_to <= end
+                and segment.layers.folder.file_number(image) not in other.layers.by_file()
             ]
             self._shared[segment] = _Shared(state, frozenset(ends.values()), offers)
         return self._shared[segment]
@@ -95,7 +97,7 @@ def image_fits(owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bo
     inputs, files = replaced_by(image, _seen_now(taker), taker.counted_end), owner.layers.by_file()
     return (
         bool(inputs)
-        and all(taker.layers.file_number(info) in files for info in inputs)
+        and all(taker.layers.folder.file_number(info) in files for info in inputs)
         and _timelines_agree(owner, taker, image.lsn_to)
     )
 

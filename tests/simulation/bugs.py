@@ -260,10 +260,14 @@ def index_points_at_one_of_several_records() -> None:
 
 
 def reads_of_segments_that_are_behind() -> None:
-    from storage_node.segment_store import SegmentStore
+    from storage_node import segment_reads
 
-    read = SegmentStore.read_pages
-    SegmentStore.read_pages = lambda self, pages, lsn, required, **how: read(self, pages, lsn, 0, **how)  # type: ignore[method-assign, arg-type]
+    read = segment_reads.read_pages
+
+    def careless(segment: Any, pages: Any, lsn: Any, required: Any, **how: Any) -> Any:
+        return read(segment, pages, lsn, 0, **how)  # type: ignore[arg-type]
+
+    segment_reads.read_pages = careless  # type: ignore[assignment]
 
 
 def stale_membership_accepted() -> None:

@@ -58,7 +58,7 @@ async def judge_damaged_layers(world: World, volume: Volume) -> None:
         return
     layers = node.service.host.segment(_VOLUME, group).layers
     for info in layers.layers:
-        reader, path = layers.reader(info.name), layers.path(info.name)
+        reader, path = layers.reader(info.name), layers.folder.path(info.name)
         head_bytes = node.disk.size_of(path) - reader.file.size  # of an encrypted file
         for entry in list(reader.entries()):
             node.disk.flip_bit(path, head_bytes + entry.offset + entry.size - 1)

@@ -161,6 +161,8 @@ DOWNWARD: Final = {
         "layers",
         "hot_log",
         "segment_store",
+        "segment_reads",
+        "layer_changes",
         "segment_host",
         "history",
         "flusher",

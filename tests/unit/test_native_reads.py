@@ -81,7 +81,7 @@ class Segment:
     async def _write_image(self, after: int) -> None:
         format, lsn = self.dice.choice([BLOCKS_FORMAT, BLOCKS_FORMAT, PAGES_FORMAT]), self.log.lsn
         changed = {page: found for page in PAGES if (found := self.log.page_at(page, lsn))[0] > after}
-        with self.layers.new_layer(KIND_IMAGE, after, lsn, format) as writer:
+        with self.layers.folder.new_layer(KIND_IMAGE, after, lsn, format) as writer:
             for _, pages in groupby(changed, block_of):
                 block = {page: changed[page] for page in pages}
                 if format == BLOCKS_FORMAT:

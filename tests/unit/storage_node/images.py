@@ -14,7 +14,7 @@ def image_of(
     layers: LayerMap, wanted: Plan, timeline: Timeline, format: int = BLOCKS_FORMAT
 ) -> Iterator[LayerWriter]:
     """Finished, but not in the map yet."""
-    with layers.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
+    with layers.folder.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
         for _ in write_image(writer, layers, wanted, timeline):
             pass
         yield writer

@@ -1,5 +1,6 @@
 """A segment as others see it: readers its pages, and a peer that copies its layers how far these reach."""
 
+from storage_node import segment_reads
 from storage_node.layers.coverage import Reach
 from storage_node.segment_store import SegmentStore
 from volume.ids import Lsn, PageNumber
@@ -8,7 +9,7 @@ from volume.ids import Lsn, PageNumber
 def read(segment: SegmentStore, page: int, lsn: int, required_scl: int) -> tuple[Lsn, bytes]:
     """The LSN of the page's last change, and its content."""
     pages = [PageNumber(page)]
-    return segment.read_pages(pages, Lsn(lsn), Lsn(required_scl)).unpack(pages)[0]
+    return segment_reads.read_pages(segment, pages, Lsn(lsn), Lsn(required_scl)).unpack(pages)[0]
 
 
 def reach_of(segment: SegmentStore) -> Reach:

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from proto import storage_pb2 as pb
-from storage_node import bulk_file, compactor
+from storage_node import bulk_file, compactor, segment_reads
 from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT, PAGES_FORMAT
 from storage_node.node import StorageNode
 from storage_node.segment import chain
@@ -94,7 +94,7 @@ def test_nodes_learn_the_formats_of_their_peers_and_write_a_load_once() -> None:
         ((number, size),) = segment.layers.files()
         assert size - logs[number] < 5000, "only an index is added"
         assert segment.layers.layers[0].commit_lsn == volume.vdl
-        assert len(segment.read_pages(own, volume.vdl, LSN_ZERO).singles) == len(own)
+        assert len(segment_reads.read_pages(segment, own, volume.vdl, LSN_ZERO).singles) == len(own)
         await volume.close()
 
     in_world(scene)

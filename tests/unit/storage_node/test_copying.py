@@ -245,12 +245,12 @@ def test_layers_that_are_replaced_while_a_peer_copies_them_stay_until_it_has_fin
             await stream.send(request.SerializeToString())
             assert await stream.receive()
             source.layers.collect([old.name], LSN_ZERO, frozenset())
-            source.layers.retire([old.name])
+            source.layers.folder.retire([old.name])
             await asyncio.sleep(2)
-        assert source.layers.has(old.name)
+        assert source.layers.folder.has(old.name)
         stream.cancel()
         await asyncio.sleep(1)
-        assert not source.layers.has(old.name)
+        assert not source.layers.folder.has(old.name)
 
     _with_seven(work)
 
@@ -265,8 +265,8 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
         layers, disk = seven.segment("a").layers, SimDisk(random.Random(1))
         new, old = layers.layers
         fork = LayerMap(disk, "segments/fork")
-        file = fork.create(new.name)
-        file.append(layers.open_file(new.name).read(0, new.size_bytes))
+        file = fork.folder.create(new.name)
+        file.append(layers.folder.open_file(new.name).read(0, new.size_bytes))
 
         class Busy(SegmentHost):
             @property
@@ -274,7 +274,7 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
                 """Some of the work is done. Meanwhile the peer compacts."""
                 if layers.holds([old]):
                     layers.collect([old.name], LSN_ZERO, frozenset())
-                    layers.retire([old.name])
+                    layers.folder.retire([old.name])
                 return 0
 
         host = Busy("g", disk, SimClock())

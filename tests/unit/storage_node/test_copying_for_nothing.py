@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from runtime.disk import RealDisk
-from storage_node import server
+from storage_node import layer_changes, server
 from storage_node.copying import Copier
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_host import SegmentHost
@@ -43,7 +43,7 @@ def test_layers_copied_for_a_segment_that_cannot_take_them_any_more_are_removed(
         else:
             await ours.join(quorum_set("s7 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
         with pytest.raises(VolumeError):
-            await ours.adopt(copied, reach_of(peer))
+            await layer_changes.adopt(ours, copied, reach_of(peer))
         assert other.list(_FOLDER) == ["manifest"]
 
     _with_store(work)

@@ -76,7 +76,7 @@ class Layered:
             self.vdl = max(self.vdl, lsns[max(0, len(lsns) - 1 - back)])
 
     def _counted_end(self, info: LayerInfo) -> Lsn:
-        return self.map.counted_end(info, self.log.timeline)
+        return self.map.deltas.counted_end(info, self.log.timeline)
 
     def pin(self, lsn: int) -> None:
         """Somebody reads there from now on, if that can still be read, and nobody at the earlier pins any more."""
@@ -98,7 +98,7 @@ class Layered:
             names = [info.name for info in wanted.inputs]
             before = self.map.retained_from
             self.map.collect(names, wanted.lsn_to, wanted.points)
-            self.map.retire(names)
+            self.map.folder.retire(names)
             assert self.map.retained_from <= max(before, kept.since)
         assert all(map(self.map.retains, self.pins))
         return wanted
@@ -206,7 +206,7 @@ def test_log_and_ends_agree_with_the_list_of_records(played: list[tuple[str, int
         start = layers.log_start
         for lsn in _lsns(layered):
             if lsn >= start:
-                runs = list(layers.runs_after(Lsn(lsn)))
+                runs = list(layers.deltas.runs_in(layers.log_layers_after(Lsn(lsn))))
                 held = [at for run in runs for at in range(run.first, run.last + 1) if at > lsn]
                 above = [each.lsn for each in flushed if each.lsn > lsn]
                 assert held == [at for at in above if timeline.counts(at) or at in held]
@@ -249,8 +249,8 @@ def test_the_end_of_a_cut_layer_is_found_without_reading_its_older_pages() -> No
         read, blob = [], reader.blob
         reader.blob = lambda entry: read.append(entry.page) or blob(entry)
         timeline = layered.log.timeline.annul(99, info.lsn_to - 1, 1000)
-        assert layered.map.counted_end(info, timeline) == info.lsn_to - 1
-        assert layered.map.last_commit(info, timeline).lsn == info.lsn_to - 1
+        assert layered.map.deltas.counted_end(info, timeline) == info.lsn_to - 1
+        assert layered.map.deltas.last_commit(info, timeline).lsn == info.lsn_to - 1
         assert set(read) == {4, 5}
 
     run(main())
@@ -522,7 +522,7 @@ def test_damage_below_is_no_reason_to_lose_what_is_flushed(monkeypatch: pytest.M
         await layered.flush()
         newest = layered.map.layers[0].name
         assert newest != broken
-        assert layered.map.records_of(newest) == layered.log.records[-4:]
+        assert layered.map.deltas.records_of(newest) == layered.log.records[-4:]
         with pytest.raises(CorruptPage):
             layered.read(1, layered.log.lsn)
 
@@ -540,7 +540,9 @@ def test_opening_names_what_is_missing_and_removes_what_is_not_named() -> None:
         assert await opened.open([known, lost]) == [lost.name]
         assert opened.layers == (known,)
         assert layered.disk.list(folder) == [known.name, "manifest"]
-        assert int(opened.new_name("delta", Lsn(0), Lsn(1)).removesuffix(".layer").rsplit("-", 1)[1]) > 77
+        assert (
+            int(opened.folder.new_name("delta", Lsn(0), Lsn(1)).removesuffix(".layer").rsplit("-", 1)[1]) > 77
+        )
 
     _with_one_delta(work)
 
@@ -550,7 +552,7 @@ def test_a_layer_is_on_disk_when_writing_it_returns() -> None:
         name = layered.map.layers[0].name
         opened = LayerMap(layered.disk.durable_copy(), "segments/7-0")
         assert await opened.open(layered.map.layers) == []
-        assert opened.records_of(name) == layered.log.records
+        assert opened.deltas.records_of(name) == layered.log.records
 
     _with_one_delta(work)
 
@@ -593,15 +595,15 @@ def test_a_layer_that_a_peer_copies_stays_until_the_peer_has_it() -> None:
         name = layered.map.layers[0].name
         path = f"segments/7-0/{name}"
         content = layered.disk.read_all(path)
-        first, second = layered.map.hold([name]), layered.map.hold([name])
+        first, second = layered.map.folder.hold([name]), layered.map.folder.hold([name])
         layered.map.collect([name], LSN_ZERO, frozenset())
-        layered.map.retire([name])
-        assert layered.map.layers == () and layered.map.has(name)
+        layered.map.folder.retire([name])
+        assert layered.map.layers == () and layered.map.folder.has(name)
         first()
         assert layered.disk.read_all(path) == content, "another peer copies it still"
         second()
         assert not layered.disk.exists(path)
-        assert not layered.map.has(name)
+        assert not layered.map.folder.has(name)
 
     _with_one_delta(work)
 
@@ -609,8 +611,8 @@ def test_a_layer_that_a_peer_copies_stays_until_the_peer_has_it() -> None:
 def test_a_layer_that_is_held_and_not_retired_stays() -> None:
     async def work(layered: Layered) -> None:
         name = layered.map.layers[0].name
-        layered.map.hold([name])()
-        assert layered.map.has(name)
+        layered.map.folder.hold([name])()
+        assert layered.map.folder.has(name)
         assert layered.disk.exists(f"segments/7-0/{name}")
         assert layered.read(1, 2) == layered.log.page_at(1, 2)
 
@@ -620,10 +622,10 @@ def test_a_layer_that_is_held_and_not_retired_stays() -> None:
 def test_a_layer_that_nobody_copies_goes_at_once() -> None:
     async def work(layered: Layered) -> None:
         name = layered.map.layers[0].name
-        layered.map.hold([name])()
+        layered.map.folder.hold([name])()
         layered.map.collect([name], LSN_ZERO, frozenset())
-        layered.map.retire([name])
+        layered.map.folder.retire([name])
         assert not layered.disk.exists(f"segments/7-0/{name}")
-        assert not layered.map.has(name)
+        assert not layered.map.folder.has(name)
 
     _with_one_delta(work)

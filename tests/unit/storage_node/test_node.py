@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node import flusher, hot_log, segment_host
+from storage_node import flusher, hot_log, layer_changes, segment_host
 from storage_node.layers.compaction import Plan
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
@@ -320,8 +320,8 @@ def test_a_segment_dropped_while_a_peer_copies_it_leaves_nothing_and_its_names_m
         segment = await _append(node, log, [1, 2])
         await segment.flush()
         layers = disk.list("segments/7-0")
-        release = segment.layers.hold([info.name for info in segment.layers.layers])
-        segment.layers.create("copied-of-another-time.layer")
+        release = segment.layers.folder.hold([info.name for info in segment.layers.layers])
+        segment.layers.folder.create("copied-of-another-time.layer")
         await node.drop_segment(VOLUME, GROUP, 2)
         assert disk.list("segments/7-0") == []
         await node.create_segment(VOLUME, SegmentId(GROUP, 0), _MEMBERSHIP)
@@ -457,11 +457,11 @@ def test_work_that_was_under_way_writes_nothing_for_a_segment_that_was_dropped(
                 case "a membership":
                     await node.host.join(segment, quorum_set("n b c d e f", epoch=9), Epoch(9))
                 case "images":
-                    await segment.finish(wanted, image)
+                    await layer_changes.finish(segment, wanted, image)
                 case "a promise":
                     await segment.promise(Epoch(9))
                 case _:
-                    await segment.adopt({}, replace(reach_of(segment), complete=Lsn(99)))
+                    await layer_changes.adopt(segment, {}, replace(reach_of(segment), complete=Lsn(99)))
         opened = _node(disk.durable_copy())
         await opened.open()
         assert [segment.place.membership.epoch for segment in opened.host.segments.values()] == (
@@ -481,7 +481,7 @@ def test_compaction_ends_when_the_layers_of_a_peer_take_the_place_of_its_own(
         assert segment.worth_doing() is not None
 
         async def take_over(segment: SegmentStore) -> None:
-            assert await segment.adopt({}, replace(reach_of(segment), complete=Lsn(99)))
+            assert await layer_changes.adopt(segment, {}, replace(reach_of(segment), complete=Lsn(99)))
 
         monkeypatch.setattr(node.compactor, "_give_way", take_over)
         await node.compactor.compact(segment)

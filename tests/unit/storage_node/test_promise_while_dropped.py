@@ -37,7 +37,7 @@ def test_a_segment_dropped_while_its_tail_is_read_tells_of_no_empty_one() -> Non
             await node.flusher.flush(segment)
         ask = storage_pb2.PromiseRequest(volume=VOLUME, group=GROUP, epoch=1, membership_epoch=1)
         promising = asyncio.ensure_future(StorageService(node).promise(ask))
-        while not (segment.layers._runs or promising.done()):
+        while not (segment.layers.deltas._runs or promising.done()):
             await asyncio.sleep(0)
         await node.drop_segment(VOLUME, GROUP, 3)
         with pytest.raises(SegmentFailed):

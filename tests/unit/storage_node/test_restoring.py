@@ -42,7 +42,7 @@ class RestoredGroup(Seven):
         source, layers = self.segment("a").layers, []
         for info in source.layers:
             layers.append(ArchivedLayer(*astuple(info)[1:], *source.reader(info.name).edges()))
-            self.objects.stored[layers[-1].parts[0]] = self.disks["a"].read_all(source.path(info.name))
+            self.objects.stored[layers[-1].parts[0]] = self.disks["a"].read_all(source.folder.path(info.name))
         sections = []
         for first in (55, 60, 65):
             data = self.objects.stored[f"log/{first}"] = frame_of(self.log.records[first : first + 5])

@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node import segment_store
+from storage_node import layer_changes, segment_reads
 from storage_node.layers import delta_writing
 from storage_node.layers.compaction import Plan
-from storage_node.layers.layer_map import Sealed
+from storage_node.layers.layer_folder import Sealed
 from storage_node.segment import hot_pages
 from storage_node.segment.chain import Chain
 from storage_node.segment.condition import SegmentHealth
@@ -332,7 +332,7 @@ class Driven:
         for scl in [LSN_ZERO] * (store.layers.log_start == 0) + peer_at:
             peer = Chain(scl=scl, timeline=log.timeline)
             while True:
-                blob, log_start = store.frames_after(peer.scl)
+                blob, log_start = segment_reads.frames_after(store, peer.scl)
                 assert log_start <= scl
                 before = peer.scl
                 for header, frame in split_frames(blob):
@@ -341,7 +341,10 @@ class Driven:
                     break
             assert peer.scl == log.end
         if store.layers.log_start:
-            assert store.frames_after(Lsn(store.layers.log_start - 1)) == (b"", store.layers.log_start)
+            assert segment_reads.frames_after(store, Lsn(store.layers.log_start - 1)) == (
+                b"",
+                store.layers.log_start,
+            )
 
     def check_report(self) -> None:
         found = self.store.report()
@@ -370,7 +373,7 @@ def test_whatever_a_segment_lives_through_it_reads_gossips_and_reports_the_log(
         patch.setattr(page_parts, "_RECORDS_BYTES_MAX", 200)
         patch.setattr(delta_writing, "_LONG_CHAIN", 3)
         patch.setattr(hot_pages, "_PAGES_MAX", 2)
-        patch.setattr(segment_store, "GOSSIP_REPLY_BYTES_MAX", 150)
+        patch.setattr(segment_reads, "GOSSIP_REPLY_BYTES_MAX", 150)
         patch.setattr(frame_module, "FRAME_BYTES_MAX", 200)
         _with_store(work)
 
@@ -442,9 +445,9 @@ def test_a_gap_shows_in_the_state() -> None:
 async def _copied(source: SegmentStore, disk: SimDisk, target: SegmentStore) -> dict[str, Sealed]:
     copied = {}
     for info in source.layers.layers:
-        name = target.layers.new_name("copied", LSN_ZERO, LSN_ZERO)
-        file = target.layers.create(name)
-        data = source.layers.open_file(info.name).read(0, info.size_bytes)
+        name = target.layers.folder.new_name("copied", LSN_ZERO, LSN_ZERO)
+        file = target.layers.folder.create(name)
+        data = source.layers.folder.open_file(info.name).read(0, info.size_bytes)
         assert checksum(data) == info.crc
         file.append(data)
         await file.sync()
@@ -486,7 +489,7 @@ def test_damaged_layers_are_replaced_by_a_peers(
         for _ in range(more):
             peer.offer(*framed([log.write(1)], log.timeline.epoch))
         await peer.flush()
-        mended = await ours.mend(await _copied(peer, other, ours), reach_of(peer))
+        mended = await layer_changes.mend(ours, await _copied(peer, other, ours), reach_of(peer))
         if not mended:
             assert timeline == "cut", "only what was annulled makes it wait"
             assert ours.failed is not None
@@ -522,7 +525,7 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
         _synced(ours)
         if mended:
             ours.fail("a bit flipped", SegmentHealth.DAMAGED)
-        take = ours.mend if mended else ours.adopt
+        take = layer_changes.mend if mended else layer_changes.adopt
         before, files, frames = _says(ours), other.list(_FOLDER), ours.memory.frames
         copied = await _copied(peer, disk, ours)
         assert len(copied) > 1
@@ -539,11 +542,11 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
                     other, "open", lambda path: (refuse if list(copied)[-1] in path else opened)(path)
                 )
             with pytest.raises(OSError, match="too many open files"):
-                await take(copied, reach_of(peer))
+                await take(ours, copied, reach_of(peer))
         assert (_says(ours), other.list(_FOLDER), ours.memory.frames) == (before, files, frames)
         for page in range(1, 4):
             assert read(ours, page, ours.chain.scl, LSN_ZERO) == log.page_at(page, ours.chain.scl)
-        assert await take(await _copied(peer, disk, ours), reach_of(peer))
+        assert await take(ours, await _copied(peer, disk, ours), reach_of(peer))
         for page in range(1, 4):
             assert read(ours, page, log.end, log.end) == log.page_at(page, log.end)
 
@@ -559,7 +562,7 @@ def test_a_disk_that_cannot_name_a_peers_layers_ends_the_segment() -> None:
         copied = await _copied(peer, disk, ours)
         other.faults.full = True
         with pytest.raises(SegmentFailed):
-            await ours.adopt(copied, reach_of(peer))
+            await layer_changes.adopt(ours, copied, reach_of(peer))
         assert (ours.condition.health, ours.chain.durable_scl) == (SegmentHealth.FULL, 0)
 
     _with_store(work)
@@ -584,7 +587,7 @@ def test_damage_is_not_mended_once_the_disk_has_failed_as_well(fault: str) -> No
         assert ours.failed is not None
         assert ours.failed.startswith("write ")
         assert ours.condition.health is (SegmentHealth.FULL if fault == "full" else SegmentHealth.FAILED)
-        assert not await ours.mend(await _copied(peer, disk, ours), reach_of(peer))
+        assert not await layer_changes.mend(ours, await _copied(peer, disk, ours), reach_of(peer))
         assert ours.failed is not None
 
     _with_store(work)
@@ -598,7 +601,7 @@ def test_a_segment_that_fails_while_it_is_mended_stays_failed() -> None:
         await peer.flush()
         ours.fail("a bit flipped", SegmentHealth.DAMAGED)
         copied = await _copied(peer, disk, ours)
-        mending = asyncio.create_task(ours.mend(copied, reach_of(peer)))
+        mending = asyncio.create_task(layer_changes.mend(ours, copied, reach_of(peer)))
         await asyncio.sleep(0)
         assert not mending.done()
         ours.fail("its hot log")
@@ -622,7 +625,7 @@ def test_a_peers_layers_take_the_place_of_ours(flushes: int, own: int, held: int
         newer = [log.write(1) for _ in range(held)]
         for record in newer:
             target.offer(*framed([record]))  # waits for the gap to close
-        await target.adopt(await _copied(source, disk, target), reach_of(source))
+        await layer_changes.adopt(target, await _copied(source, disk, target), reach_of(source))
         for store in (target, await SegmentStore.load(other.durable_copy(), _NODE, _FOLDER)):
             for record in newer:
                 store.offer(*framed([record]))
@@ -642,7 +645,7 @@ def test_a_peers_layers_that_end_in_annulled_log_leave_the_chain_whole() -> None
         log.truncate(2)
         for store in (source, target):
             await store.install(log.timeline, LSN_ZERO)
-        assert await target.adopt(await _copied(source, disk, target), reach_of(source))
+        assert await layer_changes.adopt(target, await _copied(source, disk, target), reach_of(source))
         new = log.write(1)
         target.offer(*framed([new], log.timeline.epoch))
         assert target.chain.scl == new.lsn
@@ -662,7 +665,7 @@ def test_nothing_is_told_to_be_durable_before_the_manifest_names_its_layers(doin
         other.faults.slow_factor = 100.0
         if doing == "adopt":
             copied = await _copied(source, disk, target)
-            task = asyncio.create_task(target.adopt(copied, reach_of(source)))
+            task = asyncio.create_task(layer_changes.adopt(target, copied, reach_of(source)))
         else:
             target.offer(*framed(log.records))
             task = asyncio.create_task(target.flush())
@@ -713,12 +716,12 @@ def test_a_copied_layer_that_is_missing_is_mended_under_another_name() -> None:
         ours = await _opened(own_disk, log)
         peer.offer(*framed([log.write(1), log.write(2)]))
         await peer.flush()
-        assert await ours.adopt(await _copied(peer, disk, ours), reach_of(peer))
+        assert await layer_changes.adopt(ours, await _copied(peer, disk, ours), reach_of(peer))
         (info,) = ours.layers.layers
         own_disk.remove(f"{_FOLDER}/{info.name}")
         again = await SegmentStore.load(own_disk, _NODE, _FOLDER)
         assert again.condition.health is SegmentHealth.DAMAGED
-        assert await again.mend(await _copied(peer, disk, again), reach_of(peer))
+        assert await layer_changes.mend(again, await _copied(peer, disk, again), reach_of(peer))
         for page in (1, 2):
             assert read(again, page, log.end, log.end) == log.page_at(page, log.end)
         assert (await SegmentStore.load(own_disk.durable_copy(), _NODE, _FOLDER)).failed is None
@@ -740,7 +743,7 @@ def test_a_mended_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> Non
         assert [info.kind for info in peer.layers.layers] == ["image"]
         ours.fail("a bit flipped", SegmentHealth.DAMAGED)
         layers = await _copied(peer, disk, ours)
-        assert await ours.mend(layers, reach_of(peer))
+        assert await layer_changes.mend(ours, layers, reach_of(peer))
         assert (ours.chain.known_vdl, ours.report().runs) == (log.end, [])
         loaded = await SegmentStore.load(own_disk.durable_copy(), _NODE, _FOLDER)
         assert loaded.chain.known_vdl == log.end
@@ -755,10 +758,10 @@ async def _compact(store: SegmentStore, log: GroupLog) -> None:
 
 async def _carry_out(store: SegmentStore, wanted: Plan, log: GroupLog) -> None:
     if wanted.kind == "drop":
-        await store.finish(wanted, None)
+        await layer_changes.finish(store, wanted, None)
         return
     with image_of(store.layers, wanted, log.timeline) as image:
-        await store.finish(wanted, image)
+        await layer_changes.finish(store, wanted, image)
 
 
 def test_a_tail_that_counts_again_and_comes_in_parts_is_read_and_reported() -> None:

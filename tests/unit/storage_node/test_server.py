@@ -496,7 +496,7 @@ def test_a_timeline_is_not_installed_behind_a_newer_promise() -> None:
             volume=VOLUME, group=GROUP, epoch=2, membership_epoch=1, timeline=wired.log.timeline.encode()
         )
         await wired.segment.promise(Epoch(2))
-        async with wired.segment._lock:  # a flush, say
+        async with wired.segment.lock:  # a flush, say
             promising = asyncio.create_task(
                 wired.ask(
                     "Promise", pb.PromiseRequest(volume=VOLUME, group=GROUP, epoch=3, membership_epoch=1)

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from storage_node import layer_changes
 from storage_node.segment_store import SegmentStore
 from tests.harness.seeds import seeds
 from tests.simulation.sim_disk import SimDisk
@@ -78,10 +79,10 @@ class _Story:
     async def _compact(self) -> None:
         while (wanted := self._store.worth_doing()) is not None:
             if wanted.kind == "drop":
-                await self._store.finish(wanted, None)
+                await layer_changes.finish(self._store, wanted, None)
                 continue
             with image_of(self._store.layers, wanted, self._store.chain.timeline) as image:
-                await self._store.finish(wanted, image)
+                await layer_changes.finish(self._store, wanted, image)
 
     def _judge(self) -> None:
         """What counts is there, and read as it was; and it is what an opening hears of."""

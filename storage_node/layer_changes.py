@@ -1,0 +1,170 @@
+"""Changes the layers of a segment, other than by a flush: for compaction, forks, restores and repair.
+
+A change of a running segment holds the segment's lock, and writes the manifest before it removes a file.
+"""
+
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+
+from runtime.uninterrupted import runs_to_its_end
+from storage_node.layers.compaction import Plan
+from storage_node.layers.coverage import LayerInfo, Reach
+from storage_node.layers.layer_file import LayerWriter
+from storage_node.layers.layer_folder import OpenLayers, Sealed
+from storage_node.layers.layer_map import SortedLog
+from storage_node.layers.remote import RemoteLayer
+from storage_node.segment.chain import Chain
+from storage_node.segment.condition import Condition, SegmentHealth
+from storage_node.segment.memory_table import MemoryTable
+from storage_node.segment_store import SegmentStore
+from volume.errors import CorruptPage, VolumeError
+from volume.ids import Lsn
+from volume.timeline import Timeline
+
+
+async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -> None:
+    """Complete a plan: add its image, or, without one, remove its inputs. Do nothing if the inputs are gone already."""
+    async with segment.lock:
+        segment.check_not_given_up()
+        if not segment.layers.holds(done.inputs):
+            return
+        gone: list[str] = []
+        if image is not None:
+            await segment.layers.add(image)
+            segment.layer_lookups = 0
+        else:
+            gone = [info.name for info in done.inputs]
+            segment.layers.collect(gone, done.lsn_to, done.points)
+        await segment.save()
+        segment.layers.folder.retire(gone)
+
+
+async def inherit(
+    segment: SegmentStore, source: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline
+) -> None:
+    """Begin as a fork (forking.py) of the source at `lsn`, where its last record is `end`. Raises CorruptPage, OSError."""
+    needed = source.layers.seen_at(end, timeline)
+    for info in needed:
+        segment.layers.folder.link(source.layers.folder, info.name, info.name)
+    if len(needed) > len(segment.layers.remote):  # without files, there is no folder yet
+        await segment.disk.sync_folder(segment.folder)
+    if bad := await segment.layers.open(needed, retained_from=lsn):
+        source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.DAMAGED)
+        raise CorruptPage(f"fork {source.id}: {source.failed}")
+    _begin_at(segment, lsn, end, timeline)
+
+
+async def link_image(
+    segment: SegmentStore, owner: SegmentStore, image: LayerInfo, fits: Callable[[], bool]
+) -> None:
+    """Add another segment's image, durably, if it `fits` once nothing else changes this segment. Raises OSError."""
+    async with segment.lock:
+        if not fits():
+            return
+        name = segment.layers.folder.new_name(image.kind, image.lsn_from, image.lsn_to)
+        segment.layers.folder.link(owner.layers.folder, image.name, name)
+        try:
+            await segment.layers.add_linked(name, Sealed(image.crc, *image.commit, image.emptied))
+        except CorruptPage as error:
+            owner.fail(f"layer damaged: {error}", SegmentHealth.DAMAGED, error)
+            return
+        segment.layer_lookups = 0
+        await segment.save()
+
+
+async def restore(
+    segment: SegmentStore,
+    base: Iterable[RemoteLayer],
+    log: AsyncIterable[SortedLog],
+    lsn: Lsn,
+    end: Lsn,
+    timeline: Timeline,
+) -> None:
+    """Begin as a backup (restoring.py) was at `lsn`, where its last record is `end`. Raises ArchiveDamaged, OSError."""
+    await segment.layers.open_remote(base, retained_from=lsn)
+    async for portion in log:
+        await segment.layers.write_delta(*portion, timeline)
+    _begin_at(segment, lsn, end, timeline)
+
+
+def _begin_at(segment: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
+    """The layers hold another volume as of `lsn`. This segment's chain continues after their record `end`."""
+    segment.chain = Chain(end, timeline.epoch, timeline, lsn)
+    segment.flushed_lsn = segment.layers.inherited_end = end
+
+
+async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
+    """Replace a remote layer by this file, durably. Raises OSError, SegmentFailed."""
+    async with segment.lock:
+        segment.check_sound()
+        if name in segment.layers.remote:
+            await segment.layers.take_fetched(name, path)
+            await segment.save()
+
+
+@runs_to_its_end
+async def adopt(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reach) -> bool:
+    """Replace the layers of a sound segment by copied ones that reach further.
+
+    False if the segment has this log by now, or has another timeline. Then the copied layers are removed.
+    """
+    async with segment.lock:
+        try:
+            segment.check()
+        except VolumeError:
+            segment.layers.folder.discard(copied)
+            raise
+        chain = segment.chain
+        if reach.complete <= chain.scl or reach.timeline.epoch != chain.timeline.epoch:
+            segment.layers.folder.retire(copied)
+            return False
+        opened = await segment.layers.folder.open_copied(copied)
+        gone = await _replace_layers(segment, opened, reach)
+        if reach.complete > chain.scl:
+            segment.memory = MemoryTable(chain.jump(reach.complete))
+        segment.layers.folder.retire(gone)
+        return True
+
+
+@runs_to_its_end
+async def mend(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reach) -> bool:
+    """Replace the layers of a damaged segment by copied ones. The segment keeps the log above them, so its SCL does not
+    fall below the log that it has acknowledged.
+
+    False if the copied layers end too early, or belong to an older timeline. Then they are removed.
+    """
+    async with segment.lock:
+        chain, complete, timeline = segment.chain, reach.complete, reach.timeline
+        if (
+            segment.condition.health is not SegmentHealth.DAMAGED
+            or timeline.epoch < chain.timeline.epoch
+            or not reach.covers(segment.flushed_lsn)
+        ):
+            segment.layers.folder.retire(copied)
+            return False
+        opened = await segment.layers.folder.open_copied(copied)
+        memory = segment.memory.clipped(timeline, above=complete)
+        if timeline.epoch > chain.timeline.epoch:
+            chain.install(timeline, memory.last_lsn or complete)
+            chain.on_synced(complete)
+        elif complete > chain.scl:
+            memory = MemoryTable(chain.jump(complete))
+        # Below the peer's VDL, its layers may be images, which have no log that this segment could report.
+        chain.learn_vdl(reach.known_vdl)
+        segment.memory = memory
+        gone = await _replace_layers(segment, opened, reach)
+        if segment.condition.may_become(SegmentHealth.SOUND):  # no worse failure has come meanwhile
+            segment.condition = Condition()
+        segment.layers.folder.retire(gone)
+        return segment.failed is None
+
+
+async def _replace_layers(segment: SegmentStore, opened: OpenLayers, reach: Reach) -> list[str]:
+    """Replace the layers, durably, and return the names of the old ones. Only afterwards may their log be
+    acknowledged: until the manifest names the new layers, a crash would lose it. Raises SegmentFailed."""
+    layers = segment.layers
+    gone = [*layers.replace(opened), *(info.name for info in segment.missing)]
+    segment.missing = ()
+    segment.flushed_lsn, layers.inherited_end = reach.complete, reach.inherited_end
+    layers.retained_from, layers.kept_points = reach.retained_from, reach.kept_points
+    await segment.save()
+    return gone

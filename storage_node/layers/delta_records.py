@@ -1,0 +1,88 @@
+"""Reads the delta layers of one segment as log: their records in the order of their LSNs."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
+
+from storage_node.layers.coverage import LayerInfo
+from storage_node.layers.layer_folder import LayerFolder
+from storage_node.segment.chain import KeyRun, key_runs
+from volume.ids import LSN_ZERO, Epoch, Lsn
+from volume.redo_record import NO_COMMIT, Commit, RedoRecord, iter_records, key_of
+from volume.timeline import EMPTY_TIMELINE, Timeline
+
+
+class DeltaRecords:
+    """Finds records, commits and runs of LSNs in delta layers, and keeps the results that are asked for again."""
+
+    def __init__(self, folder: LayerFolder) -> None:
+        self._folder = folder
+        self._ends: dict[str, Lsn] = {}
+        """For delta layers whose end is annulled: the last LSN that counts in the timeline of epoch `_ends_in`."""
+        self._ends_in = Epoch(0)
+        self._runs: dict[str, list[KeyRun]] = {}
+        """The runs of delta layers that `read_runs` has read."""
+
+    def counted_end(self, info: LayerInfo, timeline: Timeline) -> Lsn:
+        """The layer's last LSN that counts; 0 if none does. An image has only one LSN."""
+        if timeline.counts(info.lsn_to):
+            return info.lsn_to
+        if info.kind == "image":
+            return LSN_ZERO
+        if self._ends_in != timeline.epoch:
+            self._ends_in = timeline.epoch
+            self._ends.clear()
+        end = self._ends.get(info.name)
+        if end is None:
+            last = self.last_record(info.name, lambda record: timeline.counts(record.lsn))
+            end = self._ends[info.name] = last.lsn if last else LSN_ZERO
+        return end
+
+    def records_of(self, name: str, timeline: Timeline = EMPTY_TIMELINE) -> list[RedoRecord]:
+        """The records of one delta layer that count in the timeline, ascending."""
+        reader = self._folder.whole(name)
+        found = (record for entry in reader.entries() for record in iter_records(reader.blob(entry)))
+        return sorted((each for each in found if timeline.counts(each.lsn)), key=attrgetter("lsn"))
+
+    def last_record(self, name: str, fits: Callable[[RedoRecord], bool]) -> RedoRecord | None:
+        """The newest record of a delta layer that fits. Only pages that have changed since then are read."""
+        reader, lsn_of = self._folder.whole(name), attrgetter("lsn")
+        last: RedoRecord | None = None
+        for entry in sorted(reader.entries(), key=lsn_of, reverse=True):
+            if last and entry.lsn < last.lsn:
+                break
+            for record in filter(fits, iter_records(reader.blob(entry))):
+                last = max(last or record, record, key=lsn_of)
+        return last
+
+    def last_commit(self, info: LayerInfo, timeline: Timeline) -> Commit:
+        """The last counted commit of the layer."""
+        if info.kind == "image" or timeline.counts(info.commit_lsn):
+            return info.commit
+        last = self.last_record(info.name, lambda record: record.is_cpl and timeline.counts(record.lsn))
+        return commits_in([last])[0] if last else NO_COMMIT
+
+    async def read_runs(self, deltas: Iterable[LayerInfo]) -> None:
+        """Read every record of these layers, and keep the runs. During a large transaction, this may
+        outlast the caller's timeout. The retry then uses the runs that are kept."""
+        infos = list(deltas)
+        names = {info.name for info in infos}
+        self._runs = {name: runs for name, runs in self._runs.items() if name in names}
+        for info in infos:
+            if info.name not in self._runs and info.name in self._folder.readers:
+                self._runs_of(info.name)
+                await asyncio.sleep(0)
+
+    def runs_in(self, deltas: Iterable[LayerInfo]) -> Iterator[KeyRun]:
+        """The runs of these layers, in their order."""
+        for info in deltas:
+            yield from self._runs_of(info.name)
+
+    def _runs_of(self, name: str) -> list[KeyRun]:
+        if name not in self._runs:
+            self._runs[name] = key_runs(key_of(record) for record in self.records_of(name))
+        return self._runs[name]
+
+
+def commits_in(records: Iterable[RedoRecord]) -> list[Commit]:
+    return [Commit(record.lsn, record.commit_stamp[0]) for record in records if record.is_cpl]

@@ -1,0 +1,239 @@
+"""The layer files in the folder of one segment: their names, their readers, and their removal."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple
+
+from runtime.disk import TOO_MANY_FILES, Disk, File
+from storage_node.layers.coverage import LayerInfo
+from storage_node.layers.delta_writing import LoggedRecords
+from storage_node.layers.layer_file import (
+    KIND_DELTA,
+    KIND_IMAGE,
+    PAGES_FORMAT,
+    LayerReader,
+    LayerWriter,
+)
+from storage_node.layers.remote import RemoteFile, RemoteReader
+from volume.errors import VolumeError
+from volume.ids import LSN_ZERO, Lsn
+
+_KIND_NAMES: Final = {KIND_DELTA: "delta", KIND_IMAGE: "image"}
+
+OpenLayers = dict[LayerInfo, LayerReader]
+"""Layers that are open for reading, but not in the map yet."""
+
+
+class Sealed(NamedTuple):
+    """The facts of a LayerInfo that the layer's file does not contain."""
+
+    crc: int
+    commit_lsn: Lsn = LSN_ZERO
+    commit_us: int = 0
+    emptied: int = 0
+
+
+class LayerFolder:
+    """Creates, opens, links and removes the files. The LayerMap decides which of them count."""
+
+    def __init__(self, disk: Disk, folder: str) -> None:
+        self._disk = disk
+        self._folder = folder
+        self.readers: dict[str, LayerReader] = {}
+        """By name: the layers that are in the map, or have left it and are not retired yet."""
+        self.remote: dict[str, RemoteFile] = {}
+        """Layers whose files are still in a backup. All of them are inherited. The caller sets this before `open`."""
+        self._count = 0
+        self._held = Counter[str]()
+        """By file: how many callers of `hold` still need it."""
+        self._remove_when_released: dict[str, int] = {}
+        """Files that were retired while they were held, and their sizes in bytes."""
+
+    def open(self, names: Sequence[str]) -> list[str]:
+        """Open these layers, and remove others. Returns the names of missing and damaged layers."""
+        named, here = set(names), self._disk.list(self._folder)
+        # The names of missing layers stay in use, too, until a peer's layers replace them.
+        self._count = max([self._count, *map(_number, [*named, *here])])
+        for name in here:
+            if name.endswith(".layer") and name not in named:
+                self._disk.remove(self.path(name))
+        bad = []
+        for name in names:
+            try:
+                self.readers[name] = self._reader(name)
+            except (VolumeError, OSError) as error:
+                if isinstance(error, OSError) and error.errno in TOO_MANY_FILES:
+                    raise
+                bad.append(name)
+        return bad
+
+    def new_name(self, kind: str, lsn_from: Lsn, lsn_to: Lsn) -> str:
+        self._count += 1
+        return f"{kind}-{lsn_from:016x}-{lsn_to:016x}-{self._count}.layer"
+
+    def path(self, name: str) -> str:
+        return f"{self._folder}/{name}"
+
+    def create(self, name: str) -> File:
+        """Create a file for a layer."""
+        return self._disk.open(self.path(name), create=True)
+
+    def open_file(self, name: str) -> File:
+        """Open the layer's file, to read its bytes."""
+        return self._disk.open(self.path(name))
+
+    def link(self, other: "LayerFolder", its_name: str, name: str) -> None:
+        """Link another segment's layer into this segment's folder. The link is durable once the folder is synced."""
+        if its_name in other.remote:
+            self.remote[name] = other.remote[its_name]
+        else:
+            self._disk.link(other.path(its_name), self.path(name))
+
+    @contextmanager
+    def new_layer(
+        self,
+        kind: int,
+        lsn_from: Lsn,
+        lsn_to: Lsn,
+        format: int = PAGES_FORMAT,
+        logged: LoggedRecords | None = None,
+    ) -> Iterator[LayerWriter]:
+        """A writer for a new layer. At the end, the file is removed unless the map has taken the layer."""
+        name = self.new_name(_KIND_NAMES[kind], lsn_from, lsn_to)
+        if logged:
+            self._disk.link(logged.path, self.path(name))
+        writer = LayerWriter(self.create(name), name, kind, lsn_from, lsn_to, format)
+        if logged:
+            writer.crc, writer.commit = logged.crc, logged.commit
+        try:
+            yield writer
+        finally:
+            if name not in self.readers:
+                writer.file.close()
+                self.discard([name])
+
+    def _reader(self, name: str) -> LayerReader:
+        return RemoteReader(self.remote[name], name) if name in self.remote else self._local_reader(name)
+
+    def _local_reader(self, name: str) -> LayerReader:
+        file = self.open_file(name)
+        try:
+            return LayerReader(file, name)
+        except BaseException:
+            file.close()
+            raise
+
+    def _open_complete(self, layers: Mapping[str, Sealed]) -> OpenLayers:
+        """Open layers that are complete on disk: all of them, or none if one cannot be read. Raises CorruptPage,
+        UnknownFormat, OSError."""
+        opened: OpenLayers = {}
+        try:
+            for name, sealed in layers.items():
+                reader = self._reader(name)
+                kind, size = _KIND_NAMES[reader.kind], reader.file.size
+                info = LayerInfo(name, kind, reader.lsn_from, reader.lsn_to, reader.page_count, size, *sealed)
+                opened[info] = reader
+        except BaseException:
+            for reader in opened.values():
+                reader.close()
+            raise
+        return opened
+
+    async def open_copied(self, copied: Mapping[str, Sealed]) -> OpenLayers:
+        """Open copies of a peer's layers, and make their names durable. If this fails, the copies are removed."""
+        try:
+            await self._disk.sync_folder(self._folder)
+            return self._open_complete(copied)
+        except BaseException:
+            self.discard(copied)
+            raise
+
+    async def open_written(self, written: LayerWriter) -> OpenLayers:
+        """Make a finished layer durable, and open it."""
+        await written.file.sync()
+        await self._disk.sync_folder(self._folder)
+        written.file.close()
+        return self._open_complete({written.name: Sealed(written.crc, *written.commit, written.emptied)})
+
+    async def take_fetched(self, name: str, path: str) -> None:
+        """A synced file takes the place of a remote layer."""
+        self._disk.remove(self.path(name))  # a crash may have come before the manifest
+        self._disk.link(path, self.path(name))
+        await self._disk.sync_folder(self._folder)
+        self.readers[name] = self._local_reader(name)
+        del self.remote[name]
+
+    def file_number(self, info: LayerInfo) -> int:
+        """Segments that share a file have the same number for it."""
+        return self.readers[info.name].file.number
+
+    def whole(self, name: str) -> LayerReader:
+        """The reader of a layer. All of a remote layer must have arrived."""
+        if name in self.remote:
+            self.remote[name].need(0, self.readers[name].file.size)
+        return self.readers[name]
+
+    def retire(self, names: Iterable[str]) -> None:
+        """Close and remove layers that the manifest no longer names."""
+        for name in names:
+            reader = self.readers.pop(name, None)
+            if reader is not None:
+                reader.close()
+            if self._held[name] and not isinstance(reader, RemoteReader):
+                self._remove_when_released[name] = 0 if reader is None else reader.file.size
+            else:
+                self._disk.remove(self.path(name))
+
+    def discard(self, names: Iterable[str]) -> None:
+        """Remove files that are not needed. If this fails, they are removed when the segment is opened again."""
+        with suppress(OSError):
+            self.retire(names)
+
+    def hold(self, names: Sequence[str]) -> Callable[[], None]:
+        """Keep these files, even if they are retired, until the returned function is called."""
+        self._held.update(names)
+
+        def release() -> None:
+            self._held.subtract(names)
+            for name in names:
+                if not self._held[name] and self._remove_when_released.pop(name, None) is not None:
+                    self._disk.remove(self.path(name))
+
+        return release
+
+    @contextmanager
+    def holding_all(self) -> Iterator[None]:
+        """Keep all files of this moment, even if they are retired."""
+        release = self.hold([*self.readers, *self._remove_when_released])
+        try:
+            yield
+        finally:
+            with suppress(OSError):  # the files are removed when the segment is opened again
+                release()
+
+    @property
+    def retired_bytes(self) -> int:
+        """How many bytes become free once peers have copied the layers that are retired already."""
+        return sum(self._remove_when_released.values())
+
+    def has(self, name: str) -> bool:
+        return name in self.readers or name in self._remove_when_released
+
+    def close(self) -> None:
+        for reader in self.readers.values():
+            reader.close()
+
+    def forget(self) -> None:
+        """The caller removes all files of the segment, even if a peer copies them: the peer then asks another node."""
+        self.close()
+        self.readers.clear()
+        self.remote.clear()
+        self._remove_when_released.clear()
+
+
+def _number(name: str) -> int:
+    try:
+        return int(name.removesuffix(".layer").rsplit("-", 1)[1])
+    except (IndexError, ValueError):
+        return 0
