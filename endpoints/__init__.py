@@ -1,1 +1,1 @@
-"""Addresses that lead clients to the right instance."""
+"""A cluster's endpoints: stable addresses that route clients to the right instance."""

@@ -1,4 +1,4 @@
-"""`python -m endpoints`: the process that listens at a cluster's endpoints. It goes on while the control plane is down."""
+"""`python -m endpoints`: the process that serves the endpoints, even while the control plane is down."""
 
 import argparse
 import asyncio
@@ -39,21 +39,29 @@ from volume.ids import MAIN_VOLUME
 log = events.get_logger("endpoints")
 
 _AGAIN_S: Final = (0.2, 2.0)
-"""The first and the longest pause between two tries to ask the control plane."""
+"""The initial and the maximum back-off between attempts to reach the control plane."""
 
 _MACHINES_WAIT_S: Final = 1.0
-"""On several machines the control plane may vanish together with the writer, and only a late answer shows that."""
+"""The long-poll time on several machines. The control plane may be lost together with the writer, and only a
+late response reveals that.
+"""
 
 _TRIES: Final = 5
 _REOPEN_S: Final = 0.1
 _REOPEN_S_MAX: Final = 5.0
 _HANDOVER_S: Final = 10.0
-"""How long a writer may need to leave the cluster endpoint to the gateway. Until then, a taken address is no error."""
+"""How long a writer may take to release the cluster endpoint to the gateway. Until then, an address in use is
+not an error.
+"""
 
 
 class Endpoints:
+    """Reconciles this process's listeners with the endpoints that the control plane reports."""
+
     def __init__(self, transport: Transport, control: str, host: str = "", tls: Tls | None = None) -> None:
-        """`host`: on one of several machines, its address. Each endpoint's port is then opened there and on loopback."""
+        """`host` is this machine's address in a deployment of several machines. Each endpoint then listens
+        there and on loopback.
+        """
         self._host = host
         self._transport = transport
         self._control = control
@@ -64,10 +72,10 @@ class Endpoints:
         self._gateway_waits = asyncio.Event()
         self._targets: list[Target] = []
         self._not_open: dict[Endpoint, float] = {}
-        """From when on a failure to listen is logged; infinity once it was."""
+        """The time from which a failure to listen is logged; infinity once it has been logged."""
 
     def named(self) -> list[Target]:
-        """Instances that have DNS names. Those of clones have none."""
+        """Return the instances that have DNS names: only those of `main`."""
         return [each for each in self._targets if each.cluster == MAIN_VOLUME]
 
     async def run(self) -> None:
@@ -83,7 +91,7 @@ class Endpoints:
                     found = await ask(self._transport, self._control, version, gateway=self.gateways.name)
                 except VolumeError:
                     await RealClock().sleep(delay * random.uniform(0.5, 1.0))
-                    version = 0  # the next control plane counts anew
+                    version = 0  # versions restart with the next control plane
                     delay = delay if self._host else min(2 * delay, _AGAIN_S[1])
                     continue
                 version, delay = found.version, _AGAIN_S[0]
@@ -101,7 +109,7 @@ class Endpoints:
             await self._listen()
 
     async def _keep_opening(self) -> None:
-        """A writer keeps the cluster endpoint until it has started again, so the gateway must try for a while."""
+        """Retry the gateway's listeners, because a writer keeps the cluster endpoint until it restarts."""
         while True:
             await self._gateway_waits.wait()
             delay = _REOPEN_S
@@ -121,14 +129,16 @@ class Endpoints:
         ]
 
     def _leave_old_writers(self) -> None:
-        """Behind a relay, a client cannot notice that its writer's machine is cut off."""
+        """Abort connections to former writers. Behind a relay, a client cannot detect that its writer's
+        machine is partitioned.
+        """
         for endpoint, relay in self._relays.items():
             writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
             if endpoint.spread is Spread.WRITER and writers and isinstance(relay, Relay):
                 relay.keep_only(writers)
 
     async def _listen(self) -> None:
-        """Listen at the wanted endpoints, and no longer at others. Existing connections stay."""
+        """Open the desired endpoints and close all others. Existing connections stay open."""
         async with self._turn:
             self._not_open = {each: it for each, it in self._not_open.items() if each in self._wanted}
             for gone in self._relays.keys() - set(self._wanted):
@@ -162,7 +172,11 @@ class Endpoints:
             self._gateway_waits.set()
 
     async def _awake(self, endpoint: Endpoint, host: str, spoken: Callable[[], Awaitable[object]]) -> None:
-        """A relay reads no startup message, so a client's first bytes wake the cluster. With MySQL the server speaks first."""
+        """Resume a paused cluster for a relay's client, and wait for the writer.
+
+        A relay does not parse the startup message, so a PostgreSQL client's first bytes trigger the resume.
+        With MySQL the server sends first, so the connection itself does.
+        """
         gate = self.gateways.gates.get(endpoint.cluster)
         if gate is None or not gate.outlook.may_pause:
             return
@@ -183,7 +197,7 @@ class Endpoints:
 
 
 async def _start_when_free(relay: Relay) -> None:
-    """The writer holds the cluster endpoint until its engine has ended."""
+    """Start the relay with retries, because the writer holds the cluster endpoint until its engine exits."""
     for _ in range(_TRIES):
         with suppress(OSError):
             return await relay.start()
@@ -200,16 +214,16 @@ async def serve(
     metrics: str = "",
     deployment: str = "",
 ) -> int:
-    """`names`: the address where DNS requests are answered; empty if there is none."""
+    """Serve until `stopping` is set. `names` is the DNS server's address, or empty for none."""
     transport = SocketTransport(tls, deployment=deployment)
     endpoints = Endpoints(transport, control, host, tls)
     if metrics:
         try:
             await serve_metrics(*host_and_port(metrics), registry_of(endpoints.gateways))
-        except OSError as error:  # clients matter more
+        except OSError as error:  # serving clients matters more than metrics
             log.error("metrics.not_open", address=metrics, reason=str(error))
     if names:
-        from endpoints.names import NameServer  # large, and only needed in containers
+        from endpoints.names import NameServer  # a large import that only containers need
 
         await asyncio.get_running_loop().create_datagram_endpoint(
             lambda: NameServer(endpoints.named), local_addr=host_and_port(names)

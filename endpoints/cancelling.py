@@ -1,12 +1,13 @@
-"""How a request to cancel a query finds the instance that runs the query. Pure.
+"""Routes a cancel request to the instance that runs the query. Pure.
 
-A PostgreSQL client cancels through a new connection, with a secret key of its session.
+A PostgreSQL client cancels through a new connection, with its session's secret key.
+- A plain request goes to every instance that has a session. An instance ignores an unknown key.
+- A request inside TLS looks like any new connection, and cannot be copied. The relay therefore guesses: while
+  a client host waits for a response inside TLS, its new connections go to the instance that it waits for. A
+  wrong guess cancels nothing.
 
-- A plain request goes to every instance that has a session. An instance ignores a key that it does not know.
-- A request inside TLS looks like any new connection, and cannot be copied. So the relay guesses: while a client's machine
-  waits for an answer inside TLS, its new connections go to the instance that owes the answer. A wrong guess cancels nothing.
-
-A MySQL client logs in through a new connection, and sends KILL QUERY. So the relay guesses for every MySQL session.
+A MySQL client logs in through a new connection and sends KILL QUERY, so the relay guesses for every MySQL
+session.
 """
 
 import struct
@@ -25,35 +26,37 @@ _CANCEL_SIZES: Final = range(16, 12 + 256 + 1)
 """A key has 4 bytes; since PostgreSQL 18 up to 256."""
 
 _ASKS_FOR_ENCRYPTION: Final = (_HEAD.pack(8, 80877103), _HEAD.pack(8, 80877104))
-"""TLS and GSSAPI. If the server declines, the client goes on in plain text."""
+"""SSLRequest and GSSENCRequest. If the server declines, the client continues in plain text."""
 
 _TLS_HANDSHAKE: Final = b"\x16"
 
 SLOW_S: Final = 0.1
-"""Shorter waits for an answer attract no connections, so that logins and quick queries do not disturb the balance."""
+"""Shorter waits do not affect routing, so that logins and quick queries do not disturb load balancing."""
 
 UNEVEN_MAX: Final = 4
-"""A guess may give an instance this many more sessions of one machine than the instance whose turn it is."""
+"""A guess may give an instance this many more sessions of one client host than the load balancer's choice
+has.
+"""
 
 
 class Opening:
-    """Examines the first bytes that a client sends."""
+    """A parser that detects a cancel request or a TLS handshake in a client's first bytes."""
 
     def __init__(self) -> None:
         self.is_over = False
         self.hides_cancelling = False
-        """The client's requests to cancel look like any new connection."""
+        """Whether the client's cancel requests look like any new connection."""
         self.cancel_request = b""
         self._held = b""
         self._has_begun = False
 
     def on_server_data(self) -> None:
-        """Only MySQL's server speaks first. Nothing that its client sends is examined."""
+        """Stop parsing if the server sent first, which only MySQL does."""
         if not self._has_begun:
             self.is_over = self.hides_cancelling = True
 
     def receive(self, data: bytes) -> bytes:
-        """Return the bytes for the instance. A cancel request is held back, and so is what may become one."""
+        """Return the bytes to forward. A cancel request, or a possible prefix of one, is withheld."""
         data, self._has_begun = self._held + data, True
         at = 0
         while data.startswith(_ASKS_FOR_ENCRYPTION, at):
@@ -72,15 +75,18 @@ class Opening:
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """A connection of a client that hides its requests to cancel."""
+    """A connection of a client whose cancel requests the relay cannot recognize."""
 
     instance: str
     waited_s: float
-    """For how long the client's last bytes have had no answer; 0 if they have one."""
+    """How long the client has been waiting for a response; 0 if it is not waiting."""
 
 
 def awaited_first(targets: list[Target], sessions: Collection[Session]) -> list[Target]:
-    """Move the instance to the front for which a machine has waited longest. `sessions`: those of this machine."""
+    """Move the instance that a client host has waited for longest to the front.
+
+    `sessions` are that host's.
+    """
     longest = max(sessions, key=lambda each: each.waited_s, default=None)
     if not targets or longest is None or longest.waited_s < SLOW_S:
         return targets

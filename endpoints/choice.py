@@ -1,4 +1,4 @@
-"""Which instance a new connection goes to. Pure."""
+"""Load balancing: chooses the instance for a new connection. Pure."""
 
 from collections.abc import Iterable, Mapping
 
@@ -6,13 +6,14 @@ from volume.endpoint import Endpoint, Spread, Target
 
 
 def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping[str, int]) -> list[Target]:
-    """The instances to try, best first: readers with the fewest connections, then the writer.
+    """Return the instances to try, best first: readers with the fewest connections, then the writer.
 
-    While the writer serves, instances that do not serve are left out: such a reader may answer with old data. During a
-    failover they come last, because one of them may serve before its next report. A writer group has no failover.
+    While the writer serves, instances that do not serve are omitted, because such a reader may return stale
+    data. During a failover they come last, because one may start to serve before its next report. A
+    multi-writer cluster has no failover.
 
-    An endpoint that names its instances leads to the writer only if it names the writer. `spread` may leave the writer
-    out, or let it count as a reader. A leaving reader is the last choice.
+    An endpoint that lists its instances routes to the writer only if it lists the writer. `spread` may
+    exclude the writer, or treat it as a reader. A reader that is being removed is the last choice.
     """
     of_cluster = [each for each in targets if each.cluster == endpoint.cluster]
     writers = [each for each in of_cluster if each.writes]

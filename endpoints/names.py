@@ -31,7 +31,7 @@ def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
     """The IP addresses of a name; None if the cluster does not have this name."""
     host, _, domain = name.lower().rstrip(".").partition(".")
     if (host, domain) == (DOMAIN, ""):
-        return []  # to deny the domain would deny all names below it
+        return []  # NXDOMAIN for the domain would deny all names below it
     if domain != DOMAIN:
         return None
     if host == "cluster":
@@ -44,7 +44,7 @@ def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
 
 
 def answer(question: bytes, targets: Sequence[Target]) -> bytes | None:
-    """The reply to a DNS request; None if the bytes are no request."""
+    """Return the reply to a DNS request, or None if the bytes are not a request."""
     try:
         asked = dns.message.from_wire(question)
     except dns.exception.DNSException:
@@ -54,7 +54,7 @@ def answer(question: bytes, targets: Sequence[Target]) -> bytes | None:
     reply = dns.message.make_response(asked)
     about = asked.question[0]
     if about.rdclass != dns.rdataclass.IN or not about.name.is_subdomain(dns.name.from_text(DOMAIN)):
-        # After a refusal a resolver asks its next server. It would believe "no such name".
+        # After REFUSED, a resolver asks its next server. It would accept NXDOMAIN as final.
         reply.set_rcode(dns.rcode.REFUSED)
         return reply.to_wire()
     reply.flags |= dns.flags.AA
@@ -68,6 +68,8 @@ def answer(question: bytes, targets: Sequence[Target]) -> bytes | None:
 
 
 class NameServer(asyncio.DatagramProtocol):
+    """The UDP server that answers DNS requests for the current instances."""
+
     def __init__(self, targets: Callable[[], Sequence[Target]]) -> None:
         self._targets = targets
         self._transport: asyncio.DatagramTransport

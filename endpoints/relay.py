@@ -1,4 +1,4 @@
-"""Listens at an endpoint, and passes bytes on between each client and an instance."""
+"""A TCP relay that listens at an endpoint and forwards bytes between each client and an instance."""
 
 import asyncio
 import time
@@ -18,7 +18,7 @@ events = get_logger("endpoints")
 
 _CONNECT_S: Final = 1.0
 _PATIENCE_S: Final = 10.0
-"""How long a new client waits for an instance that answers: a failover takes a few seconds."""
+"""How long a new client waits for a reachable instance. A failover takes a few seconds."""
 
 _LINGER_S: Final = 5.0
 """How long a client may keep its connection after the instance has closed the other one."""
@@ -28,7 +28,7 @@ _LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
 
 
 class _Half(asyncio.Protocol):
-    """A client is joined to its instance by two connections. What one half receives, the other half sends."""
+    """One of the two connections that link a client to its instance. Each sends what the other receives."""
 
     def __init__(self) -> None:
         self._heard_s = 0.0
@@ -36,7 +36,7 @@ class _Half(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._other: _Half | None = None
         self._has_ended = False
-        """The peer of this connection sends no more."""
+        """Whether the peer has sent EOF."""
         self._early = b""
         """Data that arrived before `join`."""
 
@@ -73,7 +73,7 @@ class _Half(asyncio.Protocol):
         return True  # the other direction stays open
 
     def pause_writing(self) -> None:
-        """This connection is slow, so the other half must stop reading."""
+        """Apply backpressure: the other half stops reading while this connection is slow."""
         if self._other is not None:
             self._other.transport.pause_reading()
 
@@ -95,7 +95,9 @@ class _Half(asyncio.Protocol):
 
 
 class _Instance(_Half):
-    """The half that the relay has opened. An engine that sends no more has closed its session, so the relay does too."""
+    """The connection to the instance. EOF from the engine means that the session is over, so the relay closes
+    too.
+    """
 
     def eof_received(self) -> bool:
         asyncio.get_running_loop().call_later(_LINGER_S, self.transport.close)
@@ -103,19 +105,19 @@ class _Instance(_Half):
 
 
 class _Client(_Half):
-    """The half that a client has opened."""
+    """The connection from a client."""
 
     def __init__(self, relay: "Relay") -> None:
         super().__init__()
         self.opening = Opening()
         self.host = ""
         self.target: Target | None = None
-        """The instance that the client is joined to, or is being joined to."""
+        """The instance that the client is connected or connecting to."""
         self.has_spoken = asyncio.Event()
         self._relay = relay
 
     def waited_s(self, now_s: float) -> float:
-        """For how long the client's last bytes have had no answer."""
+        """Return how long the client has been waiting for a response."""
         is_answered = self._other is None or self._other._heard_s >= self._heard_s
         return 0.0 if is_answered else now_s - self._heard_s
 
@@ -142,7 +144,9 @@ class _Client(_Half):
 
 
 async def _send_cancel_request(address: str, request: bytes) -> None:
-    """Return when the instance has acted, which it shows by closing the connection, or cannot be reached."""
+    """Send the request, and return when the instance has processed it (it closes the connection) or is
+    unreachable.
+    """
     with suppress(OSError, TimeoutError):
         async with asyncio.timeout(CALL_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(*host_and_port(address))
@@ -152,7 +156,10 @@ async def _send_cancel_request(address: str, request: bytes) -> None:
 
 
 class Relay:
-    """`choose`: gets the number of connections by instance, and returns the instances to try, best first."""
+    """The TCP relay of one endpoint.
+
+    `choose` takes the number of connections by instance, and returns the instances to try, best first.
+    """
 
     def __init__(
         self,
@@ -160,18 +167,20 @@ class Relay:
         choose: Callable[[Counter[str]], list[Target]],
         awake: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
     ) -> None:
-        """`awake` returns when the cluster is not paused. It gets the client's address, and a wait for its first bytes."""
+        """`awake` returns once the cluster is not paused. It takes the client's address and a function that
+        waits for the client's first bytes.
+        """
         self._awake = awake
         self.connections: Counter[str] = Counter()
         self._address = address
         self._choose = choose
         self._server: asyncio.Server | None = None
         self._clients: dict[str, set[_Client]] = {}
-        """By the address of their machine."""
+        """The clients by IP address."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
-        """Raises OSError if the address is taken."""
+        """Start listening. Raises OSError if the address is in use."""
         host, port = host_and_port(self._address)
         self._server = await asyncio.get_running_loop().create_server(
             lambda: _Client(self), host, port, backlog=512
@@ -185,7 +194,7 @@ class Relay:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def keep_only(self, instances: Collection[str]) -> None:
-        """End the connections to all other instances."""
+        """Abort the connections to all other instances."""
         for client in [each for clients in self._clients.values() for each in clients]:
             if client.target is not None and client.target.id not in instances:
                 client.transport.abort()
@@ -221,7 +230,11 @@ class Relay:
         task.add_done_callback(on_end)
 
     async def _cancel_everywhere(self, client: _Client) -> None:
-        """Close the client's connection last. The client waits for that, so the request cannot hit its next query."""
+        """Send the cancel request to every instance that has a session.
+
+        The client's connection is closed last. The client waits for that, so the request cannot cancel its
+        next query.
+        """
         addresses = {each.target.sql for clients in self._clients.values() for each in clients if each.target}
         request = client.opening.cancel_request
         await asyncio.gather(*(_send_cancel_request(address, request) for address in addresses))
@@ -278,10 +291,12 @@ class Relay:
 
 
 class RegionRelay(Relay):
-    """Leads to the primary region, which may trust the relay's address. So only clients of this machine get through."""
+    """A relay to the primary region. It accepts only local clients, because the primary may trust the relay's
+    address.
+    """
 
     async def close(self) -> None:
-        """No session may go on with a region that is not the primary any more."""
+        """Also close all sessions, because none may continue with a region that is no longer the primary."""
         for client in [each for clients in self._clients.values() for each in clients]:
             client.transport.close()
         await super().close()

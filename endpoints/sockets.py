@@ -1,4 +1,4 @@
-"""Questions and options for the socket below a transport. A peer may end the connection at any moment, so none of them fails."""
+"""Socket addresses and options of a transport. A peer may disconnect at any time, so no function raises."""
 
 import asyncio
 import socket
@@ -9,7 +9,7 @@ _PROBES: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KE
 
 
 def host_of(transport: asyncio.BaseTransport, end: Literal["peername", "sockname"]) -> str:
-    """The IP address of one end; empty if the connection has ended too soon."""
+    """Return the IP address of one end, or an empty string if the connection is already closed."""
     with suppress(OSError):
         if address := transport.get_extra_info(end):
             return str(address[0])
@@ -17,12 +17,14 @@ def host_of(transport: asyncio.BaseTransport, end: Literal["peername", "sockname
 
 
 def keep_alive(transport: asyncio.BaseTransport) -> None:
-    """Probe a silent peer as rarely as the system does by default."""
+    """Enable TCP keepalive with the system's default intervals."""
     _set(transport, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
 
 def keep_probing(transport: asyncio.BaseTransport) -> None:
-    """Notice within seconds that an instance's machine is gone. A client's own probes end at this process."""
+    """Enable TCP keepalive that detects the loss of an instance's machine within seconds. A client's own
+    probes reach only this process.
+    """
     keep_alive(transport)
     for option, value in _PROBES.items():
         _set(transport, socket.IPPROTO_TCP, option, value)

@@ -1,1 +1,3 @@
-"""Holds a cluster endpoint, so that sessions outlive a failover and a pause."""
+"""The gateway: a proxy at the cluster endpoint that keeps sessions open through a failover or an
+auto-pause.
+"""

@@ -1,4 +1,4 @@
-"""The gateway's side of TLS, towards clients and towards engines."""
+"""The gateway's TLS configuration, towards clients and towards engines."""
 
 import asyncio
 import hashlib
@@ -15,7 +15,7 @@ from runtime.transport import Transport
 from volume.database import EngineName, LoginRules
 
 _CERTIFY_S: Final = 2.0
-"""How long the first clients wait for the authority. After that they see the machine's certificate."""
+"""How long the first clients wait for a certificate from the CA. After that they get the machine's."""
 
 _CIPHERS: Final = {
     EngineName.POSTGRES: "HIGH:MEDIUM:+3DES:!aNULL",
@@ -34,18 +34,22 @@ YdEIqUuyyOP7uWrat2DX9GgdT0Kj3jlN9K5W7edjcrsZCwenyO4KbXCeAvzhzffi
 ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
 -----END DH PARAMETERS-----
 """
-"""The group of RFC 7919, for clients without elliptic curves."""
+"""The Diffie-Hellman group of RFC 7919, for clients without elliptic curves."""
 
 
 class ServerContext(ssl.SSLContext):
     """The gateway's TLS configuration towards the clients of one engine."""
 
     digest: bytes
-    """SHA-256 of the certificate. SCRAM binds a login to it."""
+    """The SHA-256 of the certificate, for SCRAM channel binding."""
 
 
 class GatewayTls:
-    """Clients see the same kind of certificate as at an engine: one of the cluster's authority, or else a self-signed one."""
+    """Provides the gateway's TLS contexts.
+
+    Clients see the same kind of certificate as at an engine: one issued by the deployment's CA, or else a
+    self-signed one.
+    """
 
     def __init__(self, tls: Tls | None) -> None:
         self._tls = tls
@@ -54,22 +58,22 @@ class GatewayTls:
         self._to_engines: dict[bool, ssl.SSLContext] = {}
 
     async def keep_certified(self, transport: Transport, control: str) -> None:
-        """Until cancelled, if the cluster has an authority."""
+        """Obtain and renew the certificate until cancelled, if the deployment has a CA."""
         if self._tls is not None:
-            from runtime.certificates import hosts_in  # large
+            from runtime.certificates import hosts_in  # a large import
 
             hosts = hosts_in((self._tls.folder / CERTIFICATE_FILE).read_text())
             self._signed = SqlCertificate(self._tls, "gateway", hosts)
             await self._signed.keep_certified(transport, control, RealClock())
 
     async def for_clients(self, engine: EngineName, rules: LoginRules | None) -> ServerContext:
-        """`rules`: those of the cluster's writer, if it has answered."""
+        """Return the server context. `rules` are those of the cluster's writer, if it has responded."""
         key, certificate = await self._from_authority(self._tls) if self._tls else _self_signed(engine)
         settings = (rules.tls_versions, rules.tls_ciphers, rules.tls_curve) if rules else ("", "", "")
         return _context(engine, key, certificate, *settings)
 
     async def _from_authority(self, tls: Tls) -> tuple[str, str]:
-        """A key and its certificate."""
+        """Return a private key and its certificate."""
         if (signed := self._signed) is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._waits_s):
@@ -79,7 +83,9 @@ class GatewayTls:
         return (tls.folder / KEY_FILE).read_text(), (tls.folder / CERTIFICATE_FILE).read_text()
 
     def for_engines(self, *, verifies: bool = True) -> ssl.SSLContext:
-        """It checks that the cluster's authority has signed the engine's certificate, if all engines have such a one."""
+        """Return the client context. It verifies the engine's certificate against the CA if all engines have
+        one from the CA.
+        """
         tls = self._tls if verifies and self._tls and not self._tls.policy.accepts_plain else None
         if bool(tls) not in self._to_engines:
             context = self._to_engines[bool(tls)] = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -93,7 +99,7 @@ class GatewayTls:
 
 @cache
 def _self_signed(engine: EngineName) -> tuple[str, str]:
-    from runtime.self_signed import self_signed  # large
+    from runtime.self_signed import self_signed  # a large import
 
     key, certificate = self_signed(with_rsa=engine is EngineName.MYSQL)  # as MySQL does
     return key.decode(), certificate.decode()

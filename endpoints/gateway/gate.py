@@ -1,4 +1,8 @@
-"""What a gateway knows about one cluster, whatever its engine is: the writer, the hold, and the sessions."""
+"""The gateway's engine-independent state for one cluster: the writer, the client hold and the sessions.
+
+During a *client hold*, new statements wait, so that sessions can leave the writer before a switchover or an
+auto-pause. A *quiet* client neither counts as activity nor resumes a paused cluster.
+"""
 
 import asyncio
 from collections import Counter
@@ -17,41 +21,45 @@ events = get_logger("endpoints")
 PATIENCE_S: Final = 60.0
 """How long a client waits for a writer."""
 HOLD_S: Final = 30.0
-"""A hold ends by itself after this time: its control plane may have died."""
+"""A client hold expires after this time, because the control plane that requested it may have died."""
 TICK_S: Final = 0.1
 _WAKE_AGAIN_S: Final = 1.0
 _USE_S: Final = 1.0
 
 
 class Footing(Enum):
-    """What a change of the writer would mean to a session."""
+    """The pin state of a session, which determines how a change of writer affects it."""
 
     ATTACHED = auto()
-    """It has a connection to the writer, or is making one. A hold waits for it."""
+    """The session is connected or connecting to the writer. A client hold waits for it."""
     PARKED = auto()
-    """It has no such connection, and can go on with any writer."""
+    """The session has no server connection, and can continue on any writer."""
     PINNED = auto()
-    """It cannot move, and ends with its writer. A hold lets it work on."""
+    """The session cannot move, and is lost with its writer. A client hold does not block it."""
 
 
 class GatewaySession(Protocol):
-    """A client's session. It tells its gate each change of its footing with `Gate.place`, and its end with `Gate.forget`."""
+    """A client session. It reports each change of its pin state with `Gate.place`, and its end with
+    `Gate.forget`.
+    """
 
     def on_hold(self) -> None:
-        """Send the writer no new statement while idle. Become PARKED or PINNED as soon as possible."""
+        """Start no new statement on the writer while idle, and become PARKED or PINNED as soon as
+        possible.
+        """
 
     def on_writer(self, writer: Target) -> None:
-        """There is a new writer or term. Abort a connection to another one: that one may be frozen."""
+        """Handle a new writer or term. Abort any connection to another writer, which may be frozen."""
 
     def on_tick(self, now_s: float) -> None:
-        """Called each TICK_S while ATTACHED or PINNED: the time to notice that the session is idle."""
+        """Called every TICK_S while ATTACHED or PINNED, so that the session can detect that it is idle."""
 
 
 class Outlook(NamedTuple):
-    """What the control plane says about a cluster."""
+    """A cluster's route, as the control plane reports it."""
 
     writer: Target | None = None
-    """It may not serve yet."""
+    """The writer, which may not be serving yet."""
     paused: bool = False
     quiet_clients: tuple[str, ...] = ()
     hold: int = 0
@@ -62,27 +70,33 @@ class Outlook(NamedTuple):
 
 
 class NoWriter(ConnectionError):
-    """No writer will come for this client. The text is for the client."""
+    """No writer will become available for this client. The message is sent to the client."""
 
 
 class VolumeReplaced(NoWriter):
-    """The session has worked on a volume that the cluster has left, so its state may refer to commits that are undone."""
+    """The cluster no longer uses the session's volume, so the session's state may refer to undone commits."""
 
 
 class Gate:
+    """The proxy state of one cluster: tracks its route, client hold and sessions, and lets clients wait for a
+    writer.
+    """
+
     def __init__(
         self, cluster: str, wake: Callable[[str], Awaitable[None]], on_change: Callable[[], None]
     ) -> None:
-        """`wake` asks the control plane to resume the cluster for a client. `on_change`: there may be something to report."""
+        """`wake` asks the control plane to resume the cluster for a client. `on_change` signals that there
+        may be something to report.
+        """
         self.cluster: Final = cluster
         self.outlook = Outlook()
         self.holds = False
         self.in_use = False
-        """The cluster may pause, but a client has used it within the last second."""
+        """Whether auto-pause is enabled and a client was active within the last second."""
         self.changes = 0
-        """Grows whenever the writer changes, or begins or ceases to serve."""
+        """Incremented whenever the writer changes, or starts or stops serving."""
         self.counts: Counter[str] = Counter()
-        """Sessions add to "moved" (it went on with another writer) and "ended" (it was lost with its writer)."""
+        """Sessions increment "moved" (continued on another writer) and "ended" (lost with the writer)."""
         self._sessions: dict[Footing, set[GatewaySession]] = {each: set() for each in Footing}
         self._wake = wake
         self._on_change = on_change
@@ -98,12 +112,18 @@ class Gate:
 
     @property
     def completed_hold(self) -> int:
-        """The hold that waits for no session any more; else 0. Use calls a pause off, so nothing is awaited then."""
+        """The ID of the client hold once it waits for no session; otherwise 0.
+
+        Client activity cancels an auto-pause, so the hold then waits for nothing.
+        """
         is_complete = not self._sessions[Footing.ATTACHED] or (self.outlook.pausing and self.in_use)
         return self.outlook.hold if self.holds and is_complete else 0
 
     def note_use(self) -> None:
-        """A client that is not quiet works or waits. Its session says so at each tick."""
+        """Record that a client that is not quiet is working or waiting.
+
+        Its session calls this on each tick.
+        """
         if self.outlook.may_pause:
             self._used_s = asyncio.get_running_loop().time()
             if not self.in_use:
@@ -172,15 +192,18 @@ class Gate:
             session.on_tick(now_s)
 
     def has_left(self, volume: int) -> bool:
-        """Whether the cluster has replaced this volume. 0 stands for a volume that is not known."""
+        """Return whether the cluster has replaced this volume. 0 means an unknown volume."""
         return volume != 0 and self.outlook.volume not in (0, volume)
 
     async def writer(self, who: str, volume: int = 0) -> Target:
-        """Wait until a writer serves and no hold is on. Wakes a paused cluster in the name of `who`.
+        """Wait until a writer serves and no client hold is active. Resume a paused cluster on behalf of
+        `who`.
 
-        The caller limits the time, usually to PATIENCE_S. Its session must not be ATTACHED meanwhile.
-        `who` is empty for a quiet client. Raises NoWriter if the cluster is stopped, or paused and the client is quiet.
-        `volume`: the one that the session has worked on. Raises VolumeReplaced if the cluster has another one now.
+        The caller sets the timeout, usually PATIENCE_S. Its session must not be ATTACHED meanwhile. `who` is
+        empty for a quiet client, and `volume` is the volume that the session has used.
+
+        Raises NoWriter if the cluster is stopped, or if it is paused and the client is quiet. Raises
+        VolumeReplaced if the cluster now has another volume.
         """
         while True:
             writer, paused = self.outlook.writer, self.outlook.paused
@@ -203,7 +226,7 @@ class Gate:
                 self._woke_s = -_WAKE_AGAIN_S
 
     async def news(self, within_s: float) -> None:
-        """Return at the next change of the outlook, or after this time."""
+        """Wait for the next change of the route or the client hold, for at most `within_s`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 await self._news.wait()
@@ -215,7 +238,7 @@ class Gate:
             events.warning("gateway.not_woken", cluster=self.cluster, reason=str(error))
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run a task that ends with the gate at the latest."""
+        """Start a task that `close` cancels."""
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -227,10 +250,12 @@ class Gate:
 
 
 class Front(Protocol):
-    """The protocol of one engine, for one gate."""
+    """The startup handler of one engine's protocol, for one cluster."""
 
     async def serve(self, client: Wire) -> None:
-        """Take a new client. The connection stays open after a return, and is closed after OSError or cancellation."""
+        """Handle a new client. The connection stays open after a return, and is closed after OSError or
+        cancellation.
+        """
 
 
 def is_same_writer(one: Target, other: Target) -> bool:

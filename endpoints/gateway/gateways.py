@@ -1,4 +1,4 @@
-"""The gates of one process: tells them what the control plane says, and reports back when something has changed."""
+"""Passes the control plane's routes to the cluster proxies of one process, and reports their changes back."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -25,10 +25,12 @@ FRONTS: Final[Mapping[EngineName, Callable[[Gate, GatewayTls, Transport], Front]
 }
 
 _CALM_S: Final = 0.2
-"""Between two reports, unless the control plane waits for one."""
+"""The minimum interval between reports, unless the control plane is waiting for one."""
 
 
 class Gateways:
+    """The cluster proxies of one process, by cluster name."""
+
     def __init__(self, transport: Transport, control: str, name: str, tls: Tls | None) -> None:
         self.name: Final = name
         self.gates: Final[dict[str, Gate]] = {}
@@ -74,7 +76,7 @@ class Gateways:
             self._changed.set()
 
     async def keep_reporting(self) -> None:
-        """Until cancelled. Meanwhile the certificate is kept current."""
+        """Report changed counts and renew the certificate, until cancelled."""
         certifying = asyncio.create_task(self._tls.keep_certified(self._transport, self._control))
         try:
             while True:

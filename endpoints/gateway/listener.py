@@ -1,4 +1,4 @@
-"""Listens at an endpoint of a gateway, and hands each client to the engine's protocol."""
+"""Accepts connections at a gateway endpoint, and passes each to the engine's startup handler."""
 
 import asyncio
 from typing import Final
@@ -12,6 +12,8 @@ _BACKLOG: Final = 4096
 
 
 class GatewayListener:
+    """The listening socket of one gateway endpoint."""
+
     def __init__(self, address: str, gate: Gate, front: Front) -> None:
         self._address = address
         self._gate = gate
@@ -19,14 +21,14 @@ class GatewayListener:
         self._server: asyncio.Server | None = None
 
     async def start(self) -> None:
-        """Raises OSError if the address is taken."""
+        """Start listening. Raises OSError if the address is in use."""
         host, port = host_and_port(self._address)
         self._server = await asyncio.get_running_loop().create_server(
             lambda: Wire(self._on_client), host, port, backlog=_BACKLOG
         )
 
     async def close(self) -> None:
-        """Existing connections stay."""
+        """Stop listening. Existing connections stay open."""
         if self._server is not None:
             self._server.close()
 
@@ -37,7 +39,7 @@ class GatewayListener:
         try:
             keep_alive(client.transport)  # as the engines do
             await self._front.serve(client)
-        except OSError:  # timeouts, too
+        except OSError:  # includes timeouts
             client.close()
         except BaseException:
             client.abort()

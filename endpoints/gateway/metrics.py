@@ -1,4 +1,4 @@
-"""The gateway's figures for Prometheus."""
+"""The gateway's Prometheus metrics."""
 
 from collections.abc import Iterator
 
@@ -12,6 +12,8 @@ from runtime.metrics import memory_metrics
 
 
 class _GatewayCollector(Collector):
+    """A Prometheus collector for the sessions and the client hold of each cluster."""
+
     def __init__(self, gateways: Gateways) -> None:
         self._gateways = gateways
 

@@ -1,4 +1,4 @@
-"""A session that the gateway passes through untouched. It ends with its writer."""
+"""Pass-through sessions, whose bytes the gateway forwards without parsing them."""
 
 from endpoints.gateway.gate import Footing, Gate, is_same_writer
 from endpoints.gateway.wire import Wire
@@ -6,6 +6,8 @@ from volume.endpoint import Target
 
 
 class Piped:
+    """A pass-through session. It is pinned, so it is lost with its writer."""
+
     def __init__(self, gate: Gate, client: Wire, server: Wire, writer: Target) -> None:
         self._gate = gate
         self._wires = client, server

@@ -1,4 +1,4 @@
-"""Caches what a cluster's writer says about logins and TLS."""
+"""Caches the login and TLS rules of a cluster's writer."""
 
 import asyncio
 from contextlib import suppress
@@ -24,7 +24,7 @@ class RulesCache:
         self._asked_s = -_FRESH_S
 
     async def refresh(self) -> LoginRules | None:
-        """The newest rules; older ones while no writer answers."""
+        """Return the current rules, or the cached ones while no writer responds."""
         async with self._asking:
             writer, clock = self.gate.outlook.writer, asyncio.get_running_loop().time
             if writer and writer.serves and clock() >= self._asked_s + (_FRESH_S if self.rules else TICK_S):

@@ -1,6 +1,7 @@
-"""One connection of a gateway, to a client or to an engine.
+"""The gateway's connections to clients and engines.
 
-A login reads it with `await`. Later a callback gets the data, because a task for each statement would cost too much.
+A login reads a connection with `await`. Afterwards a callback receives the data, because a task for each
+statement would cost too much.
 """
 
 import asyncio
@@ -15,19 +16,21 @@ from runtime.tls_layer import TlsLayer
 _CONNECT_S: Final = 1.0
 _UNREAD_BYTES_MAX: Final = 256 * 1024
 _DECRYPTED: Final = memoryview(bytearray(64 * 1024))
-"""All connections share it: ten thousand buffers would be too much."""
+"""All connections share this buffer, because ten thousand buffers would use too much memory."""
 
 
 class Wire(asyncio.Protocol):
+    """One connection to a client or an engine, with optional TLS and backpressure."""
+
     transport: asyncio.Transport
 
     def __init__(self, on_open: Callable[["Wire"], None] | None = None) -> None:
         self.host = ""
-        """The peer's address; empty if the peer had gone before the connection was accepted."""
+        """The peer's address; empty if the peer disconnected before the connection was accepted."""
         self.unread = bytearray()
         self.is_lost = False
         self.is_at_eof = False
-        """The peer sends nothing more. Unless the connection is lost, the peer may still read."""
+        """Whether the peer has finished sending. Unless the connection is lost, the peer may still read."""
         self._has_sent_eof = False
         self.has_tls = False
         self._on_open = on_open
@@ -39,7 +42,9 @@ class Wire(asyncio.Protocol):
         self._arrival: asyncio.Future[None] | None = None
 
     async def peek(self, size: int) -> bytes:
-        """The next bytes, which stay unread. Raises ConnectionError. The caller limits the size and the time."""
+        """Return the next bytes without consuming them. Raises ConnectionError. The caller limits size and
+        time.
+        """
         while len(self.unread) < size:
             await self._more()
         return bytes(self.unread[:size])
@@ -67,9 +72,9 @@ class Wire(asyncio.Protocol):
         on_lost: Callable[[], None],
         on_eof: Callable[[], None] | None = None,
     ) -> None:
-        """From now on these functions get all data, the unread data first, and the end.
+        """Switch to callbacks, which receive all data, starting with the buffered data, and the disconnect.
 
-        With `on_eof`, the connection stays open for answers after the peer has closed its sending side.
+        With `on_eof`, the connection stays open for responses after the peer has closed its sending side.
         """
         self._on_data, self._on_lost, self._on_eof = on_data, on_lost, on_eof
         data, self.unread = bytes(self.unread), bytearray()
@@ -82,11 +87,11 @@ class Wire(asyncio.Protocol):
             (on_eof or self.close)()
 
     def unfollow(self) -> None:
-        """Data waits for `read` again."""
+        """Switch back to buffering data for `read`."""
         self._on_data, self._on_lost, self._on_eof = self._keep, None, None
 
     def pair(self, other: "Wire") -> None:
-        """While one of the two is slow to take data, the other one is not read."""
+        """Link two connections for backpressure: while one is slow to accept data, the other is not read."""
         self._source, other._source = other, self
         for each in (self, other):
             if each.is_slow:
@@ -98,7 +103,7 @@ class Wire(asyncio.Protocol):
 
     @property
     def waits_for_peer(self) -> bool:
-        """It is not read, because the other one of its pair is slow."""
+        """Whether reading is paused because the paired connection is slow."""
         return self._source is not None and self._source.is_slow
 
     def resume(self) -> None:
@@ -106,7 +111,7 @@ class Wire(asyncio.Protocol):
             self.transport.resume_reading()
 
     def close(self) -> None:
-        """What was written is still sent."""
+        """Close the connection after sending the buffered data."""
         self.transport.close()
 
     def abort(self) -> None:
@@ -114,7 +119,9 @@ class Wire(asyncio.Protocol):
             self.transport.abort()
 
     async def start_tls(self, context: ssl.SSLContext) -> None:
-        """As a server or a client, whatever the context is for. Unread bytes count as the start of the handshake."""
+        """Start TLS as server or client, depending on the context. Buffered bytes count as the start of the
+        handshake.
+        """
         below, early, self.unread = self.transport, bytes(self.unread), bytearray()
         if below.is_closing():
             raise ConnectionResetError("the connection has ended")
@@ -147,10 +154,10 @@ class Wire(asyncio.Protocol):
         if self._arrival is not None and not self._arrival.done():
             self._arrival.set_result(None)
 
-    # For the event loop
+    # Callbacks of the event loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's are no subclass
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self.host = host_of(transport, "peername")
         if self._on_open is not None:
             self._on_open(self)
@@ -159,7 +166,10 @@ class Wire(asyncio.Protocol):
         self._on_data(data)
 
     def eof_received(self) -> bool:
-        """True keeps the connection open. A client may have sent its statements together with its login."""
+        """Return True to keep the connection open.
+
+        A client may have sent statements together with its login.
+        """
         self.is_at_eof = True
         self._wake_reader()
         if self._on_eof is None:
@@ -187,6 +197,8 @@ class Wire(asyncio.Protocol):
 
 
 class _AboveTls(asyncio.BufferedProtocol):
+    """The protocol above the TLS layer, which passes decrypted data and events to the connection."""
+
     def __init__(self, wire: Wire) -> None:
         self._wire = wire
 
@@ -207,9 +219,9 @@ class _AboveTls(asyncio.BufferedProtocol):
 
 
 async def wire_to(address: str, client_host: str) -> Wire:
-    """A connection to an engine, for a client at this address. Raises OSError.
+    """Connect to an engine on behalf of a client at `client_host`. Raises OSError.
 
-    Engines ask for no password on loopback, so a remote client never gets there.
+    Engines require no password on loopback, so a remote client is never connected to a loopback address.
     """
     host, port = host_and_port(address)
     if is_loopback(host) and not is_loopback(client_host):
