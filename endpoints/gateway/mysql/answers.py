@@ -1,4 +1,4 @@
-"""Finds the end of a server's answer, and keeps none of its rows. Pure."""
+"""Finds the end of a server's response without buffering its rows. Pure."""
 
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -19,12 +19,14 @@ from endpoints.gateway.mysql.packets import (
 )
 
 _START_BYTES: Final = 24
-"""So much of a packet tells all that matters here."""
+"""This prefix of a packet contains every field that the parser needs."""
 _EOF_BYTES_MAX: Final = 8
 _UNSIGNED: Final = 0x20
 
 
 class _Next(Enum):
+    """The part of the response that the parser expects next."""
+
     RESULT = auto()
     COLUMNS = auto()
     ROWS = auto()
@@ -44,16 +46,18 @@ _FIRST: Final[dict[int, _Next]] = {
 
 
 class MysqlAnswer:
+    """An incremental parser for the response to one command."""
+
     status: int | None = None
-    """None after an error, and for commands whose answer has none."""
+    """The server's status flags; None after an error, and for responses that have none."""
     warnings = 0
     affected_rows = 0
-    """Of the last result."""
+    """The affected rows of the last result."""
     failed = False
     wants_file = False
     """The server waits for the packets of LOAD DATA LOCAL. The caller resets this."""
     _begun = b""
-    """The start of a packet that is too short to judge."""
+    """The start of a packet that is still too short to classify."""
     _to_skip = 0
     _is_continued = False
 
@@ -93,7 +97,7 @@ class MysqlAnswer:
     def _on_result(self, start: bytes) -> None:
         if start[0] == OK:
             fields = Fields(start[1:])
-            self.affected_rows, _ = fields.count(), fields.count()  # and the last id
+            self.affected_rows, _ = fields.count(), fields.count()  # the second is the last insert ID
             self._end_result(fields.fixed(2), fields.fixed(2))
         elif start[0] == NULL:
             self.wants_file = True
@@ -116,13 +120,15 @@ class MysqlAnswer:
 
 
 class Cell(NamedTuple):
+    """One value of a result row, with its column's type."""
+
     value: bytes | None
     type: int
     is_unsigned: bool
 
 
 def rows_in(answer: bytes) -> list[list[Cell]]:
-    """Of the whole answer to one query. Raises ValueError."""
+    """Return the rows of the complete response to one query. Raises ValueError."""
     first, *rest = payloads(answer)
     count = Fields(first).count()
     types = [(each[-6], bool(each[-5] & _UNSIGNED)) for each in rest[:count]]

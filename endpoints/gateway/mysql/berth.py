@@ -1,4 +1,6 @@
-"""Keeps a session on the writer: connects it, parks it, and decides whether it outlives a connection."""
+"""A MySQL session's backend: connects to the writer, parks the session, and decides whether it survives a
+disconnect.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -25,16 +27,18 @@ events = get_logger("endpoints")
 
 _IDLE_TICKS: Final = round(5 / TICK_S)
 _LONG_IDLE_TICKS: Final = round(60 / TICK_S)
-"""In a cluster that may pause, a session is then parked although that loses its warnings or its row count."""
+"""In a cluster with auto-pause, a session that is idle this long is parked even if that loses its warnings or
+its row count.
+"""
 _ASK_S: Final = 30.0
 _AGAIN_S: Final = 0.1
 _WRITER_IS_GONE_S: Final = 10.0
-"""A connection was lost with its writer if the control plane reports a change so soon."""
+"""A connection counts as lost with its writer if the control plane reports a change within this time."""
 _REPEATED_MAX: Final = 8
 
 
 class Berth:
-    """The `GatewaySession` of a client. `nudge` tells its task that there is something to do."""
+    """The backend of one client, which implements `GatewaySession`. `nudge` wakes the session's task."""
 
     def __init__(
         self,
@@ -49,17 +53,21 @@ class Berth:
         self.link: Link | None = None
         self.statements = PreparedStatements()
         self.status = 0
-        """The last one of the last link."""
+        """The last status flags of the previous server connection."""
         self.has_warnings = False
         self.has_failed = False
         self.affected_rows = 0
         """These three describe the client's last statement."""
         self.has_forgotten = False
-        """The server does not know that statement any more, apart from the counts that the gateway has restored."""
+        """Whether the server has lost that statement's diagnostics, apart from the counts that the gateway
+        restored.
+        """
         self.idle_ticks = 0
         self.is_busy = False
         self.left_by_force: Target | None = None
-        """The writer that closed the last link. If that writer still lives, it has killed the session."""
+        """The writer that closed the last server connection. If it is still the writer, it killed the
+        session.
+        """
         self._rules = rules
         self._gate = rules.gate
         self._tls = tls
@@ -68,15 +76,15 @@ class Berth:
         self._nudge = nudge
         self._writer: Target | None = None
         self._volume = 0
-        """The one that the session has worked on."""
+        """The volume that the session has used."""
         self._state: MysqlState | None = None
-        """None: as after the login."""
+        """The captured state; None means the state right after login."""
         self._counts: RowCounts | None = None
-        """They belong to `_state`."""
+        """The row counts that were captured with `_state`."""
         self._since: list[bytes] | None = []
-        """The queries that lead from `_state` to the present state; None if the present state is unknown."""
+        """The queries to replay on top of `_state`; None if the current state is unknown."""
         self._is_asked = False
-        """Its state was asked for since its last command."""
+        """Whether the gateway has tried to capture the state since the last command."""
         self._is_pinned = False
         self._program = credentials.hello.program
 
@@ -104,7 +112,9 @@ class Berth:
         return self._program in self._gate.outlook.quiet_clients
 
     def note_change(self, repeatable: bytes = b"") -> None:
-        """The next command may change the state. `repeatable`: it is this query, and has succeeded."""
+        """Record a command that may change the state. `repeatable` is its query, if it succeeded and may be
+        replayed.
+        """
         self._is_asked = False
         if not self._gate.holds:
             self._unpin()
@@ -115,17 +125,19 @@ class Berth:
 
     @property
     def is_resumable(self) -> bool:
-        """The session is parked, and nothing is known that keeps it from continuing."""
+        """Whether the session is parked and nothing known prevents it from continuing."""
         gate = self._gate
         return not (self.link or self.left_by_force or gate.outlook.stopped or gate.has_left(self._volume))
 
     @property
     def can_ask_unnoticed(self) -> bool:
-        """The gateway can restore all that its own queries would replace."""
+        """Whether the gateway can restore all diagnostics that its own queries would overwrite."""
         return self.has_forgotten or not (self.has_warnings or self.affected_rows > ROW_COUNT_MAX)
 
     def has_lost_answer_to(self, text: bytes) -> bool:
-        """Whether the query asks for something about the last statement that the gateway could not restore."""
+        """Return whether the query reads diagnostics of the last statement that the gateway could not
+        restore.
+        """
         bare, found = texts.without_comments(text), self._counts.found if self._counts else 0
         return bool(
             (self.has_warnings and texts.ASKS_FOR_WARNINGS.match(bare))
@@ -147,7 +159,10 @@ class Berth:
         )
 
     async def park(self) -> None:
-        """Learn the state. Leave the writer only for a hold, or so that it can pause. Raises OSError if the session must end."""
+        """Capture the state, and disconnect from the writer only for a client hold or to allow auto-pause.
+
+        Raises OSError if the session must be closed.
+        """
         link = self.link
         assert link is not None
         async with asyncio.timeout(_ASK_S):
@@ -208,7 +223,10 @@ class Berth:
             self._gate.place(self, Footing.ATTACHED)
 
     def on_link_lost(self) -> None:
-        """While idle. Raises ConnectionError if the session must end."""
+        """Handle the loss of an idle server connection.
+
+        Raises ConnectionError if the session must be closed.
+        """
         link = self.link
         assert link is not None
         if self._since is None or link.last_words:
@@ -217,7 +235,7 @@ class Berth:
         self._gate.place(self, Footing.PARKED)
 
     async def attach(self) -> tuple[Link, bytes]:
-        """Returns the link and the server's OK. Raises Refused."""
+        """Connect to the writer, and return the connection and the server's OK packet. Raises Refused."""
         with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE_S):
                 while True:
@@ -242,7 +260,8 @@ class Berth:
         return writer
 
     async def _try(self, writer: Target) -> tuple[Link, bytes] | None:
-        if self._client.is_lost and self._writer is None:  # later, the client has left a command to run
+        # After the first login, a disconnected client has still left a command to run.
+        if self._client.is_lost and self._writer is None:
             raise ConnectionResetError("the client has gone")
         self._gate.place(self, Footing.ATTACHED)
         try:
@@ -302,10 +321,12 @@ class Berth:
         self._gate.forget(self)
 
     async def _count_if_gone(self, writer: Target) -> None:
-        """KILL and wait_timeout close a connection, too."""
+        """Count the session as lost only if the writer changes, because KILL and wait_timeout also close
+        connections.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_WRITER_IS_GONE_S):
                 while self._gate.outlook.writer == writer:
                     await self._gate.news(_WRITER_IS_GONE_S)
             self._gate.counts["ended"] += 1
-            self._gate.forget(self)  # the gate reports its counts
+            self._gate.forget(self)  # triggers a report of the counts

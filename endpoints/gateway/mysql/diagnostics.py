@@ -1,8 +1,8 @@
-"""Keeps the gateway's own queries from changing what a session can ask about its previous statement.
+"""Preserves the diagnostics of a session's previous statement across the gateway's own queries.
 
-Every query replaces ROW_COUNT(), FOUND_ROWS() and the warnings, and MySQL has no command that sets them. So the gateway reads
-the two counts first, and finishes with a query that produces them again. No query can reproduce warnings or a row count
-above 1. Functions raise Refused and ConnectionError.
+Every query overwrites ROW_COUNT(), FOUND_ROWS() and the warnings, and MySQL has no command that sets them.
+The gateway therefore reads the two counts first, and finishes with a query that reproduces them. No query can
+reproduce warnings or a row count above 1. Functions raise Refused and ConnectionError.
 """
 
 from typing import Final, NamedTuple
@@ -12,7 +12,7 @@ from endpoints.gateway.mysql.packets import Command
 
 ROW_COUNT_MAX: Final = 1
 FOUND_ROWS_MAX: Final = 1_000_000
-"""The server must produce this many rows again."""
+"""The limit exists because the server must generate this many rows to restore the count."""
 
 _DIGITS: Final = b"(%b)" % b" UNION ALL ".join([b"SELECT 0"] * 10)
 _UNLIMITED: Final = b"/*+ SET_VAR(sql_big_selects = ON) MAX_EXECUTION_TIME(10000) */"
@@ -29,7 +29,7 @@ COUNTS: Final = (b"ROW_COUNT()", b"FOUND_ROWS()")
 
 
 async def restore_counts(link: Link, counts: RowCounts) -> None:
-    """A count above its maximum is not restored."""
+    """Run a query that reproduces the counts. A count above its maximum is not restored."""
     found = counts.found if counts.found <= FOUND_ROWS_MAX else 0
     into = b""
     if counts.affected == 1:

@@ -1,4 +1,4 @@
-"""Greets MySQL's clients, and lets them log in."""
+"""The connection phase of MySQL clients: the greeting, TLS and the login."""
 
 import asyncio
 import secrets
@@ -20,18 +20,22 @@ from runtime.transport import Transport
 from volume.database import EngineName
 
 _FIRST_ID: Final = 1 << 30
-"""A client is greeted before it has a server. Its id is far above those that a server counts up to."""
+"""The lowest connection ID that the gateway assigns. A client is greeted before it has a server, so its ID
+lies far above those that a server reaches.
+"""
 _LOOK_S: Final = 1.0
 
 
 class MySqlFront:
+    """The startup handler for the MySQL clients of one cluster."""
+
     def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
         self._gate = gate
         self._tls = tls
         self._transport = transport
         self._rules = RulesCache(gate, transport)
         self._server: ServerTraits | None = None
-        """What the writer has said last."""
+        """The server properties from the writer's latest greeting."""
         self._sessions: dict[int, ClientSession] = {}
 
     async def serve(self, client: Wire) -> None:
@@ -51,7 +55,9 @@ class MySqlFront:
         client.close()
 
     async def _look(self, client: Wire) -> ServerTraits:
-        """A writer that does not serve is neither awaited nor woken for a bare connection."""
+        """Read the writer's greeting if it serves. A connection without a login neither waits for a writer
+        nor resumes the cluster.
+        """
         if (writer := self._gate.outlook.writer) and writer.serves:
             with suppress(OSError, Refused, ValueError):
                 async with asyncio.timeout(_LOOK_S):
@@ -69,7 +75,7 @@ class MySqlFront:
         return Credentials(hello, await password_of(dialogue, hello, proof, greeting.nonce))
 
     async def _run(self, dialogue: Dialogue, credentials: Credentials, greeting: Greeting) -> bytes:
-        """One user's session. Returns what `ClientSession.run` returns."""
+        """Run one user's session, and return the result of `ClientSession.run`."""
         client, inbox = dialogue.wire, Inbox(dialogue.wire)
         berth = Berth(self._rules, self._tls, self._transport, client, credentials, inbox.nudge)
         session = ClientSession(client, inbox, berth, self._transport, self._sessions)

@@ -1,4 +1,4 @@
-"""The packets of a login. Pure. Functions that read raise ValueError."""
+"""The packets of MySQL's connection phase. Pure. Parsing functions raise ValueError."""
 
 import hashlib
 from itertools import cycle
@@ -17,14 +17,16 @@ _ATTRIBUTES: Final = 1 << 20
 _LONG_PROOF: Final = 1 << 21
 
 OFFERED: Final = (1 << 24) - 1 & ~_COMPRESSION
-"""Higher bits change the form of packets: results without EOF or columns, zstd, query attributes, further factors."""
+"""The capability flags that the gateway offers. Higher bits change the packet format: results without EOF or
+column metadata, zstd, query attributes and multi-factor authentication.
+"""
 
 SHA2: Final = b"caching_sha2_password"
 CLEAR: Final = b"mysql_clear_password"
 NATIVE: Final = b"mysql_native_password"
 SHA256: Final = b"sha256_password"
 
-# The steps of SHA2
+# The steps of caching_sha2_password
 SEND_KEY: Final = b"\x02"
 IS_CACHED: Final = b"\x01\x03"
 SEND_PASSWORD: Final = b"\x01\x04"
@@ -34,7 +36,7 @@ TLS_REQUEST_BYTES: Final = 32
 
 
 class ServerTraits(NamedTuple):
-    """What a greeting says about the server."""
+    """The server properties that a greeting announces."""
 
     version: bytes = b"8.4.0"
     collation: int = 255
@@ -42,6 +44,8 @@ class ServerTraits(NamedTuple):
 
 
 class Greeting(NamedTuple):
+    """The server's initial handshake packet."""
+
     server: ServerTraits
     connection_id: int
     nonce: bytes
@@ -66,7 +70,7 @@ def read_greeting(payload: bytes) -> Greeting:
 
 
 class Hello(NamedTuple):
-    """A client's login packet, without its proof."""
+    """A client's handshake response, without its authentication data."""
 
     flags: int
     packet_bytes_max: int
@@ -84,7 +88,7 @@ class Hello(NamedTuple):
         return found.get(b"program_name", b"").decode(errors="replace")
 
     def start(self) -> bytes:
-        """Sent alone, it asks for TLS."""
+        """Return the fixed-size prefix. Sent alone, it is the SSL request."""
         flags = self.flags | WITH_SCHEMA | _SECURE | _METHODS | _ATTRIBUTES | _LONG_PROOF
         sizes = flags.to_bytes(4, "little") + self.packet_bytes_max.to_bytes(4, "little")
         return sizes + bytes([self.collation]) + bytes(23)
@@ -95,6 +99,8 @@ class Hello(NamedTuple):
 
 
 class FirstProof(NamedTuple):
+    """The authentication method and data in a client's handshake response."""
+
     method: bytes
     data: bytes
 
@@ -131,7 +137,7 @@ def switch_to_sha2(nonce: bytes) -> bytes:
 
 
 def scramble(method: bytes, password: bytes, nonce: bytes) -> bytes:
-    """Proves the password with SHA2 or NATIVE."""
+    """Return the authentication data for the method SHA2 or NATIVE."""
     if not password:
         return b""
     digest = hashlib.sha256 if method == SHA2 else hashlib.sha1

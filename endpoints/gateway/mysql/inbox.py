@@ -1,4 +1,4 @@
-"""What a client has sent after its login. The gateway keeps only the start of a long command."""
+"""Buffers what a client sends after its login. The gateway keeps only the start of a long command."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,13 +8,15 @@ from endpoints.gateway.mysql.packets import HEADER_BYTES, PAYLOAD_BYTES_MAX, hea
 from endpoints.gateway.wire import Wire
 
 START_BYTES: Final = 256 * 1024
-"""It has room for the types of 65,535 parameters."""
+"""This size has room for the types of 65,535 parameters."""
 
 _HALF_PACKET_S: Final = 30.0
-"""MySQL's net_read_timeout. Once a command's start is passed on, the server's own limit applies."""
+"""MySQL's net_read_timeout. Once a command's start is forwarded, the server's own limit applies."""
 
 
 class Inbox:
+    """The bounded input buffer of one client."""
+
     def __init__(self, client: Wire) -> None:
         self._client = client
         self._data = bytearray()
@@ -26,14 +28,14 @@ class Inbox:
         self._client.follow(self._on_data, on_eof, on_eof)
 
     def close(self) -> None:
-        """The wire gets the unread bytes back."""
+        """Stop buffering, and return the unread bytes to the connection."""
         self._stop_timer()
         self._client.unfollow()
         self._client.unread += self._data
 
     @property
     def size(self) -> int:
-        """Of the next packet's payload."""
+        """The payload size of the next packet."""
         return number(self._data[:3])
 
     @property
@@ -41,7 +43,9 @@ class Inbox:
         return not self._data
 
     def start(self) -> bytes | None:
-        """Of the next command's payload; None until it has arrived. Raises ConnectionError."""
+        """Return the start of the next command's payload, or None until it has arrived. Raises
+        ConnectionError.
+        """
         if not self._data:
             return None
         end = HEADER_BYTES + min(self.size, START_BYTES)
@@ -55,11 +59,11 @@ class Inbox:
         return bytes(self._data[HEADER_BYTES:end])
 
     def drop(self) -> None:
-        """A command that `start` has returned as a whole."""
+        """Discard the next command, which `start` must have returned in full."""
         del self._data[: HEADER_BYTES + self.size]
 
     async def pass_command(self, server: Wire, start: bytes) -> None:
-        """Send the next command on, with this start in place of its own."""
+        """Forward the next command, with `start` in place of its own start."""
         size = self.size
         replaced = min(size, START_BYTES)
         del self._data[: HEADER_BYTES + replaced]
@@ -70,7 +74,9 @@ class Inbox:
             size = await self._pass_packet(server)
 
     async def pass_file(self, server: Wire) -> None:
-        """An empty packet ends it, unless that packet only ends a long one."""
+        """Forward the file of LOAD DATA LOCAL. An empty packet ends it, unless that packet only terminates a
+        long one.
+        """
         before = 0
         while (size := await self._pass_packet(server)) or before == PAYLOAD_BYTES_MAX:
             before = size
@@ -97,7 +103,7 @@ class Inbox:
         await self.news()
 
     def news(self) -> asyncio.Future[None]:
-        """Done at the next data or `nudge`."""
+        """Return a future that completes at the next data or `nudge`."""
         if self._is_paused:
             self._is_paused = False
             self._client.resume()

@@ -16,21 +16,23 @@ _LAST_WORDS_BYTES_MAX: Final = 1024
 
 
 class Link:
+    """A server connection, which tracks the response in progress and can run the gateway's own commands."""
+
     greeting: Greeting
 
     def __init__(self, wire: Wire, target: Target) -> None:
         self.wire: Final = wire
         self.target: Final = target
         self.is_open = False
-        """The login has succeeded."""
+        """Whether the login has succeeded."""
         self.status = 0
-        """The server's last one. An error tells none."""
+        """The server's latest status flags. An error packet carries none."""
         self.tables_created = 0
-        """By statements of the client that begin with CREATE TABLE."""
+        """The number of the client's successful statements that begin with CREATE TABLE."""
         self.statements_named = 0
-        """By queries that `texts.PREPARE` matches."""
+        """The number of queries that `texts.PREPARE` matched."""
         self.last_words = b""
-        """What the server has sent unasked: why it closes the connection."""
+        """Unsolicited data from the server: its reason for closing the connection."""
         self._answer: MysqlAnswer | None = None
         self._sink: Callable[[bytes], object] = wire.write
         self._news: asyncio.Future[None] | None = None
@@ -42,7 +44,7 @@ class Link:
     async def log_in(
         self, credentials: Credentials, tls: ssl.SSLContext, on_lost: Callable[[], None]
     ) -> bytes:
-        """Returns the server's OK. Raises Refused and OSError."""
+        """Log in, and return the server's OK packet. Raises Refused and OSError."""
 
         def lose() -> None:
             self._tell()
@@ -58,12 +60,12 @@ class Link:
         return accepted
 
     def expect(self, command: int, sink: Callable[[bytes], object]) -> MysqlAnswer:
-        """Call it before the command is sent. `sink` gets the answer's bytes."""
+        """Prepare for a response, whose bytes go to `sink`. Call this before sending the command."""
         self._answer, self._sink = MysqlAnswer(command), sink
         return self._answer
 
     async def until_answered(self, answer: MysqlAnswer) -> None:
-        """Or until the server wants a file. Raises ConnectionError."""
+        """Wait until the response is complete or the server requests a file. Raises ConnectionError."""
         while not (answer.is_whole or answer.wants_file):
             if self.wire.is_lost:
                 raise ConnectionResetError("the writer has closed the connection")
@@ -71,7 +73,9 @@ class Link:
             await self._news
 
     async def run(self, command: Command, argument: bytes = b"") -> bytes:
-        """A command of the gateway's own. Returns the whole answer. Raises Refused and ConnectionError."""
+        """Run one of the gateway's own commands, and return the whole response. Raises Refused and
+        ConnectionError.
+        """
         parts: list[bytes] = []
         answer = self.expect(command, parts.append)
         self.wire.write(packet(bytes([command]) + argument))
@@ -84,7 +88,9 @@ class Link:
         return rows_in(await self.run(Command.QUERY, query))
 
     async def values(self, *expressions: bytes) -> list[bytes]:
-        """As bytes, which the session's character set and sql_select_limit cannot change. NULL is empty."""
+        """Evaluate the expressions as bytes, unaffected by the session's character set and sql_select_limit.
+        NULL is returned as empty.
+        """
         columns = b", ".join(b"CAST(%b AS BINARY)" % each for each in expressions)
         (row,) = await self.rows(b"SELECT %b LIMIT 1" % columns)
         return [each.value or b"" for each in row]

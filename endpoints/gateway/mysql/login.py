@@ -1,6 +1,7 @@
-"""Both logins: the client's to the gateway, and the gateway's to the server.
+"""MySQL authentication, from the client to the gateway and from the gateway to the server.
 
-The gateway cannot check a password. It takes the password as a server with an empty cache would, and the server checks it.
+The gateway cannot verify a password. It obtains the password as a server with an empty cache would, and the
+server verifies it.
 """
 
 import secrets
@@ -37,12 +38,14 @@ _OAEP: Final = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
+    """A client's handshake response and password, kept for logging in again."""
+
     hello: Hello
     password: bytes = field(repr=False)
 
 
 class Dialogue:
-    """The numbered packets of a login."""
+    """The exchange of sequence-numbered packets during a login."""
 
     def __init__(self, wire: Wire, sequence: int = 0) -> None:
         self.wire: Final = wire
@@ -61,7 +64,7 @@ class Dialogue:
         return await self.wire.read(number(header[:3]))
 
     def end_login(self) -> None:
-        """What is sent from now on answers a command."""
+        """Reset the sequence number, because the next packet is the response to a command."""
         self._sequence = 1
 
     async def ask(self, payload: bytes) -> bytes:
@@ -83,7 +86,7 @@ def _own_key() -> rsa.RSAPrivateKey:
 
 
 async def password_of(client: Dialogue, hello: Hello, proof: FirstProof | None, nonce: bytes) -> bytes:
-    """Raises Refused, ValueError and ConnectionError."""
+    """Obtain the client's password. Raises Refused, ValueError and ConnectionError."""
     if proof and proof.method == CLEAR and client.wire.has_tls:
         return proof.data.removesuffix(b"\0")
     if proof is None or proof.method != SHA2:
@@ -106,7 +109,9 @@ async def greeting_of(server: Dialogue) -> Greeting:
 
 
 async def log_in(server: Dialogue, nonce: bytes, credentials: Credentials, tls: ssl.SSLContext) -> bytes:
-    """With TLS exactly if the client has it, so that REQUIRE SSL keeps its meaning. Returns the server's OK."""
+    """Log in, and return the server's OK packet. TLS is used exactly if the client uses it, so that REQUIRE
+    SSL keeps its meaning.
+    """
     hello, password = credentials.hello, credentials.password
     if hello.flags & handshake.TLS:
         server.send(hello.start())

@@ -1,4 +1,4 @@
-"""The packets of MySQL's protocol. Pure. Functions that read raise ValueError."""
+"""The packets of MySQL's protocol. Pure. Parsing functions raise ValueError."""
 
 from enum import IntEnum
 from typing import Final
@@ -15,7 +15,7 @@ NULL: Final = 0xFB
 EOF: Final = 0xFE
 ERROR: Final = 0xFF
 
-# The server's status
+# The server's status flags
 IN_TRANSACTION: Final = 0x1
 AUTOCOMMIT: Final = 0x2
 MORE_RESULTS: Final = 0x8
@@ -26,6 +26,8 @@ _NUMBER_BYTES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
 
 
 class Command(IntEnum):
+    """The command codes (COM_*) that the gateway distinguishes."""
+
     QUIT = 0x01
     INIT_DB = 0x02
     QUERY = 0x03
@@ -49,7 +51,7 @@ class Command(IntEnum):
 
 
 class Refused(Exception):
-    """An error in MySQL's words, from the server or from the gateway."""
+    """A MySQL error packet, from the server or from the gateway."""
 
     def __init__(self, payload: bytes) -> None:
         super().__init__(payload[9:].decode(errors="replace"))
@@ -75,7 +77,7 @@ def packet(payload: bytes, sequence: int = 0) -> bytes:
 
 
 def ok(status: int) -> bytes:
-    """Only the part of the status that outlasts a statement is kept."""
+    """Build an OK packet with only those status flags that outlast a statement."""
     lasting = status & (IN_TRANSACTION | AUTOCOMMIT | NO_BACKSLASH_ESCAPES)
     return bytes(3) + lasting.to_bytes(2, "little") + bytes(2)
 
@@ -86,7 +88,7 @@ def counted(data: bytes) -> bytes:
 
 
 def payloads(data: bytes) -> list[bytes]:
-    """Of whole packets."""
+    """Return the payloads of a sequence of complete packets."""
     fields, found = Fields(data), []
     while fields.left:
         found.append(fields.take(number(fields.take(HEADER_BYTES)[:3])))
@@ -94,7 +96,7 @@ def payloads(data: bytes) -> list[bytes]:
 
 
 class Fields:
-    """Reads a payload from its start."""
+    """A sequential reader for the fields of a payload."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -121,14 +123,14 @@ class Fields:
         return self.take(self.count())
 
     def value(self) -> bytes | None:
-        """A column of a row of text."""
+        """Read one column of a text protocol row."""
         if self.left and self._data[self._at] == NULL:
             self._at += 1
             return None
         return self.counted()
 
     def text(self) -> bytes:
-        """Up to a zero byte, or to the end."""
+        """Read up to a zero byte, or to the end."""
         found = self._data[self._at :].partition(b"\0")[0]
         self._at = min(self._at + len(found) + 1, len(self._data))
         return found

@@ -1,4 +1,4 @@
-"""A session's prepared statements. The client knows them by ids that outlast a connection to the server. Pure."""
+"""A session's prepared statements, under client-side IDs that outlast a server connection. Pure."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -14,7 +14,10 @@ _KEPT_BYTES_MAX: Final = 8 << 20
 
 
 class TextContext(NamedTuple):
-    """What gives a statement's text its meaning. A prepared statement keeps that of its PREPARE."""
+    """The settings that determine how a statement is parsed.
+
+    A prepared statement keeps those of its PREPARE.
+    """
 
     schema: bytes
     sql_mode: bytes
@@ -24,29 +27,37 @@ class TextContext(NamedTuple):
 
 @dataclass(slots=True)
 class PreparedStatement:
+    """A prepared statement, with everything needed to prepare it again on another server."""
+
     server_id: bytes
-    """Empty for a statement of SQL's PREPARE. Then `text` is that whole query."""
+    """Empty for a statement from SQL's PREPARE, in which case `text` is that whole query."""
     parameters: int
     text: bytes
     """Empty if it is too long to keep."""
     may_change_context: bool
     context: TextContext | None = None
-    """None until the gateway has asked for it."""
+    """None until the gateway has queried it."""
     error: bytes = b""
-    """Why the present server could not prepare the statement. A schema change may have dropped its table."""
+    """The error with which the current server failed to prepare it. A schema change may have dropped its
+    table.
+    """
     types: bytes = b""
     """A client sends the types of the parameters only when they change."""
     server_has_types: bool = True
     is_in_use: bool = False
-    """The server has an open cursor, or a part of a parameter."""
+    """Whether the server has an open cursor or partial parameter data for it."""
 
 
 class PreparedStatements:
+    """The prepared statements of one session, by client-side ID and by name."""
+
     def __init__(self) -> None:
         self.by_id: Final[dict[bytes, PreparedStatement]] = {}
         self.by_name: Final[dict[str, PreparedStatement]] = {}
         self.without_context: Final[dict[bytes | str, PreparedStatement]] = {}
-        """By id or name: the statements that were prepared in the session's present context, which is not known yet."""
+        """The statements, by ID or name, that were prepared in the session's current context, which is not
+        yet known.
+        """
         self._last_id = self._kept_bytes = 0
 
     @property
@@ -54,7 +65,7 @@ class PreparedStatements:
         return all(each.text and not each.is_in_use for each in self.by_id.values())
 
     def set_context(self, context: TextContext | None) -> None:
-        """Of the statements that have none. With None, they can never be prepared again."""
+        """Set the context of the statements that have none. With None, they can never be prepared again."""
         for key, each in self.without_context.items():
             each.context = context
             if context is None and isinstance(key, str):
@@ -64,7 +75,9 @@ class PreparedStatements:
         self.without_context.clear()
 
     def add(self, answer: bytes, text: bytes, may_change_context: bool) -> bytes:
-        """Takes the server's answer to a PREPARE, and returns the client's."""
+        """Register a statement from the server's response to PREPARE, and return the response for
+        the client.
+        """
         if self._kept_bytes + len(text) > _KEPT_BYTES_MAX:
             text = b""
         self._kept_bytes += len(text)
@@ -81,7 +94,7 @@ class PreparedStatements:
             self.by_name[name] = self.without_context[name] = statement
 
     def keep_named(self, names: Collection[str]) -> bool:
-        """The server has only these. False if one of them is unknown."""
+        """Keep only the named statements that the server has. Return False if one of `names` is unknown."""
         wanted = {each.lower() for each in names}
         for name in self.by_name.keys() - wanted:
             del self.by_name[name]
@@ -102,7 +115,9 @@ def id_in(answer: bytes) -> bytes:
 
 
 def for_server(payload: bytes, statement: PreparedStatement | None) -> bytes:
-    """The start of a command about this statement, as the server needs it. No statement has the id 0."""
+    """Rewrite the start of a command for the server's statement. An unknown or failed statement gets the
+    unused ID 0.
+    """
     if statement is None or statement.error:
         return payload[:1] + bytes(len(payload[_ID])) + payload[_ID.stop :]
     payload = payload[:1] + statement.server_id + payload[_ID.stop :]

@@ -1,4 +1,4 @@
-"""Passes a client's commands to the writer, one at a time, and the answers back."""
+"""Forwards a client's commands to the writer, one at a time, and the responses back."""
 
 import asyncio
 from collections.abc import Mapping
@@ -37,7 +37,7 @@ _NOT_FOLLOWED: Final = (
 )
 
 _LOOK_BACK_S: Final = 0.02
-"""How long a hold waits for a question about the statement that has just ended."""
+"""How long a client hold waits for a query that reads the previous statement's diagnostics."""
 _LOOKS_BACK_MAX: Final = 4
 
 _FORGOTTEN: Final = refusal(
@@ -48,7 +48,9 @@ _FORGOTTEN: Final = refusal(
 
 
 class ClientSession:
-    """`sessions`: all of the gate, by the id that their clients were greeted with."""
+    """The command loop of one MySQL client. `sessions` holds all of the cluster's, by the ID in their
+    greeting.
+    """
 
     def __init__(
         self,
@@ -67,7 +69,10 @@ class ClientSession:
         self._is_killed = False
 
     async def run(self) -> bytes:
-        """Returns the payload of a change of the user; empty if the client is done. Raises OSError and Refused."""
+        """Serve commands. Return the payload of COM_CHANGE_USER, or empty bytes if the client is done.
+
+        Raises OSError and Refused.
+        """
         berth, inbox = self._berth, self._inbox
         inbox.open(self._on_client_eof)
         # A server runs what a client has sent before it closed.
@@ -101,13 +106,17 @@ class ClientSession:
         return b""
 
     def _on_client_eof(self) -> None:
-        """Once the server has the last command, it sees the end of the connection, too."""
+        """Pass the client's EOF on once the server has the last command."""
         self._inbox.nudge()
         if self._berth.is_busy and (link := self._berth.link) is not None and self._inbox.is_empty:
             (link.wire.close if self._client.is_lost else link.wire.write_eof)()
 
     async def _may_look_back(self) -> bool:
-        """SELECT ROW_COUNT() and SHOW WARNINGS belong to the statement before them, so a hold lets them pass."""
+        """Return whether the next command reads the previous statement's diagnostics.
+
+        SELECT ROW_COUNT() and SHOW WARNINGS belong to the statement before them, so a client hold lets them
+        pass.
+        """
         if self._berth.has_forgotten or self._looks_back >= _LOOKS_BACK_MAX:
             return False
         if self._inbox.start() is None and not self._berth.idle_ticks:
@@ -121,10 +130,10 @@ class ClientSession:
         return start[1:] if start[0] in (Command.QUERY, Command.PREPARE) else b""
 
     def _own_answer(self, start: bytes) -> bytes:
-        """Empty if the server must answer."""
+        """Return the gateway's own response, or empty bytes if the server must respond."""
         berth = self._berth
         if start[0] == Command.PING and len(start) == 1 and berth.is_resumable:
-            return ok(berth.status)  # a pool's check wakes no cluster
+            return ok(berth.status)  # a pool's health check must not resume the cluster
         if berth.has_forgotten and start[0] != Command.PREPARE and len(start) < START_BYTES:
             return _FORGOTTEN.payload if berth.has_lost_answer_to(self._text_of(start)) else b""
         return b""
@@ -147,7 +156,9 @@ class ClientSession:
         berth.idle_ticks = 0
 
     async def _exchange(self, link: Link, start: bytes, parts: list[bytes] | None = None) -> MysqlAnswer:
-        """`parts` gets the answer instead of the client."""
+        """Forward one command and its response. If `parts` is given, it receives the response instead of the
+        client.
+        """
         answer = link.expect(start[0], self._client.write if parts is None else parts.append)
         await self._inbox.pass_command(link.wire, start)
         if self._client.is_at_eof:
@@ -192,7 +203,10 @@ class ClientSession:
         berth.note_change(text if is_whole and not answer.failed and texts.REPEATABLE.match(bare) else b"")
 
     def _kill(self, id: int, *, only_query: bool) -> bytes:
-        """The query for an id that the gateway has given out; else empty. The server checks the right to kill."""
+        """Translate a KILL of an ID that the gateway assigned; otherwise return empty bytes.
+
+        The server checks the privilege if the target session has a server connection.
+        """
         if (victim := self._sessions.get(id)) is None:
             return b""
         if (link := victim._berth.link) is not None and link.is_open:
@@ -261,8 +275,10 @@ class ClientSession:
         berth.has_warnings, berth.has_forgotten = True, False
 
     async def _before_use(self, link: Link, command: int, statement: PreparedStatement) -> None:
-        """Prepare a statement whose table may be back, and learn a context that the statement may change."""
-        has_lost_data = statement.error and statement.is_in_use  # a parameter went to no statement
+        """Prepare a failed statement again, because its table may exist again, and capture a context that it
+        may change.
+        """
+        has_lost_data = statement.error and statement.is_in_use  # its parameter data reached no statement
         if has_lost_data or command not in (Command.EXECUTE, Command.SEND_LONG_DATA):
             return
         if statement.error or self._berth.statements.without_context:
@@ -290,10 +306,10 @@ class ClientSession:
             berth.credentials = Credentials(hello._replace(flags=flags), berth.credentials.password)
 
     async def _pipe(self, link: Link) -> None:
-        """Replication: all further bytes pass unread, until one side ends."""
+        """Forward a replication stream without parsing it, until one side disconnects."""
         ended = asyncio.Event()
         self._berth.pin()
-        link.expect(Command.BINLOG_DUMP, len)  # so the link is never idle again
+        link.expect(Command.BINLOG_DUMP, len)  # so the connection never counts as idle again
         self._inbox.close()
         link.wire.follow(self._client.write, ended.set)
         self._client.follow(link.wire.write, ended.set, link.wire.write_eof)

@@ -1,7 +1,8 @@
-"""Takes an idle session's state from one connection, and gives it to another one.
+"""Captures an idle session's state on one connection, and restores it on another.
 
-The server is asked, so it does not matter which statement or stored program has made the state. An ordinary account may
-not read all of it, so the instance looks, too. Functions raise Refused, ValueError, VolumeError and ConnectionError.
+The state is queried from the server, so it does not matter which statement or stored program created it. An
+ordinary account cannot read all of it, so the instance inspects the session too. Functions raise Refused,
+ValueError, VolumeError and ConnectionError.
 """
 
 import json
@@ -24,7 +25,7 @@ SHUTTING_DOWN: Final = 1053
 
 _DOUBLE, _INTEGER, _DECIMAL = 5, 8, 246
 _NOT_THE_USERS: Final = (1227, 1238, 1621)
-"""MySQL's errors for a variable that this session cannot set. So it has not set it before, either."""
+"""MySQL's errors for a variable that this session cannot set, and so cannot have set before."""
 
 _COUNTERS: Final = b"SHOW SESSION STATUS WHERE Variable_name IN ('Com_create_table', 'Com_ha_open', 'Com_ha_close', 'Com_prepare_sql')"
 _VARIABLES: Final = (
@@ -34,29 +35,31 @@ _IDENTITY: Final = (b"CURRENT_USER()", b"CURRENT_ROLE()", b"DATABASE()")
 
 
 class CannotMove(Exception):
-    """The message names what the session has."""
+    """The session cannot move to another connection. The message names the state that prevents it."""
 
 
 class MysqlState(NamedTuple):
+    """The captured state of a MySQL session."""
+
     identity: tuple[bytes, ...]
     """The values of _IDENTITY."""
     variables: str
     """The system variables as JSON. Sessions with the same ones share the string."""
     assignments: tuple[bytes, ...]
-    """For SET."""
+    """Assignments to replay with SET."""
     next_transaction: bytes
-    """What SET TRANSACTION has chosen."""
+    """The characteristics that SET TRANSACTION chose for the next transaction."""
 
 
 async def context_of(link: Link) -> tuple[TextContext, RowCounts]:
-    """Also returns the counts that this query replaces."""
+    """Return the session's context, and the row counts that this query overwrites."""
     names = b"DATABASE()", b"@@sql_mode", b"@@character_set_client", b"@@collation_connection"
     affected, found, *context = await link.values(*COUNTS, *names)
     return TextContext(*context), RowCounts(int(affected), int(found))
 
 
 async def inspect(link: Link, transport: Transport, *, only_transaction: bool = False) -> SessionFacts:
-    """It sends the session nothing. Raises CannotMove."""
+    """Have the instance inspect the session, without using the session's connection. Raises CannotMove."""
     id = link.greeting.connection_id
     facts = await inspect_session(transport, link.target.address, id, only_transaction=only_transaction)
     if facts.obstacle:
@@ -65,7 +68,10 @@ async def inspect(link: Link, transport: Transport, *, only_transaction: bool = 
 
 
 async def capture(link: Link, facts: SessionFacts, statements: PreparedStatements) -> MysqlState:
-    """All but the next transaction. Only what the server knows about the last statement is lost. Raises CannotMove."""
+    """Capture all but the next transaction's characteristics. Only the last statement's diagnostics are lost.
+
+    Raises CannotMove.
+    """
     (clock,) = await link.values(b"@@timestamp")
     counters = {name.value: int(count.value or 0) for name, count in await link.rows(_COUNTERS)}
     if counters.get(b"Com_create_table", -1) not in range(link.tables_created + 1):
@@ -78,13 +84,13 @@ async def capture(link: Link, facts: SessionFacts, statements: PreparedStatement
     assignments = [await _user_variable(link, name) for name in facts.user_variable]
     later, last_id, *identity = await link.values(b"@@timestamp", b"LAST_INSERT_ID()", *_IDENTITY)
     assignments.append(b"last_insert_id = %b" % last_id)
-    if later == clock:  # the session has stopped its clock
+    if later == clock:  # the session has fixed its time with SET timestamp
         assignments.append(b"timestamp = %b" % clock)
     return MysqlState(tuple(identity), sys.intern(facts.variables), tuple(assignments), b"")
 
 
 async def with_next_transaction(state: MysqlState, link: Link, transport: Transport) -> MysqlState:
-    """Only a transaction shows what SET TRANSACTION has chosen, and it uses the choice up."""
+    """Add the characteristics from SET TRANSACTION. Only a transaction reveals them, and it consumes them."""
     await link.run(Command.QUERY, b"START TRANSACTION")
     chosen = (await inspect(link, transport, only_transaction=True)).transaction
     state = state._replace(next_transaction=chosen.encode())
@@ -93,7 +99,9 @@ async def with_next_transaction(state: MysqlState, link: Link, transport: Transp
 
 
 async def _choose_next_transaction(link: Link, state: MysqlState) -> None:
-    """It first ends the gateway's own one, which is open without autocommit."""
+    """Replay SET TRANSACTION, after rolling back the gateway's own transaction, which is open without
+    autocommit.
+    """
     await link.run(Command.QUERY, b"ROLLBACK AND NO CHAIN NO RELEASE")
     await link.run(Command.QUERY, b"SET TRANSACTION " + state.next_transaction)
 
@@ -121,7 +129,9 @@ def _number(typed: Cell, text: bytes) -> bytes:
 
 
 async def restore(link: Link, state: MysqlState, statements: PreparedStatements) -> None:
-    """On a new connection without a schema. Raises CannotMove if the result differs."""
+    """Restore the state on a new connection that has no default schema. Raises CannotMove if the result
+    differs.
+    """
     _, role, schema = state.identity
     await link.run(Command.QUERY, b"SET NAMES utf8mb4")
     if [role] != await link.values(b"CURRENT_ROLE()"):
@@ -143,7 +153,10 @@ async def _use(link: Link, schema: bytes) -> None:
 
 
 async def _prepare_again(link: Link, statements: PreparedStatements) -> None:
-    """No USE leads back to having no schema, so those statements come first."""
+    """Prepare all statements again.
+
+    Those without a default schema come first, because USE cannot unset it.
+    """
     context, found = None, [*statements.by_id.values(), *statements.by_name.values()]
     for each in sorted(found, key=lambda it: bool(it.context and it.context.schema)):
         assert each.context is not None
@@ -158,7 +171,7 @@ async def _prepare_again(link: Link, statements: PreparedStatements) -> None:
 
 
 async def prepare(link: Link, statement: PreparedStatement) -> None:
-    """In the session's present context."""
+    """Prepare the statement in the session's current context."""
     with _noting_error(statement):
         if statement.server_id:
             statement.server_id = id_in(await link.run(Command.PREPARE, statement.text))
@@ -170,7 +183,9 @@ async def prepare(link: Link, statement: PreparedStatement) -> None:
 
 @contextmanager
 def _noting_error(statement: PreparedStatement) -> Iterator[None]:
-    """As in MySQL, a statement whose table is gone fails when it is used, and the session continues."""
+    """Store an error in the statement. As in MySQL, a statement whose table is gone fails on use, and the
+    session continues.
+    """
     try:
         yield
     except Refused as error:
@@ -180,7 +195,9 @@ def _noting_error(statement: PreparedStatement) -> Iterator[None]:
 
 
 async def _set_variables(link: Link, wanted: dict[str, str | None]) -> None:
-    """One variable may change another one, as a character set changes the collation. So it takes turns."""
+    """Set the variables in several passes, because one may change another, as a character set changes the
+    collation.
+    """
     for _ in range(3):
         (text,) = await link.values(_VARIABLES)
         present = json.loads(text)

@@ -1,6 +1,6 @@
-"""The few things that the gateway reads in a query's text. Pure. A session's state is never guessed from them.
+"""The few patterns that the gateway matches in query text. Pure. Session state is never inferred from them.
 
-The patterns expect a text that `without_comments` has returned.
+The patterns expect the output of `without_comments`.
 """
 
 import re
@@ -12,14 +12,18 @@ _NAME: Final = rb"""(?:'[^'\\]*'|"[^"\\]*"|`[^`]*`|[\w.$%-]+)"""
 _QUOTED: Final = rb"""(?:'(?:[^'\\]++|\\.?)*+'?+|"(?:[^"\\]++|\\.?)*+"?+|`[^`]*+`?+)"""
 """The closing quote is optional, because the gateway keeps only the start of a long query."""
 _OPENS_CODE: Final = rb"/\*!(?:[0-8]\d{4}|(?!\d))"
-"""The server runs what such a comment contains. A higher version is above the server's."""
+"""The start of an executable comment. Higher version numbers exceed the server's, so it ignores those
+comments.
+"""
 _COMMENT: Final = rb"/\*.*?(?:\*/|\Z)|(?:#|--(?=[\0- ]|\Z))[^\n]*+"
 _TOKEN: Final = re.compile(rb"(%b)|%b|%b|\*/(?!\*)" % (_QUOTED, _OPENS_CODE, _COMMENT), _FLAGS)
 
 NOTABLE: Final = re.compile(
     rb"(?:\s|%b|%b)*+(?:KILL|SET|COMMIT|ROLLBACK|CREATE|ALTER|PREPARE)\b" % (_OPENS_CODE, _COMMENT), _FLAGS
 )
-"""For a text with comments. If it does not match, neither do KILL, REPEATABLE, CREATE_TABLE, PREPARE and TOKEN_ACCOUNT."""
+"""A prefilter for text with comments. If it does not match, neither do KILL, REPEATABLE, CREATE_TABLE,
+PREPARE and TOKEN_ACCOUNT.
+"""
 
 KILL: Final = re.compile(rb"\s*KILL\s+(?:(QUERY)\s+|CONNECTION\s+)?(\d{1,10})[\s;]*\Z", _FLAGS)
 
@@ -27,12 +31,12 @@ REPEATABLE: Final = re.compile(
     rb"\s*(?:SET\s+(?:NAMES\s+'?\w+'?(?:\s+COLLATE\s+'?\w+'?)?|autocommit\s*=\s*[01])|COMMIT|ROLLBACK)\s*\Z",
     _FLAGS,
 )
-"""What drivers send after a login. On a new connection it has the same effect."""
+"""Statements that drivers send after a login. Replaying one on a new connection has the same effect."""
 
 CREATE_TABLE: Final = re.compile(rb"\s*CREATE\s+TABLE\s", _FLAGS)
 
 PREPARE: Final = re.compile(rb"\s*PREPARE\s+(\w+)\s+FROM\s+(?:'[^'\\]*+')++[\s;]*\Z", _FLAGS)
-"""One statement, whose text stands in it."""
+"""A single PREPARE whose statement text is a literal."""
 
 _MENTIONS_CONTEXT: Final = re.compile(rb"use|execute|drop|names|sql_mode|char|collation_")
 _CHANGES_CONTEXT: Final = re.compile(rb"(?:^|;)\s*+(?:use\b|execute\b|drop\s+(?:database|schema))")
@@ -41,7 +45,7 @@ _CONTEXT_VARIABLES: Final = re.compile(rb"names|sql_mode|char|collation_")
 EXECUTE: Final = re.compile(rb"\s*EXECUTE\b", _FLAGS)
 
 _FIRST_STATEMENT: Final = rb"""(?!\s*(?:CREATE|ALTER)\b)(?:[^;'"`]|%b)*?""" % _QUOTED
-"""Any start of the first statement that does not end within quotes."""
+"""Any prefix of the first statement that does not end within quotes."""
 ASKS_FOR_ROW_COUNT: Final = re.compile(
     rb"\s*GET\s[^;]*ROW_COUNT|" + _FIRST_STATEMENT + rb"\bROW_COUNT\s*\(\s*\)", _FLAGS
 )
@@ -69,9 +73,10 @@ def without_comments(text: bytes) -> bytes:
 
 
 def may_change_context(text: bytes) -> bool:
-    """False if the query leaves the schema, sql_mode and the character set as they are. Stored programs put these back.
+    """Return False if the query cannot change the schema, sql_mode or the character set.
 
-    With a backslash, the end of a string depends on sql_mode, so a comment may be none.
+    Stored programs restore these when they return. With a backslash, the end of a string depends on sql_mode,
+    so an apparent comment may not be one.
     """
     if not _MENTIONS_CONTEXT.search(lowered := text.lower()):
         return False
@@ -83,12 +88,12 @@ def may_change_context(text: bytes) -> bool:
 
 
 def with_verifier(text: bytes, marking: re.Match[bytes], verifier: str) -> bytes:
-    """The statement in which TOKEN_ACCOUNT has found the marking, for an unmodified server."""
+    """Rewrite a statement that TOKEN_ACCOUNT matched, so that an unmodified server accepts it."""
     return text[: marking.end(1)] + f"caching_sha2_password AS '{verifier}'".encode() + text[marking.end() :]
 
 
 def looks_back(text: bytes) -> bool:
-    """Whether it asks about the statement before it."""
+    """Return whether the query reads the previous statement's diagnostics."""
     bare = without_comments(text)
     return any(each.match(bare) for each in (ASKS_FOR_ROW_COUNT, ASKS_FOR_FOUND_ROWS, ASKS_FOR_WARNINGS))
 

@@ -1,4 +1,6 @@
-"""IAM tokens for MySQL. The writer's instance checks a token, and answers with the password of the accounts that take tokens."""
+"""IAM authentication for MySQL. The writer's instance verifies a token, and returns the password of the IAM
+accounts.
+"""
 
 import re
 
@@ -12,7 +14,7 @@ from volume.errors import VolumeError
 
 
 async def redeem(transport: Transport, writer: Target, given: Credentials) -> Credentials:
-    """Raises Refused."""
+    """Exchange an IAM token for the account's password. Raises Refused."""
     hello = given.hello
     if not hello.flags & TLS:
         raise denied(hello, "an IAM token requires TLS")
@@ -29,7 +31,7 @@ async def redeem(transport: Transport, writer: Target, given: Credentials) -> Cr
 async def marking_for_server(
     transport: Transport, writer: Target, text: bytes, marking: re.Match[bytes]
 ) -> bytes:
-    """The statement that gives an account this password. Raises ConnectionError."""
+    """Return the statement that gives an account the password of the IAM accounts. Raises ConnectionError."""
     try:
         verifier = await token_verifier(transport, writer.address)
     except VolumeError as error:
