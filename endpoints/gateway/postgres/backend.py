@@ -1,4 +1,4 @@
-"""A session's connection to the writer of the moment, and the state that the session takes from one writer to the next."""
+"""A session's connection to the current writer, and the state that it carries from one writer to the next."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -37,15 +37,21 @@ from volume.endpoint import Target
 
 _AGAIN_S: Final = 0.05
 _FULL_S: Final = 5.0
-"""How long a new client waits for idle sessions to make room."""
+"""How long a new client waits for idle sessions to release a connection slot."""
 
 
 class Answer(NamedTuple):
+    """The result of one of the gateway's own queries: a value or an ErrorResponse."""
+
     value: bytes
     error: bytes
 
 
 class Backend:
+    """The server side of one session: connects to the writer, and captures and restores the
+    session's state.
+    """
+
     def __init__(
         self, client: Wire, startup: Startup, commons: Commons, place: Callable[[Footing], None]
     ) -> None:
@@ -54,11 +60,15 @@ class Backend:
         self.writer: Target | None = None
         self.key = b""
         self.known: SessionState | None = SessionState()
-        """None if the session has run something since it was asked, or cannot move."""
+        """The captured state; None if the session has run something since the capture, or cannot move."""
         self.owes_sequences = False
-        """The server was not offered the values of currval yet. That takes locks, so it waits until they are needed."""
+        """Whether the values of currval have yet to be restored. That takes locks, so it is deferred until
+        they are needed.
+        """
         self.retries_stale = False
-        """The client has used a stale statement. Its table may be back, so the next question prepares it again."""
+        """Whether the client has used a stale statement. Its table may exist again, so the next capture
+        prepares it again.
+        """
         self._client = client
         self._startup = startup
         self._commons = commons
@@ -66,12 +76,13 @@ class Backend:
         self._login = ClientLogin(client, startup, commons)
         self._parameters: dict[bytes, bytes] = {}
         self._volume = 0
-        """The one that the session has worked on."""
+        """The volume that the session has used."""
         self._carried = SessionState()
-        """The last state that was known. Its sequences include those of earlier servers."""
+        """The last captured state. Its sequences include those of earlier servers."""
 
     async def attach(self, who: str, *, is_first: bool) -> Welcome | None:
-        """Log in at the writer, and give it the known state. None: the session must pass through untouched.
+        """Log in at the writer, and restore the captured state. Return None if the session must be passed
+        through.
 
         Raises SessionRefused and BadMessage.
         """
@@ -92,7 +103,8 @@ class Backend:
 
     async def _keep_trying(self, who: str, is_first: bool) -> Welcome | None:
         gate, clock, full_s = self._commons.gate, asyncio.get_running_loop().time, 0.0
-        while not (is_first and self._client.is_lost):  # later, the session cancels what no client needs
+        # After the first login, the session itself cancels this step if the client no longer needs it.
+        while not (is_first and self._client.is_lost):
             writer = await gate.writer(who, 0 if is_first else self._volume)
             self._volume = gate.outlook.volume or self._volume
             try:
@@ -160,7 +172,7 @@ class Backend:
         self.exchange.has_placeholders, self.retries_stale = bool(stale), False
 
     async def _insist(self, question: Question) -> bytes:
-        """Ask, and end the session at an error."""
+        """Run one of the gateway's own queries, and close the session if it fails."""
         answer = await self._ask(question)
         if answer.error:
             words = "the writer cannot take over this session's state"
@@ -168,7 +180,10 @@ class Backend:
         return answer.value
 
     async def learn_state(self) -> str:
-        """Ask the idle session. Returns why it cannot move; empty if it can, and `known` is set. Raises OSError."""
+        """Capture the idle session's state in `known`. Return why the session cannot move, or "" if it can.
+
+        Raises OSError.
+        """
         clues = self.exchange.clues
         if clues.is_beyond_asking:
             return "a seed for random numbers, or a library that LOAD has loaded"
@@ -211,7 +226,9 @@ class Backend:
         return self.owes_sequences and (self._carried.reads_sequences or bool(READS_SEQUENCES.search(unsent)))
 
     async def give_sequences(self) -> None:
-        """It also works inside a transaction. Raises OSError and SessionRefused."""
+        """Restore the values of currval, which also works inside a transaction. Raises OSError and
+        SessionRefused.
+        """
         self.owes_sequences = False
         answer = await self._ask(giving_sequences(self._carried.sequences, self._carried.last_sequence))
         if answer.error:
@@ -220,7 +237,9 @@ class Backend:
         self.exchange.lacks_sequences = answer.value != b"t"
 
     async def _ask(self, question: Question) -> Answer:
-        """Of all that the server says meanwhile, the client gets only notifications."""
+        """Run one of the gateway's own queries. Of the server's messages, only notifications reach the
+        client.
+        """
         wire, value, error, left = self.wire, b"", b"", question.requests
         assert wire is not None
         wire.write(question.messages)

@@ -1,4 +1,4 @@
-"""What the text of a client's statements says about state that PostgreSQL does not show. Pure."""
+"""Extracts hints from a client's SQL about session state that PostgreSQL does not expose. Pure."""
 
 import re
 from typing import Final
@@ -19,16 +19,21 @@ READS_SEQUENCES: Final = re.compile(rb"currval|lastval", re.IGNORECASE)
 
 
 class Clues:
-    """A missed name loses nothing: the session is then found to have an unknown setting, and does not move."""
+    """The SQL hints of one session.
+
+    Missing a name is safe: the session is then found to have an unknown setting, and is pinned.
+    """
 
     def __init__(self) -> None:
         self.names: set[bytes] = set()
-        """They may be custom settings, such as app.tenant."""
+        """Names that may be custom settings, such as app.tenant."""
         self.guesses: set[bytes] = set()
-        """The same from parameters. Most are ordinary values, so they count only until the next question."""
+        """Such names from bind parameters. Most are ordinary values, so they are kept only until the next
+        capture.
+        """
         self.names_are_parameters = False
         self.is_beyond_asking = False
-        """The session has seeded its random numbers, or loaded a library."""
+        """Whether the session has seeded its random number generator or loaded a library."""
         self.discards_sequences = False
 
     def read(self, text: bytes) -> None:
@@ -50,7 +55,7 @@ class Clues:
 
 
 def _is_beyond_asking(text: bytes) -> bool:
-    """The text is searched as it is, too: a DO block is a string."""
+    """Search both the raw and the stripped text, because the body of a DO block is a string."""
     return bool(_SEEDS.search(text) or (_MAY_SEED_OR_LOAD.search(text) and _SEEDS.search(bare_text(text))))
 
 

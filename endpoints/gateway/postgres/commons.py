@@ -1,4 +1,4 @@
-"""What all sessions of one cluster share at a gateway: what the writer says about logins, and the room that it has."""
+"""The state that a cluster's PostgreSQL sessions share at a gateway."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,32 +18,38 @@ from volume.limits import CALL_TIMEOUT_S
 
 _FRESH_S: Final = 1.0
 _CROWDED: Final = 0.8
-"""Of max_connections. Above this, idle sessions give up their connections at once."""
+"""A fraction of max_connections. Above it, idle sessions release their server connections at once."""
 _QUESTIONS_PER_TICK: Final = 4
-"""A question costs the writer some milliseconds, so idle sessions take turns."""
+"""Capturing a session's state costs the writer some milliseconds, so captures are rate-limited."""
 _LOGINS_MAX: Final = 32
-"""At the same time: each one makes the writer start a process."""
+"""The limit on concurrent logins, each of which makes the writer start a process."""
 
 
 class Commons(RulesCache):
+    """The shared state of one cluster's sessions: login rules, cancel keys and the writer's
+    connection usage.
+    """
+
     def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
         super().__init__(gate, transport)
         self.tls: Final = tls
         self.logins: Final = asyncio.Semaphore(_LOGINS_MAX)
         self.cancellers: Final[dict[bytes, Callable[[str], Awaitable[None]]]] = {}
-        """By the key that a client has. The argument is the address that the request has come from."""
+        """Cancel functions by the client's cancel key. Their argument is the request's source address."""
         self._refused_s = self._turn_s = -_FRESH_S
         self._questions = 0
 
     async def verifier(self, writer: Target, user: str) -> str:
-        """Raises OSError."""
+        """Fetch the role's SCRAM verifier from the writer's instance. Raises OSError."""
         try:
             return (await ask_login(self._transport, writer.address, user, CALL_TIMEOUT_S)).verifier
         except VolumeError as error:
             raise ConnectionError(str(error)) from error
 
     def note_full(self) -> None:
-        """The writer has refused a connection. Other gateways and direct clients use it, too."""
+        """Record that the writer had no free connection slot. Other gateways and direct clients use slots
+        too.
+        """
         self._refused_s = asyncio.get_running_loop().time()
 
     def is_crowded(self, now_s: float) -> bool:
@@ -53,7 +59,7 @@ class Commons(RulesCache):
         )
 
     def may_ask(self, now_s: float) -> bool:
-        """Take a turn to ask an idle session for its state."""
+        """Return whether the rate limit allows one more state capture in this tick, and count it."""
         if now_s != self._turn_s:
             self._turn_s, self._questions = now_s, 0
         self._questions += 1
@@ -61,7 +67,9 @@ class Commons(RulesCache):
 
 
 async def send_cancel(writer: Target, key: bytes, client_host: str) -> None:
-    """Return when the writer has acted, which it shows by closing the connection, or cannot be reached."""
+    """Send a cancel request, and return when the writer has processed it (it closes the connection) or is
+    unreachable.
+    """
     with suppress(OSError):
         async with asyncio.timeout(CALL_TIMEOUT_S):
             with closing(await wire_to(writer.sql, client_host)) as server:

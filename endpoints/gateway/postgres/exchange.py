@@ -1,6 +1,6 @@
-"""Follows the messages between a client and its server, to know when nothing is under way. Pure.
+"""Tracks the messages between a client and its server, to know when nothing is in flight. Pure.
 
-A *request* ends with Query, Sync or FunctionCall. The server ends its answer to each request with ReadyForQuery.
+A *request* ends with Query, Sync or FunctionCall. The server ends each response with ReadyForQuery.
 """
 
 from collections import deque
@@ -39,23 +39,27 @@ TOO_LARGE: Final = b"?"
 
 
 class Exchange:
+    """The protocol state of one session, derived from the messages in both directions."""
+
     def __init__(self) -> None:
         self.clues: Final = Clues()
         self.status = IDLE
         self.waiting = 0
-        """Requests without a complete answer."""
+        """The number of requests without a complete response."""
         self.is_open = False
-        """Messages of the extended protocol were sent, and their Sync was not."""
+        """Whether extended protocol messages were sent without their Sync yet."""
         self.client_left = self.server_left = 0
-        """The bytes that are missing of a large message."""
+        """The remaining bytes of a large message that is being streamed."""
         self.unnamed = b""
         """The Parse message of the server's unnamed statement."""
         self.is_finished = False
-        """The client or the server has ended the session on purpose."""
+        """Whether the client or the server has deliberately terminated the session."""
         self.lacks_sequences = False
-        """The server does not know what currval has returned on earlier servers."""
+        """Whether the server lacks the values that currval returned on earlier servers."""
         self.farewell = b""
-        """An error that the client must not see as it is: the session cannot go on with this server."""
+        """An error that must not be forwarded as it is, because the session cannot continue on
+        this server.
+        """
         self.has_placeholders = False
         """The server has placeholders for stale prepared statements (state.py)."""
         self.placeholder_error = 0
@@ -77,11 +81,15 @@ class Exchange:
 
     @property
     def is_in_mid_request(self) -> bool:
-        """Earlier messages are under way. During COPY and in pipelines, libpq keeps half a message until it has more."""
+        """Whether earlier messages are in flight. During COPY and in pipelines, libpq holds back part of a
+        message until it has more to send.
+        """
         return not self._streams_alone if self.client_left else bool(self.waiting or self.is_open)
 
     def sent(self, data: bytes) -> int:
-        """How many of the client's bytes go to the server now. The others must come again. Raises BadMessage."""
+        """Return how many of the client's bytes to forward now. The caller passes the rest again. Raises
+        BadMessage.
+        """
         at, size = self.client_left, len(data)
         if at and self._streams_text:
             self.clues.read(data[:at])
@@ -105,7 +113,7 @@ class Exchange:
         return at - self.client_left
 
     def _on_sent(self, kind: int, data: bytes, at: int, end: int) -> int:
-        """Returns where to go on."""
+        """Track one client message, and return the offset at which parsing continues."""
         if end > len(data):
             self._streams_text = kind in (_QUERY, _PARSE)
             self._streams_alone = not (self.waiting or self.is_open)
@@ -142,7 +150,9 @@ class Exchange:
             self._parses = deque((request, None) for request, _ in self._parses)
 
     def received(self, data: bytes) -> int:
-        """How many of the server's bytes go to the client now. The others must come again, unless there is a farewell."""
+        """Return how many of the server's bytes to forward now. The caller passes the rest again, unless
+        `farewell` is set.
+        """
         at, size = self.server_left, len(data)
         while at < size:
             at = skip(data, at, _OF_SERVER)
@@ -166,7 +176,7 @@ class Exchange:
         return at - self.server_left
 
     def _on_received(self, kind: int, whole: bytes) -> bool:
-        """May the client see it?"""
+        """Track one server message, and return whether to forward it."""
         if kind == _PARSED and self._parses:
             self.unnamed = self._parses.popleft()[1] or self.unnamed
         elif kind == _COPY_IN and self._last_request == _SYNC and self.waiting:
@@ -200,7 +210,7 @@ def _check(kind: int, length: int) -> None:
 
 
 def needs_server(unsent: bytes) -> bool:
-    """Can a first message be passed on? Raises BadMessage."""
+    """Return whether the first message is ready to be forwarded. Raises BadMessage."""
     if len(unsent) < HEAD.size:
         return False
     kind, length = _unpack(unsent)
@@ -209,12 +219,12 @@ def needs_server(unsent: bytes) -> bool:
 
 
 def replaces_unnamed(unsent: bytes) -> bool:
-    """Does the first message drop the unnamed statement?"""
+    """Return whether the first message drops the unnamed statement."""
     return unsent[:1] == b"Q" or (unsent[:1] == b"P" and unsent[HEAD.size : HEAD.size + 1] == b"\0")
 
 
 def is_one_request(unsent: bytes) -> bool:
-    """Raises BadMessage."""
+    """Return whether the bytes are exactly one complete request. Raises BadMessage."""
     found = list(whole_messages(unsent))
     ends = [each[0] in (_QUERY, _SYNC, _CALL) for each in found]
     return sum(map(len, found)) == len(unsent) and ends.count(True) == 1 and ends[-1]

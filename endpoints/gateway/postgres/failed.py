@@ -1,6 +1,7 @@
-"""Answers a client whose writer was lost inside a transaction, as a server does in a failed transaction. Pure.
+"""Emulates a failed transaction for a client whose writer was lost inside a transaction. Pure.
 
-If the connection just ended, psql and many pools would connect again, and commit the second half of the transaction alone.
+If the connection simply closed, psql and many pools would reconnect and commit only the second half of the
+transaction.
 """
 
 import re
@@ -21,15 +22,17 @@ UNKNOWN: Final = "the writer was lost: it is unknown whether this request has ta
 
 
 class FailedTransaction:
+    """A state machine that responds to a client as a server does in an aborted transaction."""
+
     def __init__(self, waiting: int, is_open: bool) -> None:
         """The arguments are those of the Exchange when the writer was lost."""
         unknown = error("08007", UNKNOWN)
         self.first_words: Final = (unknown + ready(b"E")) * waiting + unknown * is_open
         self.is_over = False
-        """The client has ended the transaction, and the session must end."""
+        """Whether the client has ended the transaction, so that the session must be closed."""
         self._has_told = bool(self.first_words)
         self._skips = is_open
-        """Until the next Sync."""
+        """Whether messages are discarded until the next Sync."""
         self._ending: bytes | None = None
         """The name of a prepared statement that ends the transaction."""
         self._has_ended = False
@@ -52,7 +55,7 @@ class FailedTransaction:
         return b"" if self.is_over else self._refusal()
 
     def _answer_extended(self, kind: bytes, body: bytes) -> bytes:
-        """Empty for a message that is refused."""
+        """Return the response to an extended protocol message, or empty bytes if it is refused."""
         first, _, rest = body.partition(b"\0")
         if kind == b"C":
             return message(b"3")
@@ -69,7 +72,11 @@ class FailedTransaction:
         return _ROLLED_BACK if self._has_ended else b""
 
     def _ends(self, text: bytes) -> bool:
-        """Drivers take any answer to COMMIT for a success. So a client that has seen no error yet gets none."""
+        """Return whether the statement ends the transaction and may be acknowledged.
+
+        Drivers treat any response to COMMIT as success, so a client that has not yet seen an error gets no
+        response.
+        """
         found = _ENDS.match(bare_text(text))
         if found and not found[1] and not self._has_told:
             self.is_over = True

@@ -1,4 +1,6 @@
-"""Takes a new client of PostgreSQL up to its startup message: TLS, requests to cancel, and who may wake the cluster."""
+"""Handles a new PostgreSQL client up to its startup message: TLS, cancel requests, and who may resume the
+cluster.
+"""
 
 import asyncio
 from typing import Final
@@ -29,6 +31,8 @@ _ALWAYS_QUIET: Final = "pg_isready"
 
 
 class PostgresFront:
+    """The startup handler for the PostgreSQL clients of one cluster."""
+
     def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
         self._gate = gate
         self._commons = Commons(gate, tls, transport)
@@ -50,7 +54,9 @@ class PostgresFront:
             client.close()
 
     async def _first_packet(self, client: Wire) -> bytes | None:
-        """The first one after all talk about encryption. None if only the writer itself can answer the client."""
+        """Negotiate encryption, and return the next packet. Return None if only the writer itself can
+        negotiate with the client.
+        """
         asked: set[int] = set()
         while True:
             head = await client.peek(OPENING.size)
@@ -79,7 +85,7 @@ class PostgresFront:
         Piped(self._gate, client, await wire_to(writer.sql, client.host), writer)
 
     async def _cancel(self, key: bytes, host: str) -> None:
-        """An unknown key may be that of a session that passes through."""
+        """Forward a cancel request. An unknown key may belong to a pass-through session."""
         if cancel := self._commons.cancellers.get(key):
             await cancel(host)
         elif (writer := self._gate.outlook.writer) and writer.serves:

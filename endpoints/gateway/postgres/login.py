@@ -1,4 +1,6 @@
-"""Logs a client in at a writer: the first time together with the client, and later with what the client has proven."""
+"""Logs a session in at a writer: first together with the client, and later with the keys from its SCRAM
+proof.
+"""
 
 import asyncio
 import secrets
@@ -31,17 +33,19 @@ TOO_MANY: Final = b"53300"
 
 
 class SessionRefused(Exception):
-    """The session ends with this error message."""
+    """The session must be closed with this ErrorResponse."""
 
     def __init__(self, words: bytes) -> None:
         self.words = words
 
 
 class Welcome(NamedTuple):
+    """The result of a successful login."""
+
     messages: bytes
-    """What a client gets at its first login, up to ReadyForQuery."""
+    """The messages that a client receives at its first login, up to ReadyForQuery."""
     key: bytes
-    """It cancels statements on this server."""
+    """The cancel key on this server."""
     parameters: dict[bytes, bytes]
     """The ParameterStatus messages, by name."""
 
@@ -58,6 +62,8 @@ def note_parameter(parameters: dict[bytes, bytes], whole: bytes) -> None:
 
 
 class ClientLogin:
+    """The authentication of one session. It keeps the SCRAM keys for logging in at later writers."""
+
     def __init__(self, client: Wire, startup: Startup, commons: Commons) -> None:
         self._client = client
         self._startup = startup
@@ -67,7 +73,9 @@ class ClientLogin:
         self._is_in = False
 
     async def greet(self, server: Wire, *, verifies: bool = True) -> None:
-        """The server sees TLS exactly if the client uses it, so its rules for logins mean the same as without a gateway."""
+        """Send the startup message. TLS is used exactly if the client uses it, so that the server's
+        authentication rules mean the same as without a gateway.
+        """
         if self._client.has_tls:
             server.write(OPENING.pack(OPENING.size, ASKS_FOR_TLS))
             if await server.read(1) == b"S":
@@ -77,9 +85,10 @@ class ClientLogin:
         server.write(self._startup.packet)
 
     async def enter(self, server: Wire, writer: Target) -> Welcome | None:
-        """After `greet`. None if the server wants a method that only the client can answer: its question is unread then.
+        """Authenticate, after `greet`.
 
-        Raises SessionRefused, BadMessage, and OSError if another try may succeed.
+        Returns None if the server requires a method that only the client can answer, and leaves the server's
+        request unread. Raises SessionRefused, BadMessage, and OSError if a retry may succeed.
         """
         said, key, parameters = b"", b"", dict[bytes, bytes]()
         while True:
@@ -114,7 +123,7 @@ class ClientLogin:
         raise SessionRefused(whole)
 
     async def _scram(self, server: Wire, writer: Target, said: bytes) -> bytes:
-        """`said`: what the client has not got yet. Returns the same afterwards."""
+        """Run the SCRAM exchange. `said` and the result are the messages not yet sent to the client."""
         login = ServerLogin(_nonce())
         server.write(message(b"p", login.initial))
         salting = login.salting((await self._from_server(server))[HEAD.size + 4 :])

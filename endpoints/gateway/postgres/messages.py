@@ -1,6 +1,7 @@
 """The messages of PostgreSQL's protocol. Pure.
 
-A message is a byte for its kind, a length that counts itself, and a body. A client's first packets have no kind.
+A message is a type byte, a length that includes itself, and a body. A client's startup packets have no type
+byte.
 """
 
 import struct
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 HEAD: Final = struct.Struct("!BI")
 OPENING: Final = struct.Struct("!II")
-"""The length and the code of a first packet."""
+"""The length and the code of a startup packet."""
 
 CANCEL, ASKS_FOR_TLS, ASKS_FOR_GSS = 80877102, 80877103, 80877104
 OPENING_BYTES_MAX: Final = 10_000
@@ -18,7 +19,7 @@ MESSAGE_BYTES_MAX: Final = (1 << 30) - 1
 """Both limits are PostgreSQL's."""
 
 WHOLE_BYTES_MAX: Final = 256 * 1024
-"""A message up to this size is passed on only when it is whole. A larger one is passed on as it arrives."""
+"""A message up to this size is forwarded only when it is complete. A larger one is streamed."""
 
 
 class BadMessage(Exception):
@@ -47,7 +48,7 @@ def fatal(code: str, text: str, detail: bytes = b"") -> bytes:
 
 
 def field(whole: bytes, letter: bytes) -> bytes:
-    """Of an error: C is the code, M the text, V the severity, R the function that has raised it."""
+    """Return a field of an ErrorResponse: C is the code, M the text, V the severity, R the routine."""
     return next((each[1:] for each in whole[HEAD.size :].split(b"\0") if each[:1] == letter), b"")
 
 
@@ -56,19 +57,19 @@ def parse(name: bytes, text: bytes, types: Sequence[int] = ()) -> bytes:
 
 
 def run(name: bytes, text: bytes, *values: bytes) -> bytes:
-    """Run a statement under this name, and leave nothing of it behind. A Sync must follow."""
+    """Build the messages that run a statement under this name and then close it. A Sync must follow."""
     sized = b"".join(struct.pack("!I", len(each)) + each for each in values)
     bind = message(b"B", b"%s\0%s\0" % (name, name) + struct.pack("!HH", 0, len(values)) + sized + b"\0\0")
     return parse(name, text) + bind + message(b"E", name + bytes(5)) + close(name)
 
 
 def close(name: bytes) -> bytes:
-    """The portal and the statement of this name. It is no error if they do not exist."""
+    """Build the messages that close the portal and the statement of this name, which need not exist."""
     return message(b"C", b"P%s\0" % name) + message(b"C", b"S%s\0" % name)
 
 
 def first_value(row: bytes) -> bytes:
-    """Of a DataRow with one column."""
+    """Return the value of a DataRow with one column."""
     return row[HEAD.size + 2 + 4 :]
 
 
@@ -78,7 +79,7 @@ def check_length(length: int) -> None:
 
 
 def whole_messages(data: bytes) -> Iterator[bytes]:
-    """Up to the first one that is incomplete. Raises BadMessage."""
+    """Yield the messages before the first incomplete one. Raises BadMessage."""
     at = 0
     while len(data) - at >= HEAD.size:
         length = HEAD.unpack_from(data, at)[1]
@@ -90,17 +91,19 @@ def whole_messages(data: bytes) -> Iterator[bytes]:
 
 
 def stops_at(kinds: bytes) -> bytes:
-    """A table for `skip`."""
+    """Return a table for `skip` that stops at these message types."""
     return bytes(kind in kinds for kind in range(256))
 
 
 def passes(kinds: bytes) -> bytes:
-    """A table for `skip` that stops at all other kinds."""
+    """Return a table for `skip` that stops at all other message types."""
     return bytes(kind not in kinds for kind in range(256))
 
 
 def plain_skip(data: bytes, at: int, stops: bytes) -> int:
-    """Where the first message from `at` on begins that the table stops at, is incomplete, or has no valid length."""
+    """Return the offset of the first message from `at` on that is in `stops`, is incomplete, or has an
+    invalid length.
+    """
     size, unpack = len(data), HEAD.unpack_from
     while size - at >= 5:
         kind, length = unpack(data, at)
@@ -126,7 +129,7 @@ class Startup(NamedTuple):
 
 
 def startup_of(packet: bytes) -> Startup:
-    """Raises BadMessage."""
+    """Parse a startup message. Raises BadMessage."""
     version = OPENING.unpack_from(packet)[1]
     if version >> 16 != 3:
         raise BadMessage(f"unsupported frontend protocol {version >> 16}.{version & 0xFFFF}")

@@ -13,7 +13,11 @@ _ENDED: Final = fatal("08006", "the writer was lost, and with it this session an
 
 
 class Orphan:
-    """The session then ends: its transaction may have taken an advisory lock, which a rollback does not release."""
+    """A session whose transaction was lost.
+
+    The session is closed when the client ends the transaction, because the transaction may have taken an
+    advisory lock, which a rollback does not release.
+    """
 
     def __init__(self, client: Wire, exchange: Exchange, unsent: bytes) -> None:
         self._client = client
@@ -22,7 +26,7 @@ class Orphan:
         self._deadline = asyncio.get_running_loop().call_later(_LIFE_S, self._end)
         client.write(self._transaction.first_words)
         client.unread[:0] = unsent
-        client.pair(client)  # a client that reads no answers is not read either
+        client.pair(client)  # backpressure: stop reading a client that reads no responses
         client.follow(self._on_client, self._deadline.cancel)
 
     def _on_client(self, data: bytes) -> None:

@@ -1,7 +1,7 @@
 """SCRAM-SHA-256 (RFC 5802, 7677), as a server towards the client and as a client towards PostgreSQL. Pure.
 
-A client's proof, together with the role's verifier, yields the client's key. That key lets the gateway log in as this role,
-until its password changes. A verifier alone logs nobody in.
+A client's proof, together with the role's verifier, yields the ClientKey. That key lets the gateway log in as
+the role until its password changes. A verifier alone is not enough to log in.
 """
 
 import hashlib
@@ -23,30 +23,38 @@ _VERIFIER: Final = re.compile(rb"SCRAM-SHA-256\$[^$]+\$" + _BASE64_KEY + b":" + 
 
 
 class ScramKeys(NamedTuple):
+    """A role's ClientKey and ServerKey."""
+
     client: bytes
     server: bytes
 
 
 class Proof(NamedTuple):
+    """A ClientProof, with the AuthMessage that it signs."""
+
     transcript: bytes
     value: bytes
 
     def keys(self, verifier: str) -> ScramKeys:
-        """With a wrong password, or without a verifier, the keys are wrong. PostgreSQL then refuses them, and logs that."""
+        """Derive the keys. With a wrong password or no verifier they are wrong, and PostgreSQL rejects and
+        logs the login.
+        """
         found = _VERIFIER.fullmatch(verifier.encode())
         stored, server = map(b64decode, found.groups()) if found else (b"", b"")
         return ScramKeys(_xor(self.value, _sign(stored, self.transcript)), server)
 
     def confirmation(self, keys: ScramKeys) -> bytes:
-        """The server's last message."""
+        """Return the server-final-message."""
         return b"v=" + b64encode(_sign(keys.server, self.transcript))
 
 
 class ClientCheck:
-    """The gateway as the server. Raises BadMessage."""
+    """The server side of a SCRAM exchange, towards the client. Raises BadMessage."""
 
     def __init__(self, initial: bytes, salting: bytes, nonce: bytes, certificate: bytes) -> None:
-        """`initial`: the body of SASLInitialResponse. `certificate`: the digest of ours; empty without TLS."""
+        """`initial` is the body of SASLInitialResponse. `certificate` is the digest of the gateway's
+        certificate, or empty without TLS.
+        """
         mechanism, _, rest = initial.partition(b"\0")
         first = _FIRST.fullmatch(rest[4:])
         allowed = {(PLAIN, b"n"), (BOUND, _BINDING) if certificate else (PLAIN, b"y")}
@@ -64,7 +72,7 @@ class ClientCheck:
 
 
 class ServerLogin:
-    """The gateway as the client."""
+    """The client side of a SCRAM exchange, towards PostgreSQL."""
 
     def __init__(self, nonce: bytes) -> None:
         self._nonce = nonce
@@ -73,7 +81,9 @@ class ServerLogin:
         self.initial: Final = PLAIN + b"\0" + (len(self._first) + 3).to_bytes(4, "big") + b"n,," + self._first
 
     def salting(self, challenge: bytes) -> bytes:
-        """Take the server's challenge. Returns the salt and the rounds, which the client needs. Raises BadMessage."""
+        """Parse the server's challenge, and return the salt and iteration count for the client. Raises
+        BadMessage.
+        """
         found = _CHALLENGE.fullmatch(challenge)
         if found is None or not found[1].startswith(self._nonce):
             raise BadMessage("the writer has sent a malformed SCRAM message")

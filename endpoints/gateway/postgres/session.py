@@ -1,7 +1,8 @@
 """A client's session, which outlives its connections to writers.
 
-While the session flows, callbacks pass bytes on. Whenever something else may be due, `_advance` decides what. Steps that wait
-(asking for the state, attaching to a writer) run in one task at a time, and the client's bytes stay unsent meanwhile.
+Normally, callbacks forward the bytes. Whenever something else may be due, `_advance` chooses the next step.
+Steps that wait (capturing the state, attaching to a writer) run one at a time in a task, and the client's
+bytes are buffered meanwhile.
 """
 
 import asyncio
@@ -49,8 +50,10 @@ _CANCELLED: Final = error("57014", "canceling statement due to user request") + 
 
 
 class MovingSession:
+    """A PostgreSQL session that can move between writers. It implements `GatewaySession`."""
+
     def __init__(self, client: Wire, startup: Startup, commons: Commons, who: str) -> None:
-        """`who`: the client's name when it wakes the cluster; empty for a quiet client."""
+        """`who` names the client when it resumes the cluster. It is empty for a quiet client."""
         self._client = client
         self._startup = startup
         self._commons = commons
@@ -64,16 +67,16 @@ class MovingSession:
         self._step: asyncio.Task[None] | None = None
         self._is_over = False
         self._pin = ""
-        """Why the session could not move when it was asked last."""
+        """Why the session could not move at the last capture."""
         self._is_asked = True
-        """It has run nothing since it was asked."""
+        """Whether the session has run nothing since the last capture."""
         self._has_run = False
-        """Since the last tick."""
+        """Whether the session has run anything since the last tick."""
         self._idle_since_s = 0.0
         self._changes = 0
-        """Of the gate, when the session attached last."""
+        """The cluster's count of writer changes when the session last attached."""
         self._dismissal = b""
-        """The last words of a server that has ended the idle session."""
+        """The error with which a server terminated the idle session."""
         self._half_message: asyncio.TimerHandle | None = None
 
     def begin(self) -> None:
@@ -96,12 +99,12 @@ class MovingSession:
             self._park()
 
     async def _resume(self) -> None:
-        if replaces_unnamed(self._unsent):  # to parse it again, the server might wait for a migration's lock
+        if replaces_unnamed(self._unsent):  # parsing the old one again might wait for a migration's lock
             self._exchange.unnamed = b""
         await self._backend.attach(self._who, is_first=False)
         if self._changes != self._gate.changes:
             self._gate.counts["moved"] += 1
-        elif self._dismissal:  # the writer has served all the time, so somebody has ended this very session
+        elif self._dismissal:  # the writer never changed, so somebody terminated this session
             raise SessionRefused(self._dismissal)
         self._on_attached()
 
@@ -118,7 +121,7 @@ class MovingSession:
         self._pin = pin
         self._place(Footing.PINNED if pin else Footing.ATTACHED)
 
-    # While it flows
+    # Forwarding
 
     def _on_client(self, data: bytes) -> None:
         if self._unsent:
@@ -180,7 +183,7 @@ class MovingSession:
                 return self._await_rest()
             self._end(fatal("08P01", f"the rest of a message has not come within {HALF_MESSAGE_S:.0f} s"))
 
-    # Deciding
+    # Choosing the next step
 
     def _advance(self) -> None:
         if self._step is not None or self._is_over:
@@ -252,7 +255,7 @@ class MovingSession:
         if not self._is_over:
             self._gate.place(self, footing)
 
-    # For the gate
+    # The callbacks of GatewaySession
 
     def on_hold(self) -> None:
         if not self._is_asked:
@@ -291,13 +294,15 @@ class MovingSession:
             self._client.write(_CANCELLED)
             self._client.resume()
 
-    # Ends
+    # Disconnects
 
     def _on_client_eof(self) -> None:
-        """A server runs what a client has sent before it closed, and answers as long as the client reads."""
+        """Handle the client's EOF. A server runs what a client sent before closing, and responds while the
+        client reads.
+        """
         server, writer = self._flows_to, self._backend.writer
         if self._is_over or (server is None and self._unsent and not self._unsent.startswith(TERMINATE)):
-            if self._step is None:  # only a part of a message has come
+            if self._step is None:  # only part of a message has arrived
                 self._end()
         elif server is None or writer is None or self._exchange.is_quiet or self._client.is_lost:
             self._end()
@@ -345,7 +350,7 @@ class MovingSession:
         self._backend.detach()
 
     def _leave(self) -> None:
-        """Nothing calls this session any more."""
+        """Unregister the session, so that nothing calls it any more."""
         self._is_over = True
         self._stop_flowing()
         self._gate.forget(self)

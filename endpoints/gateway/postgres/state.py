@@ -1,11 +1,13 @@
-"""The state of a session: how to ask a server for it, and how to give it to another server. Pure.
+"""The queries that capture a session's state on one server and restore it on another. Pure.
 
-db_instance/engines/postgres/session_state.py has the SQL functions. Texts travel as hexadecimal UTF-8, because the session
-may use any encoding. The questions use a named statement, so the session's unnamed one stays.
+db_instance/engines/postgres/session_state.py has the SQL functions. Text is sent as hexadecimal UTF-8,
+because the session may use any encoding. The queries use a named statement, which preserves the session's
+unnamed one.
 
-After a schema change, a prepared statement may be *stale*: the next server cannot prepare it, or it has other columns there.
-PostgreSQL keeps such a statement and fails only its use. So the next server gets a placeholder of the same name, which
-fails when it is used. The placeholder's error quotes the error that the client gets instead.
+After a schema change, a prepared statement may be *stale*: the next server cannot prepare it, or it has other
+columns there. PostgreSQL keeps such a statement and fails only its use. The next server therefore gets a
+placeholder of the same name, which fails when it is used. The placeholder's error quotes the error that the
+client gets instead.
 """
 
 import json
@@ -30,7 +32,7 @@ _STATEMENTS: Final = (
     b") ORDER BY name), '[]')::text, 'UTF8'), 'hex') FROM pg_prepared_statement() AS it WHERE name <> '%s'"
     % _OWN
 )
-"""The same list as in the answer to _ASK, which costs a new server process several times as much."""
+"""Returns the same list of statements as _ASK, which costs a new server process several times as much."""
 _CLEAN_UP: Final = SYNC + close(_OWN) + SYNC
 """After an error, the server skips everything up to the Sync."""
 
@@ -42,30 +44,36 @@ _QUOTED_ERROR: Final = re.compile(rb"\0C22P02\0M[^\0]*%s ((?:[0-9a-f]{2})*)" % _
 _OTHER_COLUMNS: Final = (
     b"SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0RRevalidateCachedQuery\0\0"
 )
-"""At this error drivers prepare a statement again. asyncpg, JDBC and Rails recognise it by the name of the routine."""
+"""On this error, drivers prepare a statement again. asyncpg, JDBC and Rails recognise it by the routine's
+name.
+"""
 _NAMES_NOTHING: Final = (b"\0C42", b"\0C3F")
-"""The classes of errors about missing objects. Others, such as a lock timeout, may not occur again."""
+"""The SQLSTATE classes for missing objects. Other errors, such as a lock timeout, may be transient."""
 
 _BORROWS_COLUMNS: Final = re.compile(rb"\s*(?:execute|fetch)\b", re.IGNORECASE)
 
 
 class Question(NamedTuple):
+    """One of the gateway's own queries: its messages, and the number of ReadyForQuery responses to expect."""
+
     messages: bytes
     requests: int
 
 
 class Prepared(NamedTuple):
+    """A prepared statement, as in pg_prepared_statements."""
+
     name: str
     text: str
     is_sql: bool
-    """PREPARE has made it, and is part of the text."""
+    """Whether SQL's PREPARE created it. The text then includes the PREPARE."""
     types: list[int]
     results: list[str] | None
 
 
 @dataclass(frozen=True, slots=True)
 class SessionState:
-    """The default is the state right after a login."""
+    """The captured state of a session. The default is the state right after a login."""
 
     pin: str = ""
     """Why the session cannot move; empty if it can."""
@@ -74,16 +82,18 @@ class SessionState:
     settings: Mapping[str, str] = field(default_factory=dict)
     encoding: str = ""
     statements: tuple[Prepared, ...] = ()
-    """Those of PREPARE come first, because the others may name them."""
+    """Statements from SQL's PREPARE come first, because the others may refer to them."""
     sequences: Mapping[str, int | None] = field(default_factory=dict)
     """What currval returns, by OID. None if the session may not read it."""
     last_sequence: str = ""
     """The OID of the sequence of lastval."""
     reads_sequences: bool = False
-    """A prepared statement, or a function of the database, calls currval or lastval."""
+    """Whether a prepared statement or a function of the database calls currval or lastval."""
 
     def after(self, earlier: "SessionState") -> "SessionState":
-        """With the sequences of earlier servers, which this server may never have got, and without placeholders."""
+        """Add the sequences of earlier servers, which this one may never have received, and replace
+        placeholders with their originals.
+        """
         originals = {each.name: each for each in earlier.statements}
         statements = (originals.get(it.name, it) if is_placeholder(it) else it for it in self.statements)
         return replace(
@@ -98,12 +108,12 @@ class SessionState:
 
 
 def asking(names: Iterable[bytes]) -> Question:
-    """`names`: what may be custom settings."""
+    """Build the query that captures the state. `names` may be custom settings."""
     return Question(run(_OWN, _ASK, b",".join(names)) + _CLEAN_UP, 2)
 
 
 def state_of(answer: bytes, user: str) -> SessionState:
-    """`user`: who has logged in."""
+    """Parse the captured state. `user` is the role that logged in."""
     told: dict[str, Any] = json.loads(bytes.fromhex(answer.decode()))
     if told.get("pin"):
         return SessionState(told["pin"])
@@ -141,13 +151,18 @@ def _in_order(statements: Iterable[Prepared]) -> tuple[Prepared, ...]:
 
 
 def _prepared(row: list[Any]) -> Prepared:
-    """EXECUTE and FETCH have the columns of a statement or a cursor that may be gone. The server never checks those."""
+    """Parse one statement. EXECUTE and FETCH take their columns from a statement or cursor that may be gone,
+    and the server never checks those.
+    """
     found = Prepared(*row)
     return found._replace(results=None) if _BORROWS_COLUMNS.match(bare_text(found.text.encode())) else found
 
 
 def restoring(state: SessionState) -> Question | None:
-    """All but the prepared statements. The role comes first: the question has shown that this role may make all the settings."""
+    """Build the query that restores all but the prepared statements.
+
+    The role comes first, because the capture has shown that this role may apply all the settings.
+    """
     if not state.encoding:
         return None
     settings = [*state.identity, *state.settings.items(), ("client_encoding", state.encoding)]
@@ -155,7 +170,9 @@ def restoring(state: SessionState) -> Question | None:
 
 
 def preparing(statements: Iterable[Prepared]) -> Question:
-    """Replaces statements of the same names, up to the first one that fails."""
+    """Build the query that prepares the statements, replacing any of the same name, up to the
+    first failure.
+    """
     steps = (close(each.name.encode()) + _prepare(each) for each in statements)
     return Question(run(_OWN, _IN_UTF8) + b"".join(steps) + _CLEAN_UP, 2)
 
@@ -167,7 +184,9 @@ def stale_among(wanted: Iterable[Prepared], present: Iterable[Prepared]) -> list
 
 
 def placeholder_for(statement: Prepared, error: bytes) -> Prepared:
-    """`error`: why the server has not prepared the statement; empty if it has, with other columns."""
+    """Build a stale statement's placeholder. `error` is why preparing it failed, or empty if only its columns
+    differ.
+    """
     quoted = error[HEAD.size :] if any(each in error for each in _NAMES_NOTHING) else b""
     text = f"{_PLACEHOLDER_START}{quoted.hex()}'::pg_catalog.text::pg_catalog.int4"
     return statement._replace(text=text, is_sql=False)
@@ -194,5 +213,5 @@ def _prepare(statement: Prepared) -> bytes:
 
 
 def giving_sequences(values: Mapping[str, int | None], last: str) -> Question:
-    """The answer is `t` if the server has taken them all."""
+    """Build the query that restores currval and lastval. It returns `t` if the server accepted all values."""
     return Question(run(_OWN, _GIVE, json.dumps(values).encode(), last.encode()) + _CLEAN_UP, 2)
