@@ -1,1 +1,1 @@
-"""Pure decisions: what is known goes in, what to do comes out."""
+"""Pure decision logic: functions that take the known state and return what to do."""

@@ -1,7 +1,8 @@
-"""The lines of the audit log, and which of them stay. Pure.
+"""The entries of the audit log, and their retention. Pure.
 
-Changes, refusals of people with a right, and refusals of strangers each have their own room. In a full room, the caller
-with the most lines loses the oldest one. So a flood mostly pushes out its own lines.
+Changes, refused requests of authenticated users, and refused requests of unauthenticated clients each have
+their own quota. When a quota is full, the oldest entry of the caller with the most entries is evicted, so a
+flood mostly evicts its own entries.
 """
 
 from collections import defaultdict, deque
@@ -14,6 +15,8 @@ TEXT_LENGTH_MAX: Final = 200
 
 
 class Room(StrEnum):
+    """A category of audit log entries. Each category has its own quota."""
+
     CHANGES = "changes"
     REFUSALS = "refusals"
     STRANGERS = "strangers"
@@ -24,6 +27,8 @@ LINES_MAX: Final = {Room.CHANGES: 2000, Room.REFUSALS: 500, Room.STRANGERS: 500}
 
 @dataclass(frozen=True, slots=True)
 class AuditLine:
+    """One entry of the audit log."""
+
     time_s: float
     room: Room
     who: str
@@ -38,13 +43,15 @@ class AuditLine:
 
 
 def printable(text: str) -> str:
-    """A caller chooses parts of a line. They must not make it long, begin another line, or steer a terminal."""
+    """Sanitize a caller's text, so that it cannot make an entry long, start a new line, or control a
+    terminal.
+    """
     clean = "".join(each if each.isprintable() else "?" for each in text[:TEXT_LENGTH_MAX])
     return clean + "..." * (len(text) > TEXT_LENGTH_MAX)
 
 
 def with_lines(log: Mapping[int, AuditLine], lines: Mapping[int, AuditLine]) -> dict[int, AuditLine]:
-    """Add or replace lines, by their numbers."""
+    """Add or replace entries by number, and evict those above the quota."""
     kept = dict(sorted({**log, **lines}.items()))
     for room in {each.room for each in lines.values()}:
         callers: dict[str, deque[int]] = defaultdict(deque)

@@ -1,4 +1,4 @@
-"""Which clusters have a backup, and what it still needs. Pure."""
+"""Rules for backups: which clusters have one, and what it still has to upload. Pure."""
 
 from dataclasses import dataclass, replace
 
@@ -14,7 +14,10 @@ from volume.limits import MIB
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """How often a backup writes. Each object costs a request; each byte of log above a base delays a restore."""
+    """The intervals and size thresholds of a backup.
+
+    Each object costs a request, and each byte of log after the last base backup delays a restore.
+    """
 
     round_s: float = 4.0
     piece_bytes: int = 16 * MIB
@@ -24,7 +27,9 @@ class Pace:
     tidy_s: float = 3600.0
 
     def wants_base(self, log_bytes: int, pieces: int, last_round_bytes: int, since_s: float) -> bool:
-        """After much log or many pieces; and earlier if a load has just ended."""
+        """Is a base backup due? It is after much log or many log chunks, and earlier if a write burst just
+        ended.
+        """
         is_calm = last_round_bytes < self.base_bytes / 128
         if is_calm and log_bytes >= self.base_bytes / 4:
             return True
@@ -49,7 +54,7 @@ def note_archived(state: State, cluster: str, needs_from: VolumeId) -> State:
 
 
 def check_place(state: State, cluster: str, url: str) -> None:
-    """Raises InvalidRequest if one backup would lie within another."""
+    """Raise InvalidRequest if the location is inside the backup of another cluster."""
     for other in state.backups:
         if other.on and other.cluster != cluster and url.startswith(f"{other.url}/"):
             raise InvalidRequest(
@@ -58,7 +63,9 @@ def check_place(state: State, cluster: str, url: str) -> None:
 
 
 def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
-    """The volumes that the cluster has left before its backup had them whole, and its present one. Oldest first."""
+    """Return the cluster's earlier volumes that are not fully backed up, and its current one, oldest
+    first.
+    """
     backup = backup_of(state, cluster)
     if backup is None or not backup.on:
         return []
@@ -67,7 +74,9 @@ def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
 
 
 def snapshots_to_archive(state: State, cluster: str, index: ArchiveIndex) -> list[PlacedVolume]:
-    """The snapshots of the cluster's present and earlier volumes that its archive has never had."""
+    """Return the snapshots of the cluster's current and earlier volumes that its backup has never
+    contained.
+    """
     present = state.volume_names(cluster)
     names = {*present, *(each.volume for each in state.past() if each.cluster in present)}
     sources = {each.id for each in state.volumes() if each.name in names} | {
@@ -93,7 +102,7 @@ def needed_by_backups(state: State) -> set[VolumeId]:
 
 
 def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
-    """When a backtrack has led the cluster to this volume; 0 if none has."""
+    """Return when a backtrack switched the cluster to this volume, or 0 if none did."""
     past = (
         each for each in state.past() if each.cluster == cluster and state.volume(each.volume).id < volume
     )
@@ -101,7 +110,10 @@ def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
 
 
 def facts_of(state: State, volume: VolumeId, configured: Facts) -> Facts:
-    """`configured`: the facts that the metadata does not have. They hold only for volumes of the same engine."""
+    """Return the volume's properties for its backup.
+
+    `configured` supplies those that the metadata lacks. It applies only to volumes of the same engine.
+    """
     record = state.live_record(volume)
     return replace(
         configured if configured.engine is record.volume.engine else Facts(0, engine=record.volume.engine),

@@ -1,17 +1,16 @@
-"""Decides who writes the volume, from its writers so far and the present state of its instances.
+"""Chooses a volume's writer, from its earlier writer terms and the current state of its instances.
 
-    the writer     others that are able     what happens
-    ----------     --------------------     -------------------------------------------------------
-    answers        any                      it stays
-    is lost        some                     the best of them is appointed (promotion_order)
-    is lost        none                     it is appointed again, and opens the volume when it is back
-    does not       none                     one more instance is started in a zone that lives, if this is a local cluster
-     come back
-    is lost soon   any                      as above, after a pause that grows with each such failure
-     after its start
+    the writer            healthy others   decision
+    -------------------   --------------   ------------------------------------------------------------
+    responds              any              it stays the writer
+    is lost               some             the best of them is promoted (promotion_order)
+    is lost               none             it gets a new term, and opens the volume when it has restarted
+    will not restart      none             a local deployment adds an instance in a zone that is up
+    is lost soon after    any              as above, after a back-off that grows with each such failure
+      its start
 
-An appointment is recorded before any instance hears of it. All later steps can be repeated: the new writer's epoch fences
-the old one, and readers follow the writer that their orders name.
+A promotion is stored before any instance learns of it. All later steps are idempotent: the new writer's epoch
+fences the old writer, and readers follow the writer that their assignment names.
 """
 
 from collections.abc import Iterable, Sequence
@@ -23,24 +22,26 @@ from control_plane.decisions.model import Appointment
 from volume.limits import TIER_USUAL
 
 STEADY_S: Final = 10.0
-"""A writer that has served for this long does not count as a failed one, whatever ends it."""
+"""A writer that has served for this long does not count as a failed start, whatever stops it."""
 
 FAILURES_WITHOUT_PAUSE: Final = 3
 PAUSE_S_MAX: Final = 60.0
 
 
 class Sight(Enum):
+    """The liveness of an instance, as the control plane observes it."""
+
     WELL = auto()
     LOST = auto()
     SILENT = auto()
-    """It does not answer. Nothing proves that it is lost."""
+    """The instance does not respond, but nothing proves that it is lost."""
     UNKNOWN = auto()
-    """It is starting, or has not been asked for long enough to tell."""
+    """The instance is starting, or has not been polled for long enough to tell."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """What matters about an instance when a writer is chosen."""
+    """The properties of an instance that matter for choosing a writer."""
 
     id: str
     sight: Sight = Sight.WELL
@@ -50,13 +51,15 @@ class Candidate:
     why: str = ""
     """Why it is lost or silent."""
     returns: bool = True
-    """Will its process be restarted? Not if an operator has ended it."""
+    """Whether its process will be restarted. False if an operator has killed it."""
     lost_s: float = 0.0
     """For how long it has been lost or silent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Appoint:
+    """The decision to promote an instance to writer."""
+
     writer: str
     reason: str
     lost_s: float = 0.0
@@ -66,20 +69,20 @@ class Appoint:
 
 @dataclass(frozen=True, slots=True)
 class AddInstance:
-    """An operator has ended every instance, so another one is needed."""
+    """The decision to add an instance, because an operator has killed all existing ones."""
 
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Stay:
-    """Nothing can or must be done now. `why`: what is wrong, for `sixfold status`; empty if all is well."""
+    """The decision to do nothing now. `why` names the problem for `sixfold status`, or is empty."""
 
     why: str = ""
 
 
 def promotion_order(candidates: Iterable[Candidate]) -> list[Candidate]:
-    """Best first: lowest tier, then the larger instance, then the least lag, then the name."""
+    """Return the healthy candidates, best first: by lowest tier, most CPUs, least replica lag, then name."""
     able = [each for each in candidates if each.sight is Sight.WELL]
     return sorted(able, key=lambda each: (each.tier, -each.cpus, each.lag_bytes, each.id))
 
@@ -87,16 +90,17 @@ def promotion_order(candidates: Iterable[Candidate]) -> list[Candidate]:
 def decide(
     history: Sequence[Appointment], instances: Sequence[Candidate], now_s: float
 ) -> Appoint | AddInstance | Stay:
-    """`history`: the volume's writers, the newest first. `now_s`: seconds since 1970."""
+    """Decide who writes. `history` lists the writer terms, newest first; `now_s` is Unix time."""
     if not instances:
         return Stay("there is no instance")
     if not history:
-        # All instances are starting, and chance decides which one answers first. So the choice does not wait for answers.
+        # All instances are starting, and which one responds first is random, so the choice does not wait for
+        # responses.
         return Appoint(min(instances, key=lambda each: (each.tier, each.id)).id, "the first writer")
     newest = history[0]
     writer = next((each for each in instances if each.id == newest.writer), None)
     if writer is None:
-        # Without a writer no instance gets orders, so none may have answered.
+        # Without a writer no instance gets an assignment, so possibly none has responded.
         best = (promotion_order(instances) or sorted(instances, key=lambda each: (each.tier, each.id)))[0]
         return Appoint(best.id, f"{newest.writer}: it was removed")
     if writer.sight is not Sight.LOST:
@@ -118,7 +122,7 @@ def decide(
 
 
 def failures_in_a_row(history: Sequence[Appointment], lost_at_s: float) -> int:
-    """How many writers in a row were lost before they had served for STEADY_S. `lost_at_s`: when the last one was lost."""
+    """Count the consecutive writers that served for less than STEADY_S. The last was lost at `lost_at_s`."""
     count = 0
     for appointment in history:
         if appointment.served_at_s is not None and abs(lost_at_s - appointment.served_at_s) >= STEADY_S:
@@ -131,7 +135,7 @@ def failures_in_a_row(history: Sequence[Appointment], lost_at_s: float) -> int:
 
 
 def pause_s(failures: int) -> float:
-    """How long to wait before the next appointment."""
+    """Return the back-off before the next promotion."""
     if failures < FAILURES_WITHOUT_PAUSE:
         return 0.0
     return min(PAUSE_S_MAX, float(1 << min(failures - FAILURES_WITHOUT_PAUSE, 10)))

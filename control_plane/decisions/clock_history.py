@@ -1,7 +1,8 @@
-"""How much of the time that the wall clock shows has certainly passed. Everything that deletes by age asks here. Pure.
+"""Tracks how much wall-clock time has certainly elapsed. All deletion by age relies on this module. Pure.
 
-The control plane cannot tell a month without power from a clock that is a month ahead. So it records both as a forward jump,
-and does not count that time. Data from before the jump expires once the deployment has run for the whole retention period.
+The control plane cannot tell a month without power from a clock that is a month ahead. So it records both as
+a forward jump, and does not count that time. Data from before the jump expires once the deployment has run
+for the whole retention period.
 """
 
 import json
@@ -15,16 +16,16 @@ from volume.commit_stamps import JUMP_S
 from volume.typed_json import MALFORMED, as_json, typed
 
 PROBATION_S: Final = 24 * 3600.0
-"""A jump delays the end of a time to live by at most this much running time, and `status` reports it for this long."""
+"""A jump delays the expiry of a TTL by at most this much running time, and `status` reports it as long."""
 
 _JUMPS_MAX: Final = 16
 _KEY: Final = "sixfold:clock"
-"""The history is a memo, because control planes of older releases refuse metadata with unknown fields."""
+"""The history is stored as an API record, because older releases reject metadata with unknown fields."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClockJump:
-    """The wall clock has gone from one time to another, and no control plane has seen that time pass."""
+    """A change of the wall clock that no control plane has observed as elapsed time."""
 
     from_s: float
     to_s: float
@@ -39,11 +40,11 @@ class ClockHistory:
 
     now_s: float = 0.0
     run_s: float = 0.0
-    """For how long control planes have led, by their monotonic clocks."""
+    """For how long the deployment has had a leading control plane, by monotonic clocks."""
     forward: tuple[ClockJump, ...] = ()
     """Oldest first."""
     back: ClockJump | None = None
-    """The last one."""
+    """The last backward jump."""
 
     def advanced(self, now_s: float, ran_s: float, *, while_stopped: bool = False) -> "ClockHistory":
         """The history after `ran_s` more seconds of running time, when the wall clock shows `now_s`."""
@@ -53,7 +54,7 @@ class ClockHistory:
             return new
         if jump.to_s > jump.from_s:
             return replace(new, forward=_bounded((*self.forward, jump)))
-        # The step back takes back the part of each forward jump that lies in the future now.
+        # A backward jump cancels the part of each forward jump that now lies in the future.
         left = (replace(each, to_s=min(each.to_s, now_s)) for each in self.forward if each.from_s < now_s)
         return replace(new, forward=tuple(left), back=jump)
 
@@ -62,7 +63,7 @@ class ClockHistory:
         return sum(each.to_s - each.from_s for each in self.forward if self.run_s - each.run_s < keep_s)
 
     def delays_end(self, profile: Profile) -> bool:
-        """Has the cluster's time to live run out only because of a jump that is not trusted yet?"""
+        """Has the cluster's TTL expired only because of a jump that is not trusted yet?"""
         return any(
             profile.created_s < each.to_s
             and self.run_s - each.run_s
@@ -71,7 +72,9 @@ class ClockHistory:
         )
 
     def recent_jump(self) -> ClockJump | None:
-        """The largest jump that an operator should know of. An ordinary stop of less than a day is none."""
+        """Return the largest jump that an operator should know of. A shutdown of less than a day does not
+        count.
+        """
         recent = (
             each
             for each in (*self.forward, *filter(None, [self.back]))
@@ -91,7 +94,7 @@ def _bounded(jumps: tuple[ClockJump, ...]) -> tuple[ClockJump, ...]:
 
 
 def stored_history(state: State) -> ClockHistory:
-    """Without a readable history, the meter tells when a control plane last ran."""
+    """Return the stored history. If it is unreadable, the meter tells when a control plane last ran."""
     try:
         return cast(ClockHistory, typed(ClockHistory, json.loads(state.memos[_KEY].json)))
     except MALFORMED:

@@ -1,8 +1,9 @@
-"""Decides which machines run etcd and a control plane, one step at a time.
+"""Plans the membership of the etcd cluster, one step at a time. Each member also runs a control plane.
 
-etcd begins with one member, beside the first control plane. Every other member joins without a vote, catches up, and is
-promoted. So no step needs a machine that has not shown that it works. A change is made in etcd first, then in the seats.
-If the leader dies in between, the next one sees the difference, and finishes or undoes the change.
+etcd starts with one member, on the machine of the first control plane. Every other member joins as a learner,
+catches up, and is promoted, so no step depends on a machine that has not shown that it works. A change is
+made in etcd first, and then in the metadata's member list. If the leader dies in between, the next leader
+sees the difference, and completes or reverts the change.
 """
 
 from collections.abc import Collection, Sequence
@@ -15,6 +16,8 @@ from control_plane.decisions.state import State
 
 @dataclass(frozen=True, slots=True)
 class EtcdMember:
+    """A member of the etcd cluster, as etcd reports it."""
+
     id: int
     url: str
     votes: bool
@@ -23,16 +26,22 @@ class EtcdMember:
 
 @dataclass(frozen=True, slots=True)
 class AddMember:
+    """The step that adds a machine to etcd as a learner."""
+
     machine: Machine
 
 
 @dataclass(frozen=True, slots=True)
 class PromoteMember:
+    """The step that promotes a learner to a voting member."""
+
     id: int
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveMember:
+    """The step that removes a member from etcd."""
+
     id: int
 
 
@@ -41,7 +50,7 @@ def peer_url(machine: Machine) -> str:
 
 
 def is_due(state: State) -> bool:
-    """Should etcd begin?"""
+    """Is it time to bootstrap etcd?"""
     return not state.council.seats and sum(each.stays for each in state.machines) >= SEATS
 
 
@@ -54,7 +63,7 @@ def founded(state: State, authority: str, key: str) -> State:
 
 
 def moved(state: State) -> State:
-    """The state as etcd gets it. SQLite has not noted which leases were prolonged."""
+    """Return the state to migrate to etcd. SQLite has not recorded which writer leases were extended."""
     prolonged = tuple(each.id for each in state.volumes())
     return replace(state, council=replace(state.council, in_etcd=True, prolonged=prolonged))
 
@@ -64,7 +73,7 @@ def with_seat(state: State, machine: Machine, number: int) -> State:
 
 
 def as_in_etcd(state: State, members: Sequence[EtcdMember]) -> State:
-    """Drop the seats whose members are gone, and note the promotions."""
+    """Update the stored member list from etcd's: drop removed members, and record promotions."""
     votes = {each.url: each.votes for each in members}
     return _with_seats(
         state, [replace(it, votes=votes[it.url]) for it in state.council.seats if it.url in votes]
@@ -79,9 +88,9 @@ def _with_seats(state: State, seats: Sequence[Seat]) -> State:
 
 
 def chosen(state: State, answering: Collection[str]) -> list[Machine]:
-    """The machines that should have a seat: in different zones, and those that have one already if possible.
+    """Return the machines that should be etcd members: in different zones, and current members if possible.
 
-    A member that is silent keeps its vote until an operator removes its machine.
+    An unreachable member keeps its vote until an operator removes its machine.
     """
     seated = {each.machine: each.votes for each in state.council.seats}
     able = [it for it in state.machines if it.stays and (seated.get(it.name) or it.name in answering)]
@@ -100,12 +109,12 @@ def is_complete(state: State, answering: Collection[str]) -> bool:
 def next_step(
     state: State, members: Sequence[EtcdMember], answering: Collection[str]
 ) -> AddMember | PromoteMember | RemoveMember | None:
-    """`state` is `as_in_etcd`."""
+    """Return the next membership change, if any. `state` must be a result of `as_in_etcd`."""
     machine_at = {each.url: state.machine(each.machine) for each in state.council.seats}
     wanted = chosen(state, answering)
     surplus = [each for each in members if machine_at.get(each.url) not in wanted]
     has_other_voters = sum(each.votes for each in members) > 1
-    # etcd takes no new member while a voter is down, so those that may be down go first.
+    # etcd accepts no new member while a voter is down, so members that may be down are removed first.
     for each in sorted(surplus, key=lambda it: it.url in machine_at and machine_at[it.url].name in answering):
         machine = machine_at.get(each.url)
         is_well = machine is not None and machine.stays and machine.name in answering
@@ -121,7 +130,9 @@ def next_step(
 
 
 def heirs(state: State, members: Sequence[EtcdMember], answering: Collection[str], leader: str) -> list[int]:
-    """The members that could lead etcd, besides that on the machine of the control plane at the address `leader`."""
+    """Return the members that could lead etcd, except the one beside the control plane at address
+    `leader`.
+    """
     able = [
         it for it in state.machines if it.stays and it.name in answering and it.at(CONTROL_PORT) != leader
     ]

@@ -1,4 +1,4 @@
-"""What the metadata keeps about the council: the machines that run etcd and a control plane."""
+"""The stored records of the etcd cluster, whose machines each run etcd and a control plane."""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -6,32 +6,38 @@ from typing import Final
 SEATS: Final = 3
 ETCD_PORT: Final = 18
 ETCD_PEER_PORT: Final = 19
-"""Counted from the base port."""
+"""Offsets from the base port."""
 
 
 @dataclass(frozen=True, slots=True)
 class Seat:
+    """A member of the etcd cluster, as the metadata records it."""
+
     machine: str
     url: str
     """Where the other members of etcd reach this one."""
     number: int = 0
-    """etcd's id of the member; 0 for the first seat. A machine that gets a new number begins without data."""
+    """etcd's member id; 0 for the first member. A machine that gets a new id starts with no etcd data."""
     votes: bool = False
-    """It has caught up with the others."""
+    """The member has caught up with the others, and is no longer a learner."""
 
 
 @dataclass(frozen=True, slots=True)
 class Council:
+    """The stored state of the etcd cluster: its members, its CA, and what the next leader needs."""
+
     seats: tuple[Seat, ...] = ()
     authority: str = ""
     authority_key: str = field(default="", repr=False)
-    """etcd has an authority of its own, so a machine's usual certificate does not open it."""
+    """etcd has its own CA, so a machine's ordinary certificate gives no access to it."""
     in_etcd: bool = False
-    """Only the metadata in etcd says so."""
+    """True only in the copy of the metadata that is in etcd."""
     prolonged: tuple[int, ...] = ()
-    """The volumes whose writers may hold a lease from a control plane. For all others a new leader need not wait."""
+    """The volumes whose writers may hold a lease from a control plane. For others, a new leader need not
+    wait.
+    """
     files: tuple[tuple[str, bytes], ...] = field(default=(), repr=False)
-    """Names and contents of the files that the next leader needs in its folder."""
+    """The names and contents of the files that the next leader needs in its directory."""
 
     def seat_of(self, machine: str) -> Seat | None:
         return next((each for each in self.seats if each.machine == machine), None)

@@ -1,4 +1,7 @@
-"""Endpoints that users add. Each gets a host of its own and the cluster's port, as Aurora's clients expect. Pure."""
+"""Rules for custom endpoints. Pure.
+
+On loopback, each gets its own host and the cluster's port, as Aurora's clients expect.
+"""
 
 from collections.abc import Collection
 from dataclasses import replace
@@ -12,7 +15,7 @@ from volume.errors import InvalidRequest
 
 _TOO_MANY: Final = f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints"
 _FIRST_HOST: Final = 200
-"""The last number of the first custom endpoint's host: 127.0.n.200."""
+"""The last octet of the first custom endpoint's host: 127.0.n.200."""
 
 
 def check_custom(name: str) -> None:
@@ -21,7 +24,7 @@ def check_custom(name: str) -> None:
 
 
 def put_custom(state: State, wish: Endpoint) -> State:
-    """Add an endpoint, or change one. It keeps its address."""
+    """Add or change a custom endpoint. An existing one keeps its address."""
     check_custom(wish.name)
     check_name(wish.name, "cannot add an endpoint")
     addresses = {each.name: each.address for each in state.endpoints if each.cluster == wish.cluster}
@@ -39,14 +42,14 @@ def put_custom(state: State, wish: Endpoint) -> State:
 
 
 def _free_port(state: State, names: Collection[str]) -> str:
-    """On several machines an endpoint gets a port of its own. `names`: those of the cluster's endpoints."""
+    """On several machines, each endpoint gets its own port. `names` lists the cluster's endpoints."""
     if len(set(names) - set(BUILT_IN_ENDPOINTS)) >= CUSTOM_ENDPOINTS_MAX:
         raise InvalidRequest(_TOO_MANY)
     return front_of(state).at_port(free_ports(state, 1))
 
 
 def _free_address(addresses: dict[str, str]) -> str:
-    """`addresses`: those of the cluster's endpoints, by name."""
+    """Return a free loopback address. `addresses` maps the cluster's endpoint names to their addresses."""
     if SAME_PORT_READER_ENDPOINT not in addresses:
         raise InvalidRequest("custom endpoints are available only in a deployment on one machine")
     host, _, port = addresses[SAME_PORT_READER_ENDPOINT].rpartition(":")

@@ -1,8 +1,9 @@
-"""Garbage collection of deleted volumes: their records in the metadata, and their segments on storage nodes. Pure.
+"""Garbage collection of deleted volumes: their records in the metadata, and their segments. Pure.
 
-Volume ids only grow, and the record with the highest id always stays. So an id up to that one without a live record
-belongs to a deleted volume, for good. A node that reports a segment of it is told to drop it, however long the node was
-absent, and no record has to wait for that node. Segments with a higher id are left alone: this metadata never knew them.
+Volume ids only grow, and the record with the highest id is always kept. So an id up to that one without a
+live record permanently belongs to a deleted volume. A node that reports a segment of such a volume is told to
+drop it, however long the node was unreachable, and no record has to wait for that node. Segments with a
+higher id are left alone, because this metadata has never known them.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -39,7 +40,7 @@ class OrphanSegment:
 def orphan_segments(
     state: State, reports: Mapping[NodeId, NodeReport], answering: Collection[NodeId]
 ) -> list[OrphanSegment]:
-    """The segments that answering nodes must drop."""
+    """Return the segments that the reachable nodes must drop."""
     live, highest = {each.id for each in state.volumes()}, state.highest_volume_id
     return [
         OrphanSegment(node.id, each.volume, each.id.group, Epoch(each.membership_epoch + 1))
@@ -53,7 +54,7 @@ def orphan_segments(
 def prune_records(state: State) -> State:
     """Remove the records of deleted volumes that nothing refers to, and shrink the others.
 
-    Returns the same object if there is nothing to do. At most five of them stay for each live volume.
+    Returns the same object if there is nothing to do. At most five such records remain for each live volume.
     """
     if not any(each.deleted for each in state.records.values()):
         return state
@@ -65,14 +66,14 @@ def prune_records(state: State) -> State:
 
 
 def skip_volume_ids(state: State) -> State:
-    """Leave a gap in the ids. After a take-over the metadata may lack the newest volumes, whose ids nodes still know."""
+    """Leave a gap in the ids. After `take-over`, the metadata may lack the newest volumes that nodes know."""
     id = VolumeId(state.highest_volume_id + _IDS_SKIPPED)
     marker = VolumeRecord(PlacedVolume(id, f"~{id}", 0, Epoch(0), "", ()), deleted=True)
     return replace(state, records={**state.records, id: marker})
 
 
 def _needed_records(state: State) -> Iterator[VolumeRecord]:
-    """The records of deleted volumes that must stay, without the parts that nobody reads."""
+    """Yield the records of deleted volumes that must be kept, without their unused parts."""
     # State.source_of reads the origin of a cluster's first volume, which a backtrack may have replaced.
     copies = {
         VolumeId(id)

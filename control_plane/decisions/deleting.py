@@ -1,4 +1,4 @@
-"""Whether a cluster or snapshot may be deleted, and when it is due. Every deletion begins here. Pure."""
+"""Decides whether and when a cluster or snapshot is deleted. Every deletion starts here. Pure."""
 
 from typing import Any
 
@@ -8,19 +8,24 @@ from volume.protection import check_unprotected, cluster_in_key, cluster_record,
 
 
 def begin_deletion(state: State, name: str) -> State:
-    """Raises Protected. After this step nothing can change the cluster, so a deletion that has begun also ends."""
+    """Mark the cluster as being deleted, or raise Protected.
+
+    Nothing can change the cluster after this step, so a deletion that has started always completes.
+    """
     if not state.profile(name).deleting:
         check_unprotected(name, _record_of(state, name))
     return change_profile(state, name, deleting=True)
 
 
 def is_due(state: State, name: str, now_s: float) -> bool:
-    """Has its deletion begun, or is its time to live over? A protected cluster outlives that time."""
+    """Has the deletion started, or the TTL expired? A cluster with deletion protection outlives its TTL."""
     profile = state.profile(name)
     return profile.is_over(now_s) and (profile.deleting or not is_protected(_record_of(state, name)))
 
 
 def _record_of(state: State, name: str) -> dict[str, Any]:
-    """The fields that the API keeps under the cluster's ARN. If several ARNs name the cluster, a protected one counts."""
+    """Return the API record under the cluster's ARN. If several ARNs name the cluster, a protected
+    one wins.
+    """
     records = (cluster_record(each.json) for key, each in state.memos.items() if cluster_in_key(key) == name)
     return max(records, key=is_protected, default={})

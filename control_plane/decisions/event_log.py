@@ -1,6 +1,7 @@
-"""The log of what has happened to clusters, instances and snapshots. Pure.
+"""The event log of clusters, instances and snapshots. Pure.
 
-Events are read off each change of the state, and stored in the same step. So none is missing, whoever made the change.
+Events are derived from each change of the state, and stored in the same transaction. So no event is missing,
+whoever made the change.
 """
 
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ _Told = Iterator[tuple[str, str]]
 
 
 def with_events(old: State, new: State, now_s: float) -> State:
-    """The new state with the events that led to it. New volumes get their time of creation."""
+    """Return the new state with the events that led to it. New volumes get their creation time."""
     if born := new.records.keys() - old.records.keys():
         dated = {id: _dated(new.records[id], now_s) for id in born}
         new = replace(new, records={**new.records, **dated})
@@ -46,7 +47,7 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
                 told = _of_deletion(kind, before[name], now_s)
             else:
                 told = _of_cluster(before[name], after[name])
-            if new.has_group(name):  # its members come and go without a failover
+            if new.has_group(name):  # the members of a multi-writer cluster join and leave without a failover
                 told = (each for each in told if each[0] != "failover")
             yield from (Event(now_s, kind, name, *each) for each in told)
     earlier, later = ({each.id: each for each in state.instances} for state in (old, new))
@@ -55,7 +56,7 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
             Event(now_s, "instance", id, *each) for each in _of_instance(earlier.get(id), later.get(id))
         )
     known = {each.name: each for each in old.machines}
-    for machine in new.machines:  # AWS's events know no machines, so these count as the first cluster's
+    for machine in new.machines:  # AWS's events have no machines, so these belong to `main`
         if message := _of_machine(known.get(machine.name), machine):
             yield Event(now_s, "cluster", MAIN_VOLUME, _CHANGE, f"The machine {machine.name} {message}")
 

@@ -1,7 +1,7 @@
-"""Where a fork of a volume begins, and which nodes hold it. Pure.
+"""Determines the read point at which a fork of a volume starts, and the nodes that hold the fork. Pure.
 
-A fork begins at a read point of its source. That point must be durable, because a writer that opens the source later may
-annul what is not durable. Segments need not promise anything for that, and the source's writer goes on meanwhile.
+The read point must be durable, because a writer that opens the source later may annul log that is not.
+Segments need not promise an epoch for that, and the source's writer continues in the meantime.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,8 +19,10 @@ from volume.redo_record import NO_COMMIT, Commit
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
 SOURCE_ROOM: Final = 1 << 40
-"""LSNs that the source may still allocate while its layers are linked into the fork: nothing there counts in the fork.
-A writer that logs 100,000 records a second needs four months for them."""
+"""The LSNs that the source may still allocate while its layers are linked into the fork, which ignores them.
+
+A writer that logs 100,000 records a second needs four months to use them up.
+"""
 
 
 ANY_LSN: Final = Lsn(2**63 - 1)
@@ -28,41 +30,44 @@ ANY_TIME: Final = 2**63 - 1
 
 
 class Bound(NamedTuple):
-    """A commit is wanted at or below this LSN, and not after this time (microseconds since 1970)."""
+    """The upper bounds of a search for a commit: an LSN, and a time in microseconds since 1970."""
 
     lsn: Lsn
     time_us: int
-    """Storage nodes take a commit stamp here. points.py finds the stamp for a time."""
+    """Storage nodes expect a commit stamp here. points.py finds the stamp for a time."""
     wants_next: bool = False
     """Also ask for the first commit after that stamp."""
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What a segment has at or below an LSN, and the segment's own state."""
+    """One segment's response to a commit search, with the segment's own state."""
 
     slot: int
     scl: Lsn
     timeline_epoch: Epoch
     promised: Epoch
-    """The newest epoch that it had promised when it had looked up the rest."""
+    """The newest epoch that the segment had promised when it had finished the search."""
     commit: Commit
     """The last commit within the bound that ends in this group."""
     end: Lsn
     """The group's last record at or below the LSN."""
     retained: bool
-    """Can pages be read as of the LSN?"""
+    """Whether pages can still be read as of the LSN."""
     next_stamp: int | None = None
-    """Of the first commit after the bound's time; 0 if there is none. None if not asked for, or from an older release."""
+    """The stamp of the first commit after the bound's time, or 0 if there is none.
+
+    None if it was not requested, or if the node runs an older release.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Landing:
-    """The commit that a time or an LSN stands for."""
+    """A restore point: the commit that a time or an LSN resolves to."""
 
     point: ReadPoint
     commit_us: int
-    """That commit's stamp; 0: the volume has none."""
+    """That commit's stamp; 0 if the volume has no commit."""
 
     @property
     def time_us(self) -> int:
@@ -84,7 +89,8 @@ class LogEnd:
 
 
 def volume_at(cluster: str, time_s: float, past: Iterable[Past]) -> str:
-    """The volume that the cluster used at that time: the first one that it has left since, or its present one.
+    """Return the volume that the cluster used at that time: the first one that it has left since, or its
+    current one.
 
     So a time always means what clients saw then, even if the cluster was backtracked several times.
     """
@@ -93,7 +99,7 @@ def volume_at(cluster: str, time_s: float, past: Iterable[Past]) -> str:
 
 
 def end_of_log(tails: Sequence[SegmentTail], groups: Sequence[GroupId]) -> LogEnd:
-    """Raises QuorumLost."""
+    """Compute the end of the log from the segments' tails. Raises QuorumLost."""
     newest = max((tail.timeline for tail in tails), key=lambda each: each.epoch, default=EMPTY_TIMELINE)
     found = recover(tails, groups, Epoch(newest.epoch + 1))
     runs = [(tail.group, run) for tail in tails for whole in tail.runs for run in newest.kept(*whole)]
@@ -110,13 +116,14 @@ def end_of_log(tails: Sequence[SegmentTail], groups: Sequence[GroupId]) -> LogEn
 
 
 def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[Found]]) -> ReadPoint | None:
-    """The log's end as a read point that no writer can annul any more; None if it is not durable yet.
+    """Return the log's end as a read point that no writer can annul any more, or None if it is not durable
+    yet.
 
-    `found`: what the segments have up to the end. They must be asked after the end is known. A group's last record is the
-    highest one that the end or a segment names, since at least one of any three segments has what was durable before.
-
-    The end is durable once four of six segments have it and had promised nothing to a newer writer. Whichever three
-    segments such a writer asks, one of these four is among them. Raises QuorumLost.
+    `found` holds what the segments have up to the end; they must be queried after the end is known. A group's
+    last record is the highest one that the end or a segment names, since at least one of any three segments
+    has everything that was durable before. The end is durable once four of six segments have it and have
+    promised no epoch to a newer writer: any three segments that such a writer queries include one of these
+    four. Raises QuorumLost.
     """
     ends: dict[GroupId, Lsn] = {}
     for group, answers in found.items():
@@ -131,7 +138,7 @@ def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[Found]]) -> Read
 
 
 def complete(answers: Iterable[Found], end: Lsn, epoch: Epoch) -> list[Found]:
-    """The answers of segments that have the group's log up to `end`, and have promised nothing to a newer writer."""
+    """Return the responses of segments that are complete up to `end` and have promised no newer epoch."""
     return [each for each in answers if each.scl >= end and each.timeline_epoch == each.promised == epoch]
 
 
@@ -148,7 +155,7 @@ def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> C
 
 
 def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> Neighbors:
-    """The commits on both sides of the stamp that the segments were asked for. Raises QuorumLost, InvalidRequest."""
+    """Return the commits on both sides of the requested stamp. Raises QuorumLost or InvalidRequest."""
     later: list[int] = []
     for group, answers in found.items():
         whole = complete(answers, point.group_ends[group], point.timeline_epoch)
@@ -163,12 +170,16 @@ def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> Nei
 
 
 def is_retained(found: Mapping[GroupId, Sequence[Found]]) -> bool:
-    """Can the moment be read at four of six segments of every group?"""
+    """Can the point in time be read at four of six segments of every group?"""
     return all(sum(each.retained for each in answers) >= WRITE_QUORUM for answers in found.values())
 
 
 def origin_of(source: PlacedVolume, point: ReadPoint, end: LogEnd) -> Origin:
-    """The fork's epochs are above the source's, and its LSNs above all that the source may write while it is made."""
+    """Return the fork's origin.
+
+    The fork's epochs are above the source's, and its LSNs are above any that the source may write while the
+    fork is being created.
+    """
     timeline = end.timeline
     allocated = max([end.written, *(up_to for _, up_to in timeline.annulled)])
     epoch = Epoch(max(source.epoch, timeline.epoch) + 1)
@@ -181,9 +192,10 @@ def origin_of(source: PlacedVolume, point: ReadPoint, end: LogEnd) -> Origin:
 
 
 def members_of_fork(group: Group) -> tuple[SlotHolder, ...]:
-    """The fork's members are the nodes that hold the source's group, since they can link its layers.
+    """Return the fork's members: the nodes that hold the source's group, since they can link its layers.
 
-    A slot without a voter gets the node that is being filled for it. If it is not filled in time, the fork's segment is
-    missing there, and is repaired."""
+    A slot without a voter gets the node that is being filled for it. If that node is not filled in time, the
+    fork's segment is missing there, and is repaired.
+    """
     holders = {member.slot: member for member in (*group.replacements, *group.voters)}
     return tuple(SlotHolder(slot, holder.node) for slot, holder in sorted(holders.items()))

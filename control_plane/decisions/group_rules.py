@@ -1,7 +1,7 @@
-"""How the record of the writer group may change, and what it tells about the past. Pure.
+"""State transitions and history queries for a multi-writer cluster. Pure.
 
-Each member's volume has appointments, as a cluster's has: one for each time that the member had to come back. Their terms
-count through the whole group.
+Each member's volume has writer terms, like the volume of an ordinary cluster: one for each time that the
+member had to rejoin. The terms are numbered across the whole group.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,7 +18,7 @@ from volume.writer_group import Founding
 
 
 def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> State:
-    """Make the first cluster a group of these instances, or add some. Its volume stays with the instance that wrote it."""
+    """Make `main` a multi-writer cluster of these instances, or add members. Its writer keeps its volume."""
     if state.standing.others:
         raise InvalidRequest(
             "a region of a global database cannot be multi-writer: run `sixfold up`, then `sixfold leave`"
@@ -39,7 +39,7 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         replace(known.get(id) or GroupMember(id, f"{MAIN_VOLUME}@{id}"), address=address)
         for id, address in addresses.items()
     )
-    standing = Standing(serial=state.standing.serial)  # it may have had other regions before
+    standing = Standing(serial=state.standing.serial)  # the deployment may have had other regions before
     return replace(state, standing=standing, writer_group=replace(group, members=tuple(members)))
 
 
@@ -58,7 +58,9 @@ def change_member(state: State, id: str, **fields: Any) -> State:
 
 
 def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s: float) -> State:
-    """The member goes on with the fork. An earlier volume stays for the window, as after a backtrack."""
+    """Switch the member to the fork. An earlier volume is kept for the retention window, as after a
+    backtrack.
+    """
     if state.has_volume(member.volume):
         state = rules.replace_volume(state, member.volume, fork, f"{member.volume}~{now_s:.0f}", now_s)
     else:
@@ -67,7 +69,7 @@ def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s
 
 
 def go_back(state: State, forks: Iterable[tuple[GroupMember, str]], reason: str, now_s: float) -> State:
-    """All members go on with forks of one moment, in a new generation."""
+    """Backtrack the group: all members switch to forks of one point in time, in a new generation."""
     for member, fork in forks:
         state = give_volume(state, member, fork, reason, now_s)
     return next_generation(_changed(state, begun_s=now_s))
@@ -79,13 +81,13 @@ def note_absence(state: State, member: GroupMember, reason: str, since_s: float)
 
 
 def appointments(state: State) -> list[Appointment]:
-    """Of all members, the newest first."""
+    """Return the writer terms of all members, newest first."""
     found = (each for member in state.seated() for each in state.appointments(member.volume))
     return sorted(found, key=lambda each: -each.term)
 
 
 def volume_in_use(state: State, time_s: float) -> str:
-    """The volume of a member that answered clients at that time, or else of the last one that did before."""
+    """Return the volume of a member that served clients at that time, or else of the last one that did."""
 
     def served_until(member: GroupMember) -> float:
         until_s = time_s

@@ -1,7 +1,7 @@
-"""What follows when machines have joined or are leaving. Pure.
+"""Rebalances the deployment when machines join or leave. Pure.
 
-A zone without a machine has *stand-ins*: storage nodes on the machines of other zones. They are drained when the zone
-gets a machine. membership.py moves their segments, and control_plane/mover.py moves instances.
+A zone without a machine has temporary storage nodes on the machines of other zones. They are drained when the
+zone gets a machine. membership.py moves their segments, and control_plane/mover.py moves instances.
 """
 
 from collections.abc import Collection
@@ -18,7 +18,9 @@ from volume.quorum import COPIES_PER_ZONE
 
 
 def tidy(state: State, gone: Collection[str] = ()) -> State:
-    """Take every step that needs only the metadata. `gone`: machines that have been silent for a while."""
+    """Take every step that needs only the metadata. `gone` lists machines that have been unreachable for a
+    while.
+    """
     for az in ZONE_NAMES:
         while sum(it.az == az and not places.is_misplaced(state, it) for it in state.nodes) < COPIES_PER_ZONE:
             state = places.with_node(state, az)
@@ -26,7 +28,7 @@ def tidy(state: State, gone: Collection[str] = ()) -> State:
 
 
 def _drain_misplaced(state: State) -> State:
-    """A misplaced node is drained, and removed once it is empty."""
+    """Drain misplaced nodes, and remove those that are empty."""
     if not (misplaced := {each.id for each in state.nodes if places.is_misplaced(state, each)}):
         return state
     held = segments_by_node(state.volumes())
@@ -46,7 +48,9 @@ def _without_empty_machines(state: State) -> State:
 
 
 def _without_idle_holds(state: State) -> State:
-    """A hold ends with its process, and with a stop of its cluster. That of a move ends when the move is off."""
+    """Remove the overrides of removed processes, of stopped clusters, and of moves that are no longer
+    needed.
+    """
     machines = {each.name for each in state.present_machines()}
     running = {each.id for each in state.instances if state.profile(each.cluster).runs}
     known = running | {each.id for each in state.nodes}
@@ -71,7 +75,7 @@ def instances_to_move(state: State) -> list[Instance]:
 
 
 def move_instance(state: State, id: str, heard: Collection[str]) -> State:
-    """Give an instance that has ended another machine. It keeps its name; it keeps its zone if that has a machine."""
+    """Place a stopped instance on another machine. It keeps its name, and its zone if that has a machine."""
     instance = state.instance(id)
     machine = places.machine_for(state, instance, heard)
     moved = places.instance_on(state, instance, machine)

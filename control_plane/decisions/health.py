@@ -1,26 +1,25 @@
-"""The state of processes and the health of storage nodes, decided from what was last seen of them.
+"""Derives the state of processes and the health of storage nodes from the latest observations.
 
-A process is
+A process has one of these states:
+  starting      alive, but has not responded since its start
+  running       alive and responding
+  unresponsive  alive, but has not responded for a while
+  paused        frozen by SIGSTOP
+  stopped       not running, because its desired state is stopped
+  killed        not running, because an operator has killed it
+  crashed       not running, and about to be restarted
+  down          not responding; it runs on another machine, so no more is known
 
-starting      alive, has not answered since its start
-running       alive and answers
-unresponsive  alive, but has not answered for a while
-paused        stopped by SIGSTOP
-killed        dead, as an operator wants
-crashed       dead, and about to be started again
-down          does not answer, and runs on another machine, so no more is known
-
-A storage node is the first of these that applies:
-
-unknown       has not answered yet, but was asked only a moment ago
-gone          silent for so long that its segments are made anew elsewhere
-unreachable   silent
-failed disk   its segments have failed on an I/O error or a full disk, or it came back without log that it had
-              acknowledged
-draining      its segments are being moved to other nodes
-drained       it holds no segments any more, and gets none
-slow          its syncs or reads take far longer than those of the others
-ok            none of the above
+A storage node has the first of these states that applies:
+  unknown       has not responded yet, but was first polled only a moment ago
+  gone          unreachable for so long that its segments are rebuilt elsewhere
+  unreachable   not responding
+  failed disk   its segments have failed on an I/O error or a full disk, or it restarted without log that
+                it had acknowledged
+  draining      its segments are being moved to other nodes
+  drained       it holds no segments any more, and gets none
+  slow          its syncs or reads take far longer than those of the others
+  ok            none of the above
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -42,14 +41,14 @@ from launcher.plan import ProcessFacts, Wanted
 from volume.segment_state import SegmentState
 
 SUSPECT_AFTER_S: Final = 3.0
-"""A process whose last answer is older than this counts as silent. Even a slow fdatasync takes less time."""
+"""A process whose last response is older than this is unresponsive. Even a slow fdatasync takes less time."""
 
 STARTING_S_MAX: Final = 30.0
-"""A process that has not answered for this long after its start counts as unresponsive."""
+"""A process that has not responded for this long after its start is unresponsive."""
 
 
 def answers(answered_ago_s: float | None) -> bool:
-    """Is the last answer so recent that the process counts as answering?"""
+    """Is the last response recent enough for the process to count as responding?"""
     return answered_ago_s is not None and answered_ago_s <= SUSPECT_AFTER_S
 
 
@@ -61,7 +60,7 @@ def process_state(facts: ProcessFacts, answered_ago_s: float | None) -> str:
     if facts.paused:
         return "paused"
     if answered_ago_s is not None and answered_ago_s > facts.age_s:
-        answered_ago_s = None  # the answer came from the process before this one
+        answered_ago_s = None  # the response came from the previous process
     if answers(answered_ago_s):
         return "running"
     if answered_ago_s is None and facts.age_s < STARTING_S_MAX:
@@ -80,6 +79,8 @@ def process_detail(facts: ProcessFacts, own_state: str) -> str:
 
 
 class Health(StrEnum):
+    """The health state of a storage node. The module's docstring explains the values."""
+
     UNKNOWN = "unknown"
     GONE = "gone"
     UNREACHABLE = "unreachable"
@@ -93,17 +94,19 @@ class Health(StrEnum):
 GONE_AFTER_S: Final = Patience().unreachable_s
 SLOW_FACTOR: Final = 5
 SLOW_US_MIN: Final = 20_000
-"""A node that takes less time than this is never slow, even if the others are much faster: busy machines are late, too."""
+"""A node with a lower latency is never slow, even if the others are much faster: busy machines add
+delay too.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """What decides a storage node's health."""
+    """The observations that determine a storage node's health."""
 
     silent_s: float
-    """How long ago it answered last, or was asked first."""
+    """The time since its last response, or since it was first polled."""
     answered: bool = True
-    """Has it answered at least once?"""
+    """Whether it has responded at least once."""
     draining: bool = False
     segments: int = 0
     """How many segments are placed on it."""
@@ -111,13 +114,15 @@ class NodeFacts:
     """Why its disk has failed; empty if it has not."""
     sync_us: int = 0
     read_us: int = 0
-    """How long the writer waits for its pages; 0 if nobody knows."""
+    """The read latency that the writer sees; 0 if unknown."""
     lost_log: bool = False
-    """A writer has seen it come back without log that it had acknowledged."""
+    """A writer has seen it restart without log that it had acknowledged."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
+    """A storage node's health state, with the reason."""
+
     health: Health
     why: str = ""
 
@@ -129,7 +134,11 @@ def node_facts(
     silent_s: Mapping[NodeId, float],
     writers: Iterable[InstanceReport],
 ) -> dict[NodeId, NodeFacts]:
-    """`reports`: the last answers, which may be old; `writers`: reports of instances that answer now."""
+    """Collect each node's observations.
+
+    `reports` are the nodes' last responses, which may be stale. `writers` are the reports of reachable
+    instances.
+    """
     held = segments_by_node(volumes)
     seen = [each for writer in writers for each in writer.node]
     read_us = {each.node: each.read_us for each in seen}
@@ -194,7 +203,7 @@ def _health_of(node: NodeId, answering: Mapping[NodeId, NodeFacts]) -> NodeHealt
 
 
 def _far_above(own: int, theirs: Collection[int]) -> float | None:
-    """The median of the others, if this one is far above it."""
+    """Return the median of the others' values if `own` is far above it, else None."""
     known = [each for each in theirs if each]
     if not known or own < SLOW_US_MIN or own < SLOW_FACTOR * median(known):
         return None
