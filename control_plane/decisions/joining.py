@@ -1,4 +1,7 @@
-"""How machines enter and leave a cluster. Each rule returns the next state, or raises InvalidRequest. Pure."""
+"""Rules for machines that join or leave a deployment. Pure.
+
+Each rule returns the next state, or raises InvalidRequest.
+"""
 
 import hashlib
 import re
@@ -24,13 +27,13 @@ from volume.quorum import COPIES_PER_ZONE
 TOKEN_S: Final = 3600
 TOKENS_MAX: Final = 100
 MACHINES_MAX: Final = 10_000
-"""Removed machines count: their names stay, so that their certificates are refused."""
+"""Removed machines count too: their names are kept so that their certificates are rejected."""
 
 _NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 
 
 def found(state: State, machine: Machine, shared: SharedSettings) -> State:
-    """Make a cluster on loopback one of this machine: every process and endpoint gets a new address."""
+    """Move a loopback deployment to this machine's address: every process and endpoint gets a new address."""
     if state.writer_group:
         raise InvalidRequest("a multi-writer cluster runs only on loopback: start it without --listen")
     _check_zone(machine.az)
@@ -40,14 +43,15 @@ def found(state: State, machine: Machine, shared: SharedSettings) -> State:
         state = put_nodes(state, [places.node_on(state, node, machine)], ())
     state = _with_ports_for_endpoints(state, before)
     for instance in before.instances:
-        # A cluster's only instance must not have to move when its zone gets a machine: clients would wait.
+        # A cluster's only instance must not have to move when its zone gets a machine, because clients would
+        # wait.
         az = machine.az if len(before.instances_of(instance.cluster)) == 1 else instance.az
         state = put_nodes(state, (), [places.instance_on(state, replace(instance, az=az), machine)])
     return state
 
 
 def _with_ports_for_endpoints(state: State, before: State) -> State:
-    """Endpoints that users have added keep their ports if they can."""
+    """Assign ports to all endpoints. Those that users have added keep their ports if possible."""
     base_port = state.shared.base_port
     state = put_endpoints(state, places.endpoints_for(state, MAIN_VOLUME, base_port))
     for each in before.endpoints:
@@ -83,7 +87,7 @@ def token_of(state: State, secret: str, now_s: float) -> JoinToken | None:
 
 
 def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State:
-    """Record a machine, as the last one. It replaces one at the same host whose join broke off."""
+    """Append a machine. It replaces a machine at the same host whose join was interrupted."""
     _check_zone(az)
     host = _checked_host(host)
     if token.machine and state.machine(token.machine).host != host:
@@ -119,7 +123,10 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State
 
 
 def _forget(state: State, machine: Machine, next_name: str) -> State:
-    """The machine may have got a certificate. So its name stays known as a removed one, unless it joins again by it."""
+    """Remove a machine whose join was interrupted.
+
+    It may have received a certificate, so its name is kept as removed, unless it rejoins under that name.
+    """
     state = _without_tokens(change_machine(state, machine.name, removed=True), machine.name)
     if machine.name != next_name:
         return state
@@ -149,7 +156,7 @@ def _checked_host(host: str) -> str:
 
 
 def arrive(state: State, name: str) -> State:
-    """A machine reports for the first time: its token is spent, and it gets two storage nodes and an instance."""
+    """Handle a machine's first report: consume its join token, and add two storage nodes and an instance."""
     if state.machine(name).arrived or state.machine(name).removed:
         return state
     state = _without_tokens(change_machine(state, name, arrived=True), name)
@@ -166,19 +173,21 @@ def arrive(state: State, name: str) -> State:
 
 
 def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = False) -> State:
-    """Begin to move everything off a machine. A lost one is removed at once, and its copies are made anew."""
+    """Start to move everything off a machine. A lost machine is removed at once, and its segments are
+    rebuilt.
+    """
     machine = state.machine(name)
     if machine.removed:
         return state
     if machine.stays:
-        # The copies of a lost machine are gone, and its replacement cannot take its address before it is removed.
+        # A lost machine's copies are gone, and its replacement cannot take its address until it is removed.
         _check_dispensable(state, machine, stand_ins or lost)
     state = _without_tokens(change_machine(state, name, leaving=True), name)
     if lost:
         state = change_machine(state, name, removed=True, runs_control=False)
-        state = skip_volume_ids(state)  # a take-over ends with this step
+        state = skip_volume_ids(state)  # this is also the last step of `take-over`
     if machine.stays and not any(each.stays and each.az == machine.az for each in state.machines):
-        # Stand-ins that were still being drained are needed again.
+        # Temporary storage nodes that were still being drained are needed again.
         nodes = (replace(each, draining=False) if each.az == machine.az else each for each in state.nodes)
         state = replace(state, nodes=tuple(nodes))
     return tidy(state)

@@ -1,7 +1,7 @@
-"""How far back a volume can be read: its window, in LSNs. Pure.
+"""Translates a volume's retention window into LSNs. Pure.
 
-Storage nodes know LSNs and no times. So the control plane notes from time to time up to which LSN a volume is durable. It
-tells the nodes the newest of these moments that is older than the window, and they keep everything from there on.
+Storage nodes retain history by LSN, not by time. So the control plane periodically samples the volume's VDL.
+It sends the nodes the newest sample that is older than the window, and they keep everything from that LSN on.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,36 +13,36 @@ from volume.ids import LSN_ZERO, Lsn
 from volume.quorum import WRITE_QUORUM
 
 NO_HISTORY: Final = Lsn(2**63 - 1)
-"""A window that begins above every LSN."""
+"""The start of an empty retention window: it is above every LSN."""
 
 _MOMENTS: Final = 48
-"""How many moments are noted within one window. So at most 1/48 more history is kept than the window needs."""
+"""The number of samples in one window. At most 1/48 more history is kept than the window needs."""
 
 _NOTE_EVERY_S: Final = 1.0
-"""Moments are not noted more often than this, however short the window is."""
+"""The minimum interval between samples, however short the window is."""
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """At this time (seconds since 1970, by the control plane's clock) the volume was durable up to this LSN."""
+    """A sample of a volume's VDL, with its Unix time by the control plane's clock."""
 
     time_s: float
     lsn: Lsn
 
 
 def is_due(moments: Sequence[Moment], window_s: int, now_s: float, vdl: Lsn) -> bool:
-    """Is it time to note the present moment? A volume that nobody writes to has no new moments."""
+    """Is a new sample due? An idle volume gets no new samples."""
     if not moments:
         return True
     newest = moments[-1]
-    # The newest moment lies in the future if the clock was set back.
+    # The newest sample lies in the future if the clock was set back.
     return vdl > newest.lsn and abs(now_s - newest.time_s) >= max(_NOTE_EVERY_S, window_s / _MOMENTS)
 
 
 def window_from(
     volume: PlacedVolume, moments: Iterable[Moment], now_s: float, forks: Iterable[PlacedVolume]
 ) -> Lsn:
-    """The LSN from which on history must be kept, for the window and for forks of the volume that are being made."""
+    """Return the LSN from which history must be kept, for the window and for forks that are being created."""
     begins = NO_HISTORY
     if volume.window_s:
         older = (moment.lsn for moment in moments if moment.time_s <= now_s - volume.window_s)
@@ -56,7 +56,7 @@ def is_unmade_fork(volume: PlacedVolume) -> bool:
 
 
 def is_pending(fork: PlacedVolume, source: PlacedVolume) -> bool:
-    """Is `fork` still being made from `source`?"""
+    """Is `fork` still being created from `source`?"""
     return is_unmade_fork(fork) and fork.origin is not None and fork.origin.source == source.id
 
 
@@ -76,12 +76,12 @@ def forkable_from(volume: PlacedVolume, reports: Iterable[SegmentReport]) -> Lsn
 
 
 def is_cut_short(volume: PlacedVolume, begins: Lsn, readable_from: Lsn) -> bool:
-    """Is history missing that lies within the window and after the volume's beginning?"""
+    """Is history missing that lies within the retention window and after the volume's creation?"""
     origin = volume.origin or volume.restored
     made = origin.lsn if origin is not None else LSN_ZERO
     return max(begins, made) < readable_from < NO_HISTORY
 
 
 def time_of(lsn: Lsn, moments: Iterable[Moment]) -> float | None:
-    """The first noted moment at which the volume had reached this LSN; None if there is none."""
+    """Return the time of the first sample at which the volume had reached this LSN, or None."""
     return min((moment.time_s for moment in moments if moment.lsn >= lsn), default=None)

@@ -1,4 +1,4 @@
-"""What the metadata keeps about the machines of a cluster that listens beyond loopback."""
+"""The stored records of the machines of a deployment that listens beyond loopback."""
 
 import re
 from dataclasses import dataclass
@@ -10,36 +10,40 @@ from volume.database import EngineName
 ZONE_NAMES: Final = ("az1", "az2", "az3")
 
 CONTROL_PORT: Final = 10
-"""Counted from the base port."""
+"""An offset from the base port."""
 
 
 def is_full_name(host: str) -> bool:
-    """Is this a DNS name with a domain, such as db1.example.com? A machine may have one instead of an IP address."""
+    """Is this a fully qualified name, such as db1.example.com? A machine may use one instead of an IP
+    address.
+    """
     return len(host) <= 253 and bool(re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62}\.)+[a-z][a-z0-9-]{0,62}", host))
 
 
 @dataclass(frozen=True, slots=True)
 class Machine:
+    """A machine of the deployment, including a removed one."""
+
     name: str
-    """Also the name in its certificate. No later machine gets it."""
+    """Also the name in its certificate. It is never reused."""
     az: str
     host: str
     base_port: int
     runs_control: bool = False
-    """It runs a control plane. It is not removed before that has ended, unless it is lost."""
+    """It runs a control plane. Unless it is lost, it is not removed before that control plane has stopped."""
     arrived: bool = True
     """False between its join and its first report. Until then nothing is placed on it."""
     leaving: bool = False
     removed: bool = False
-    """Its certificate counts no more."""
+    """Its certificate is no longer accepted."""
 
     @property
     def stays(self) -> bool:
-        """Processes may be placed on it."""
+        """Whether processes may be placed on the machine."""
         return self.arrived and not (self.leaving or self.removed)
 
     def at(self, offset: int) -> str:
-        """The address of the port that lies so far above the base port."""
+        """Return the address at this offset from the base port."""
         return self.at_port(self.base_port + offset)
 
     def at_port(self, port: int) -> str:
@@ -48,6 +52,8 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
+    """The stored form of a token with which one machine may join."""
+
     digest: str
     """SHA-256 of its secret."""
     expires_s: float
@@ -57,7 +63,9 @@ class JoinToken:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A process that must not run: an operator has killed or paused it, or it is stopped to move to another machine."""
+    """An override of a process's desired state: an operator killed or froze it, or it is stopped for
+    a move.
+    """
 
     process: str
     wanted: Wanted
@@ -65,7 +73,7 @@ class Hold:
 
 @dataclass(frozen=True, slots=True)
 class SharedSettings:
-    """Settings of proto/machines.proto."""
+    """The settings that all machines share: `Settings` of proto/machines.proto."""
 
     name: str = ""
     segment_size: int = 0

@@ -1,7 +1,8 @@
-"""Which machine and which ports a process or an endpoint gets. Pure.
+"""Assigns machines and ports to processes and endpoints. Pure.
 
-Up to 40 above the base port, a machine has the ports of a cluster on loopback (sixfold/layout.py). All others are the lowest
-free ones above. Every machine listens at the ports of all endpoints; the metadata names one machine's host for them.
+Up to offset 40 from the base port, a machine uses the ports of a loopback deployment (sixfold/layout.py).
+Other ports are the lowest free ones above. Every machine listens on the ports of all endpoints; the metadata
+advertises one machine's host for them.
 """
 
 from collections import Counter
@@ -19,7 +20,9 @@ from volume.errors import InvalidRequest, VolumeBusy
 _FIRST_NODES: Final = range(11, 17)
 _METRICS_ABOVE: Final = 20
 _KEPT: Final = range(10, 41)
-"""Counted from the base port: for the first storage nodes, and for what each machine runs."""
+"""Offsets from the base port that are reserved for the first storage nodes and each machine's own
+services.
+"""
 
 _PORTS_END: Final = 65536
 
@@ -31,7 +34,7 @@ def port_of(address: str) -> int:
 
 
 def metrics_of(machine: Machine, address: str) -> str:
-    """Where the process that listens at this address has its metrics."""
+    """Return the metrics address of the process that listens at this address."""
     port = port_of(address)
     return machine.at_port(port + (_METRICS_ABOVE if port - machine.base_port in _KEPT else 1))
 
@@ -49,7 +52,7 @@ def ports_of_processes(state: State, machine: str = "") -> set[int]:
 
 
 def free_ports(state: State, count: int, machine: str = "") -> int:
-    """The first of `count` free ports in a row."""
+    """Return the first of `count` consecutive free ports."""
     taken = ports_of_processes(state, machine) | {port_of(each.address) for each in state.endpoints}
     for port in range(state.shared.base_port + _KEPT.stop, _PORTS_END - count + 1):
         if taken.isdisjoint(range(port, port + count)):
@@ -58,13 +61,15 @@ def free_ports(state: State, count: int, machine: str = "") -> int:
 
 
 def homes_of(state: State, az: str) -> list[Machine]:
-    """The machines for a zone's processes: its own, or all others while it has none."""
+    """Return the machines for a zone's processes: the zone's own, or all others while it has none."""
     staying = [each for each in state.machines if each.stays]
     return [each for each in staying if each.az == az] or staying
 
 
 def is_misplaced(state: State, process: Node | Instance) -> bool:
-    """Does its machine leave, or does it stand in for a zone that has a machine now?"""
+    """Is the process on a machine that is leaving, or outside its zone although that zone has a
+    machine now?
+    """
     return bool(process.machine) and all(each.name != process.machine for each in homes_of(state, process.az))
 
 
@@ -84,7 +89,9 @@ def node_on(state: State, node: Node, machine: Machine) -> Node:
 
 
 def next_node(state: State, az: str = "", among: Sequence[Machine] = ()) -> Node:
-    """One more storage node: by default in the zone with the fewest, and on that zone's machine with the fewest."""
+    """Plan a new storage node: by default in the zone with the fewest, on that zone's machine with the
+    fewest.
+    """
     in_zone = Counter(each.az for each in state.nodes)
     az = az or min(in_zone, key=lambda each: (in_zone[each], each))
     check_zone(state, az)
@@ -108,7 +115,9 @@ def instance_on(state: State, instance: Instance, machine: Machine) -> Instance:
 
 
 def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine:
-    """The machine that answers and has the fewest instances of the cluster: first in its zone, then on itself."""
+    """Choose a reachable machine, with the fewest instances of the cluster in its zone, and then on
+    itself.
+    """
     if not (able := [each for each in homes_of(state, wish.az) if each.name in heard]):
         raise VolumeBusy(f"no machine is reachable in {wish.az or 'any zone'}; `sixfold status` lists them")
     held = {each.process for each in state.holds}
@@ -130,7 +139,9 @@ def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine
 
 
 def front_of(state: State, gone: Collection[str] = ()) -> Machine:
-    """The machine whose host the endpoints name. It changes only if that machine leaves or is gone."""
+    """Return the machine whose host the endpoints advertise. It changes only if that machine leaves or is
+    gone.
+    """
     addresses = {each.address for each in state.endpoints}
     return min(
         state.present_machines(),
@@ -139,7 +150,7 @@ def front_of(state: State, gone: Collection[str] = ()) -> Machine:
 
 
 def endpoints_for(state: State, cluster: str, port: int) -> list[Endpoint]:
-    """A cluster's two endpoints: at this port and the next one, or with 0 at free ones."""
+    """Return a cluster's two built-in endpoints, on this port and the next one. Port 0 picks free ports."""
     port = port or free_ports(state, 2)
     built_in = {WRITER_ENDPOINT: port, READER_ENDPOINT: port + 1}
     return [
@@ -148,7 +159,10 @@ def endpoints_for(state: State, cluster: str, port: int) -> list[Endpoint]:
 
 
 def endpoint_at(state: State, endpoint: Endpoint, port: int, replaced: Collection[str] = ()) -> Endpoint:
-    """Raises InvalidRequest if the port is taken. `replaced`: the cluster's endpoints that give up their ports."""
+    """Return the endpoint on this port, or raise InvalidRequest if the port is taken.
+
+    `replaced` names the cluster's endpoints that give up their ports.
+    """
     own = {(endpoint.cluster, name) for name in (endpoint.name, *replaced)}
     others = {port_of(each.address) for each in state.endpoints if (each.cluster, each.name) not in own}
     if port in others | ports_of_processes(state):

@@ -1,4 +1,4 @@
-"""What each machine should run, read off the metadata; and the rules by which operators kill and pause. Pure."""
+"""Derives each machine's desired processes from the metadata, and applies operators' overrides. Pure."""
 
 from collections.abc import Collection
 from dataclasses import replace
@@ -16,7 +16,7 @@ _READER_PORT: Final = 1
 _API_PORT: Final = 17
 
 _WITH_FAULTS: Final = ("storage", "instance", "endpoints", "api")
-"""The roles that the control plane kills and pauses. It could not undo that for itself."""
+"""The roles that the control plane can kill and freeze. It could not undo either for itself."""
 
 
 def processes_of(state: State, name: str) -> list[ProcessSpec]:
@@ -58,12 +58,12 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
 
 
 def full_name(process: ProcessSpec, machine: str) -> str:
-    """A name that no other process of the cluster has."""
+    """Return a name that is unique in the deployment."""
     return process.id if process.role in ("storage", "instance") else f"{process.id}@{machine}"
 
 
 def targets_of(state: State, target: str) -> dict[str, str]:
-    """The processes that an operator means by the name of a process, a zone or a machine, each with its machine."""
+    """Resolve the name of a process, a zone or a machine to processes, each mapped to its machine."""
     found = {}
     for machine in state.present_machines():
         for each in processes_of(state, machine.name):
@@ -88,6 +88,6 @@ def hold(state: State, ids: Collection[str], wanted: Wanted) -> State:
 
 
 def release(state: State, machine: str) -> State:
-    """What operators have killed or paused on this machine runs again."""
+    """Clear the overrides of the processes that operators have killed or frozen on this machine."""
     faulty = (each for each in processes_of(state, machine) if each.wanted in (Wanted.KILLED, Wanted.PAUSED))
     return hold(state, {full_name(each, machine) for each in faulty}, Wanted.RUNNING)

@@ -1,4 +1,4 @@
-"""The machines in a cluster's status: how far things have moved, and what the loss of each one would cost. Pure."""
+"""The machines' part of `status`: the progress of moves, and the impact of losing each machine. Pure."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -17,7 +17,7 @@ from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
 def add_machines(
     status: pb.ClusterStatus, state: State, heard: Collection[str], reports: Mapping[NodeId, Seen[NodeReport]]
 ) -> None:
-    """`heard`: the machines that report."""
+    """Add the machines to the status. `heard` names those that are reporting."""
     held, to_move = segments_by_node(state.volumes()), _segments_to_move(state)
     copies = _copies_without(state, reports)
     instances = Counter(each.machine for each in instances_to_move(state))
@@ -49,7 +49,7 @@ def add_machines(
 
 
 def add_metadata(status: pb.ClusterStatus, state: State, leader: str) -> None:
-    """`leader`: the address of this control plane."""
+    """Add the metadata store to the status. `leader` is the address of this control plane."""
     machines, told = state.present_machines(), status.metadata
     told.store = "etcd" if state.council.in_etcd else "sqlite"
     told.leader = next((each.name for each in machines if each.at(CONTROL_PORT) == leader), "")
@@ -68,7 +68,7 @@ def _state_of(machine: Machine, heard: Collection[str]) -> str:
 
 
 def _segments_to_move(state: State) -> Counter[str]:
-    """By machine: segments of nodes that are drained, and second copies of a zone that has another machine."""
+    """Count by machine the segments of draining nodes, and second copies in a zone with another machine."""
     nodes, found = {each.id: each for each in state.nodes}, Counter[str]()
     in_zone = Counter(each.az for each in state.machines if each.stays)
     for volume in state.volumes():
@@ -83,7 +83,7 @@ def _segments_to_move(state: State) -> Counter[str]:
 
 
 def _copies_without(state: State, reports: Mapping[NodeId, Seen[NodeReport]]) -> dict[str, int]:
-    """By machine: the fewest good copies that a group has on the other machines."""
+    """Return, for each machine, the fewest healthy copies that any group has on the other machines."""
     good = {
         (node, segment.volume, segment.id.group)
         for node, seen in reports.items()
@@ -105,7 +105,7 @@ def _copies_without(state: State, reports: Mapping[NodeId, Seen[NodeReport]]) ->
 
 
 def _control_survives(state: State, lost: Machine, heard: Collection[str]) -> bool:
-    """Control planes need a majority of their machines."""
+    """Would a majority of the control planes' machines remain?"""
     members = [each for each in state.present_machines() if each.runs_control]
     return lost not in members or 2 * sum(it != lost and it.name in heard for it in members) > len(members)
 

@@ -1,18 +1,19 @@
-"""Which segments are replaced, by which nodes, and when a replacement is done. Pure.
+"""Plans membership changes: which segments are replaced, on which nodes, and when that is complete. Pure.
 
-RepairFacts go in, the next steps come out. Every step may be repeated, and may be lost: the next plan contains it again. These
-are the steps in which segment G replaces segment F:
+The input is the observed state, and the output is the next steps. Every step is idempotent and may be lost,
+since the next plan contains it again. Segment G replaces segment F in these steps:
 
-    begin    the metadata name G beside F, in the next membership epoch
-    (create  reconcile.py asks G's node to make it)
-    tell     the members learn the epoch. Once a read quorum has learned it, a writer that does not know G cannot reach a
-             write quorum any more. What the members had by then is the fence: the mark that G must reach
-    finish   G has reached the fence, and has taken over the group's promises and the rest of any lease from before the
-             fence: the metadata name G alone, in the next epoch
-    revert   instead of finish, if F comes back first or G is lost: the metadata name F alone, in the next epoch
-    drop     a node that is no member any more deletes its segment
+    begin    The metadata lists G beside F, in the next membership epoch.
+    create   G's node is asked to create the segment (planned by reconcile.py).
+    tell     The members learn the epoch. Once a read quorum has learned it, a writer that does not know G
+             cannot reach a write quorum. What the members had by then is the fence, which G must reach.
+    finish   G has reached the fence, and has taken over the group's promised epochs and the rest of any
+             lease from before the fence. The metadata lists G alone, in the next epoch.
+    revert   Replaces finish if F recovers first or G is lost. The metadata lists F alone, in the next epoch.
+    drop     A node that is no longer a member deletes its segment.
 
-If an operator has accepted the loss of a read quorum, fewer segments are enough for all of this until there is one again.
+If an operator has accepted the loss of a read quorum, fewer segments suffice for all these steps until the
+group has a read quorum again.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -43,15 +44,17 @@ Key = tuple[VolumeId, GroupId, NodeId]
 
 @dataclass(frozen=True, slots=True)
 class Patience:
+    """The timeouts after which a segment is replaced."""
+
     unreachable_s: float = 30.0
-    """A node that has not answered for this long counts as gone. A restart takes less time."""
+    """A node that has not responded for this long counts as gone. A restart takes less time."""
     failed_s: float = 5.0
-    """A failed or missing segment has this long to come back by itself."""
+    """A failed or missing segment has this long to recover by itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """Where a segment stood when it learned a membership."""
+    """A segment's state at the time when it learned a membership epoch."""
 
     scl: Lsn
     timeline_epoch: Epoch
@@ -62,11 +65,11 @@ class Joined:
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """What the members of a group had when they learned its membership epoch."""
+    """The highest SCL and epochs that a group's members had when they learned its membership epoch."""
 
     epoch: Epoch
     since_s: float
-    """When enough of them had learned it for the first time."""
+    """When enough members had first learned the epoch."""
     scl: Lsn
     timeline_epoch: Epoch
     promised: Epoch
@@ -74,29 +77,35 @@ class Fence:
 
 @dataclass(frozen=True, slots=True)
 class RepairFacts:
+    """The observed state from which membership changes are planned."""
+
     now_s: float
     nodes: Sequence[Node]
     silent_s: Mapping[NodeId, float]
-    """By node: how long ago it answered last, or for how long it has been asked."""
+    """By node: the time since its last response, or since it was first polled."""
     reports: Mapping[Key, SegmentReport]
-    """The newest report of each segment. It may be old if the node is silent now."""
+    """The newest report of each segment. It is stale if the node is unreachable now."""
     bad_since_s: Mapping[Key, float] = field(default_factory=dict)
-    """By segment: since when each answer of its node has said that the segment has failed or is missing."""
+    """By segment: since when every response of its node has shown the segment as failed or missing."""
     fences: Mapping[tuple[VolumeId, GroupId], Fence] = field(default_factory=dict)
     unfit: Collection[NodeId] = ()
-    """Nodes whose log has failed, or that have never answered."""
+    """Nodes whose log has failed, or that have never responded."""
     refusing: Collection[NodeId] = ()
-    """Nodes that answer, but lately had no room to make or fill a segment."""
+    """Nodes that respond, but recently had no disk space to create or fill a segment."""
 
 
 @dataclass(frozen=True, slots=True)
 class _OfGroup:
+    """The base of all steps: the protection group that a step applies to."""
+
     volume: PlacedVolume
     group: Group
 
 
 @dataclass(frozen=True, slots=True)
 class Begin(_OfGroup):
+    """The step that starts to replace the segment in a slot."""
+
     slot: int
     target: NodeId
     reason: Reason
@@ -105,35 +114,46 @@ class Begin(_OfGroup):
 
 @dataclass(frozen=True, slots=True)
 class Tell(_OfGroup):
+    """The step that sends a group's membership to its members."""
+
     awaited: Collection[NodeId] = ()
-    """After an accepted loss: the nodes that are left. All of them must answer before anything is decided."""
+    """After an accepted loss: the remaining nodes. All of them must respond before anything is decided."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finish(_OfGroup):
+    """The step that makes a filled replacement the voter of its slot."""
+
     replacement: SlotHolder
     promised: Epoch
     awaited: Collection[NodeId] = ()
     """See Tell.awaited; for the membership that follows."""
     lease_left_s: float = 0.0
-    """How long a lease from before the fence may still last. The replacement's node has not granted that lease, and yet
-    it may be the only one to tell a new writer of it."""
+    """How long a lease from before the fence may still last.
+
+    The replacement's node has not granted that lease, but it may be the only node to report it to a new
+    writer.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Revert(_OfGroup):
+    """The step that abandons a replacement, and keeps the old member."""
+
     replacement: SlotHolder
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Drop(_OfGroup):
+    """The step that deletes the segment of a node that is no longer a member."""
+
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class EndLoss(_OfGroup):
-    """The group has a read quorum again: from now on fewer segments are not enough."""
+    """The step that clears an accepted loss, because the group has a read quorum again."""
 
 
 Step = Begin | Tell | Finish | Revert | Drop | EndLoss
@@ -150,7 +170,7 @@ def plan_membership(volumes: Iterable[PlacedVolume], facts: RepairFacts, patienc
 
 
 def will_be_made(group: Group, member: SlotHolder, refusing: Collection[NodeId]) -> bool:
-    """Will the member's node be asked for the segment, and is it likely to make it?"""
+    """Will the member's node be asked to create the segment, and is it likely to succeed?"""
     return group.may_be_made(member) and (member.filling or member.node not in refusing)
 
 
@@ -161,9 +181,11 @@ def fence_of(
     now_s: float,
     awaited: Collection[NodeId] = (),
 ) -> Fence | None:
-    """The fence that follows from what members answered when they learned the epoch; None if too few have learned it.
+    """Compute the fence from the members' responses to the new epoch, or return None if too few have learned
+    it.
 
-    After an accepted loss, all `awaited` nodes must have answered, so that nothing is lost that only one of them has.
+    After an accepted loss, all `awaited` nodes must have responded, so that log that only one of them has is
+    not lost.
     """
     if before is not None and before.epoch != group.membership_epoch:
         before = None
@@ -182,6 +204,8 @@ def fence_of(
 
 
 class _Planner:
+    """One planning pass. It tracks the nodes' load and the number of moves as it plans each group."""
+
     def __init__(self, volumes: Sequence[PlacedVolume], facts: RepairFacts, patience: Patience) -> None:
         self._facts = facts
         self._patience = patience
@@ -193,7 +217,7 @@ class _Planner:
         self._least_load = {self._nodes[id].az: self._load[id] for id in by_load}
         """By zone: the fewest segments on a usable node."""
         self._holders: dict[tuple[VolumeId, GroupId], list[NodeId]] = {}
-        """By group: the nodes that say they have a segment of it."""
+        """By group: the nodes that report a segment of it."""
         for of_volume, of_group, node_id in facts.reports:
             self._holders.setdefault((of_volume, of_group), []).append(node_id)
         self._moves = sum(
@@ -212,7 +236,7 @@ class _Planner:
         return steps + self._drops(volume, group)
 
     def _is_at_rest(self, volume: PlacedVolume, group: Group) -> bool:
-        """Nearly all groups need nothing, and this finds that out in one pass."""
+        """Does the group need no step? That is true of nearly all groups, so it is checked in one pass."""
         for member in group.members:
             key = volume.id, group.id, member.node
             report = self._facts.reports.get(key)
@@ -242,7 +266,7 @@ class _Planner:
             return self._move(volume, group)
         return None
 
-    # A change that has begun
+    # Changes in progress
 
     def _go_on(
         self, volume: PlacedVolume, group: Group, replacement: SlotHolder
@@ -266,7 +290,7 @@ class _Planner:
     def _is_filled(self, volume: PlacedVolume, group: Group, replacement: SlotHolder, fence: Fence) -> bool:
         report = self._report(volume, group, replacement.node)
         return (
-            replacement.created  # otherwise its node would be asked to make it again, empty, when it has a vote
+            replacement.created  # or else its node would be asked to recreate it, empty, once it votes
             and fence.epoch == group.membership_epoch
             and self._answers(replacement.node)
             and report is not None
@@ -275,7 +299,7 @@ class _Planner:
             and report.timeline_epoch >= fence.timeline_epoch
         )
 
-    # Suspects
+    # Repairs
 
     def _suspicion(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> str:
         """Why the segment should be replaced; empty if it should not, or not yet."""
@@ -294,9 +318,10 @@ class _Planner:
         return f"{member.node} does not have it"
 
     def _refusal(self, volume: PlacedVolume, group: Group, replacement: SlotHolder) -> str:
-        """Why a replacement should be given up because its node has no room for it; empty if it should be kept.
+        """Return why a replacement should be abandoned because its node lacks disk space, or "" to keep it.
 
-        A replacement that has been made, or that repairs a segment, is kept unless another node could take its place.
+        A replacement that has been created, or that repairs a segment, is kept unless another node could take
+        its place.
         """
         if replacement.node not in self._facts.refusing:
             return ""
@@ -315,7 +340,7 @@ class _Planner:
         return self._answers(member.node) and report is not None and report.state.serves
 
     def _awaited(self, volume: PlacedVolume, group: Group) -> Collection[NodeId]:
-        """See Tell.awaited: the voters that may answer soon, even if they are away now."""
+        """Return the voters that may respond soon, even if they are unreachable now. See `Tell.awaited`."""
         if not group.loss_accepted:
             return ()
         return frozenset(
@@ -329,13 +354,15 @@ class _Planner:
         return sum(self._is_well(volume, group, member) for member in group.voters)
 
     def _repair(self, volume: PlacedVolume, group: Group, slot: int, why: str) -> Begin | None:
-        """Replace the slot's segment. None while too few others are well to fill a new one, or no node can take it."""
+        """Replace the slot's segment. Returns None if too few healthy segments can fill it, or no node can
+        take it.
+        """
         if self._count_well(volume, group) < (1 if group.loss_accepted else READ_QUORUM):
             return None
         voter = group.voter_of(slot) or next(m for m in group.members if m.slot == slot)
         report = self._report(volume, group, voter.node)
         if voter.node in self._usable and report is None:
-            # The node is well and has lost its segment: it may hold a new one.
+            # The node is healthy but has lost its segment, so it may hold the new one.
             return Begin(volume, group, slot, voter.node, Reason.REPAIR, why)
         target = replacement_for(group, slot, self._facts.nodes, self._load, self._usable)
         if target is None:
@@ -346,12 +373,12 @@ class _Planner:
     # Moves
 
     def _move(self, volume: PlacedVolume, group: Group) -> Begin | None:
-        """Move a healthy segment to a better node, but only while the whole group is well."""
+        """Move a healthy segment to a better node, but only while the whole group is healthy."""
         if len(group.voters) < COPIES or not (unsettled := self._movable(group)):
             return None
         if not all(self._is_well(volume, group, member) for member in group.voters):
             return None
-        # The most pressing one first: its move may make the others needless.
+        # The most urgent member comes first, because its move may make the others unnecessary.
         unsettled.sort(key=lambda each: (not self._nodes[each.node].draining, -self._load[each.node]))
         for member in unsettled:
             why, target = self._better_place(group, member)
@@ -363,7 +390,11 @@ class _Planner:
         return None
 
     def _movable(self, group: Group) -> list[SlotHolder]:
-        """One member of a group moves at a time. Two drained members of a zone move together, as when a machine joins."""
+        """Return the members that may move now.
+
+        One member of a group moves at a time, except that two draining members of one zone move together, as
+        when a machine joins.
+        """
         if not group.replacements:
             return self._unsettled(group)
         first, *others = group.replacements
@@ -373,7 +404,9 @@ class _Planner:
         return [each for each in drained if self._nodes[each.node].az == self._nodes[leaving.node].az]
 
     def _unsettled(self, group: Group) -> list[SlotHolder]:
-        """The members that may have a better place. The search for one looks at all nodes, so it must be rare."""
+        """Return the members that may have a better node. The search for one scans all nodes, so it must be
+        rare.
+        """
         holders = [self._nodes[member.node] for member in group.voters]
         zones, machines = [each.az for each in holders], [each.machine for each in holders]
         return [
@@ -404,10 +437,10 @@ class _Planner:
             return f"{target} has room", target
         return "", None
 
-    # The rest
+    # Propagating epochs and dropping segments
 
     def _must_tell(self, volume: PlacedVolume, group: Group) -> bool:
-        """Does a replacement wait for its fence, or does a member that answers not know the epoch?"""
+        """Is a replacement waiting for its fence, or does a reachable member not know the epoch?"""
         return bool(group.replacements) or any(
             self._answers(member.node)
             and self._report(volume, group, member.node) is not None

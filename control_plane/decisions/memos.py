@@ -1,4 +1,4 @@
-"""What programs keep in the metadata: the records of proto/clusters.proto. Pure."""
+"""Rules for API records, which clients store in the metadata: the records of proto/clusters.proto. Pure."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -13,11 +13,14 @@ MEMOS_MAX: Final = 10_000
 KEY_LENGTH_MAX: Final = 1024
 JSON_LENGTH_MAX: Final = 256 * 1024
 TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
-"""Of all keys and texts. The whole metadata must fit into one transaction of etcd."""
+"""The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
 
 
 def put_memos(state: State, wishes: Iterable[Memo]) -> State:
-    """Each wish has the version that must be there, and an empty text removes the memo. Raises RecordChanged, too."""
+    """Write records by compare-and-swap on their versions. Empty JSON deletes a record.
+
+    Raises RecordChanged or InvalidRequest.
+    """
     memos = dict(state.memos)
     for wish in wishes:
         found = memos.pop(wish.key).version if wish.key in memos else 0

@@ -1,4 +1,4 @@
-"""Adds up what clusters use, month by month. Pure."""
+"""Accumulates each cluster's usage by month. Pure."""
 
 import math
 from collections import Counter
@@ -23,23 +23,28 @@ from volume.counts import Counts
 from volume.typed_json import as_object
 
 MINIMUM_S: Final = 600.0
-"""Each start of an instance, and each change of its size, costs at least this."""
+"""The minimum time billed for each start of an instance, and for each change of its size."""
 
 RESTART_S: Final = 60.0
-"""An instance that is back within this time has not been stopped. Older reports are not counted any more."""
+"""An instance that restarts within this time does not count as stopped. Older reports are ignored."""
 
 MONTHS_MAX: Final = 13
 DELETED_MAX: Final = 40
-"""A month names this many deleted clusters, and a cluster this many removed instances. The rest is summed up as OTHERS."""
+"""A month lists this many deleted clusters, and a cluster this many removed instances.
+
+The rest is summed up as OTHERS.
+"""
 
 OTHERS: Final = "(others)"
 _DAYS_MAX: Final = 35
 _GAP_S_MAX: Final = 62 * DAY_S
-"""Only so much of a stop is metered. Otherwise a clock that is a year ahead would push all real months out."""
+"""At most this much downtime is metered. Otherwise a clock that is a year ahead would evict all real
+months.
+"""
 
 
 class Reading(NamedTuple):
-    """An instance's newest counts."""
+    """An instance's latest usage counters."""
 
     instance: str
     cluster: str
@@ -48,10 +53,12 @@ class Reading(NamedTuple):
     pages_per_read: int
     """Pages of the volume in one page of the engine."""
     is_elastic: bool = False
-    """Its cluster pauses, or has a maximum of ACUs. Then no start costs a minimum."""
+    """Its cluster has auto-pause or a maximum of ACUs. Then no minimum is billed for a start."""
 
 
 class Metering:
+    """The mutable working copy of the meter's stored state."""
+
     def __init__(self, stored: MeterState) -> None:
         self.at_s = stored.at_s
         self.usage = {(each.month, each.cluster): each for each in stored.usage}
@@ -66,13 +73,15 @@ class Metering:
         return MeterState(self.at_s, *(tuple(each.values()) for each in parts))  # type: ignore[arg-type]
 
     def has_news_for(self, saved: MeterState) -> bool:
-        """Has anything begun or ended since then? The instances' counts would not tell that to a new control plane."""
+        """Has anything started or stopped since `saved`? A new control plane could not tell from the
+        counters.
+        """
         return _members(self.counted.values(), self.stocks.values(), self.snapshots.values()) != _members(
             saved.counted, saved.stocks, saved.snapshots
         )
 
     def pass_time(self, now_s: float) -> None:
-        """Space costs all the time, even while nothing runs. Call this before the other changes of a round."""
+        """Meter storage up to now; it is billed even while nothing runs. Call this first in each round."""
         backups = self.backups()
         for month, seconds in by_month(max(self.at_s or now_s, now_s - _GAP_S_MAX), now_s):
             for stock in self.stocks.values():
@@ -84,7 +93,7 @@ class Metering:
         self.at_s = now_s
 
     def backups(self) -> dict[str, int]:
-        """By cluster: the bytes of backup that cost something now."""
+        """Return the billable backup bytes of each cluster."""
         old: Counter[str] = Counter()
         for each in self.snapshots.values():
             stock = self.stocks.get(each.cluster)
@@ -94,7 +103,9 @@ class Metering:
         return {name: size for name, size in {**old, **sizes}.items() if size}
 
     def hold(self, clusters: Mapping[str, Mapping[str, float]]) -> None:
-        """These clusters exist now. Each one has the fields of its Stock that are known; the others stay."""
+        """Set the clusters that exist now. Each maps to its known storage fields; other fields keep their
+        values.
+        """
         today, stocks = int(self.at_s // DAY_S), {}
         for name, known in clusters.items():
             stock = replace(self.stocks.get(name) or Stock(name), **known)  # type: ignore[arg-type]
@@ -105,7 +116,9 @@ class Metering:
         self.stocks = stocks
 
     def hold_snapshots(self, sources: Mapping[int, tuple[int, str]]) -> None:
-        """These snapshots exist now. By volume: the volume and the name of the source."""
+        """Set the snapshots that exist now. `sources` maps each one's volume to its source's volume
+        and name.
+        """
         known = self.snapshots
         self.snapshots = {id: known.get(id) or self._snapshot(id, *of) for id, of in sources.items()}
 
@@ -115,7 +128,7 @@ class Metering:
         return SnapshotStock(id, name, self.stocks.get(name, Stock(name)).size_bytes, self.at_s)
 
     def count(self, reading: Reading) -> Counts:
-        """Returns what was not counted before."""
+        """Add a reading to the usage, and return the part that was not counted before."""
         id, cluster, size, counts, pages_per_read, is_elastic = reading
         before = self.counted.get(id)
         new = counts.since(before.counts) if before else counts
@@ -150,7 +163,7 @@ class Metering:
         return is_new_process and self.at_s - now.counts.age_s - before.seen_s > RESTART_S
 
     def keep_instances(self, runs: Mapping[str, bool]) -> None:
-        """These instances exist now; False for one that is stopped.
+        """Set the instances that exist now; a stopped one maps to False.
 
         A removed instance is remembered for as long as its last report could be counted again.
         """

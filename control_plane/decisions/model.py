@@ -1,7 +1,7 @@
-"""What the control plane knows about a cluster.
+"""The control plane's data model.
 
-The first half of this file is kept in the metadata store. The second half, from Fill on, is what nodes and instances report
-of themselves: it is only in memory.
+The first half of this file is stored in the metadata. The second half, from `Fill` on, is what nodes and
+instances report about themselves, and is kept only in memory.
 """
 
 from collections import Counter
@@ -25,18 +25,18 @@ NodeId = NewType("NodeId", str)
 """The name of a storage node, as in `s1`."""
 
 UNFINISHED: Final = "+"
-"""Marks the name of a fork that a clone or a backtrack is making. Users cannot choose such a name."""
+"""Marks the name of a fork that a clone or a backtrack is creating. Users cannot choose such a name."""
 
 WINDOW_S: Final = 24 * 3600
-"""How long a new volume keeps its history."""
+"""The retention window of a new volume."""
 
 RESTORING: Final = " (restoring)"
-"""Ends the name of a volume that a restore prepares."""
+"""The suffix in the name of a volume that a restore is preparing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A storage node: where a segment may live."""
+    """A storage node, on which segments can be placed."""
 
     id: NodeId
     az: str
@@ -49,7 +49,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """A db instance: one of them writes the volume, all others read it."""
+    """A database instance. One instance of a cluster is the writer, and the others are readers."""
 
     id: str
     az: str
@@ -57,52 +57,54 @@ class Instance:
     sql: str = ""
     """Where its engine listens."""
     tier: int = TIER_USUAL
-    """0 to 15: when the writer is lost, the lowest tier takes over first."""
+    """The promotion tier, 0 to 15. In a failover, the lowest tier is promoted first."""
     cluster: str = MAIN_VOLUME
     """The cluster that it belongs to. A cluster has the name of its volume."""
     machine: str = ""
     """The machine on which the control plane has placed it; empty if it was configured."""
     engine: EngineName = EngineName.POSTGRES
-    """That of its cluster."""
+    """The engine of its cluster."""
     restarts: int = 0
-    """How often an operator has asked it to start its engine again."""
+    """How often an operator has asked it to restart its engine."""
     is_new: bool = False
-    """It was placed, and has not answered clients yet."""
+    """It was placed, and has not served clients yet."""
     leaving: bool = False
-    """It is being dropped."""
+    """It is being removed."""
     scaled: bool = False
-    """Scaling has added it, and may remove it."""
+    """Autoscaling has added it, and may remove it."""
     dismissed_s: float = 0.0
-    """Since then it gets no new connections, because scaling wants to remove it."""
+    """Since when it gets no new connections, because autoscaling is about to remove it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """What a cluster or snapshot has besides its volume. After a backtrack, the new volume has it."""
+    """The spec of a cluster or snapshot: all its state besides its volume. A backtrack moves it to the new
+    volume.
+    """
 
     is_cluster: bool = False
-    """It is no snapshot, even without instances."""
+    """It is a cluster and not a snapshot, even if it has no instances."""
     number: int = 0
     """Set by a backtrack: the id of the cluster's first volume."""
     created_s: float = 0.0
     moment_s: float = 0.0
-    """Of a copy: the commit of its source that it begins after."""
+    """For a clone or snapshot: the time of the source's commit after which it starts."""
     expires_s: float = 0.0
-    """When it is deleted; 0: never."""
+    """When it expires and is deleted; 0 for never."""
     port: int = 0
-    """0: that of the first cluster."""
+    """0 means the port of `main`."""
     options: Options = NO_OPTIONS
     stopped: bool = False
     halting: bool = False
-    """Its processes must end, and may not have ended yet."""
+    """Its processes must stop, and may still be running."""
     deleting: bool = False
     capacity: Capacity = NO_CAPACITY
     scaling: Scaling | None = None
     scaled_s: float = 0.0
     scaled_how: str = ""
-    """When scaling took its last step, and which one."""
+    """The time and description of autoscaling's last step."""
     paused: bool = False
-    """Its instances do not run until a client comes."""
+    """It is auto-paused: its instances do not run until a client connects."""
     paused_s: float = 0.0
     """When it last paused."""
     woken_s: float = 0.0
@@ -121,7 +123,7 @@ NO_PROFILE: Final = Profile()
 
 @dataclass(frozen=True, slots=True)
 class Memo:
-    """A Record of proto/clusters.proto, which explains the fields."""
+    """An API record: `Record` of proto/clusters.proto, which explains the fields."""
 
     key: str
     json: str
@@ -132,7 +134,7 @@ class Memo:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """As in proto/clusters.proto."""
+    """An entry of the event log, as in proto/clusters.proto."""
 
     time_s: float
     kind: str
@@ -145,9 +147,9 @@ class Reason(StrEnum):
     """Why a segment is being replaced."""
 
     REPAIR = "repair"
-    """It seems to be lost. If it comes back before the replacement is filled, it stays."""
+    """The segment seems to be lost. If it recovers before the replacement is filled, it stays."""
     MOVE = "move"
-    """It is well and moves to another node: its own node is drained, or the other one has more room."""
+    """The segment is healthy, but its node is being drained, or another node has more room."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,13 +171,15 @@ class SlotHolder:
 
 @dataclass(frozen=True, slots=True)
 class Group:
+    """A protection group and its current membership."""
+
     id: GroupId
     membership_epoch: Epoch
     members: tuple[SlotHolder, ...]
     loss_accepted: bool = False
-    """An operator wants the group rebuilt from what is left of it, until a read quorum is there again."""
+    """An operator wants the group rebuilt from its remaining segments, until it has a read quorum again."""
     inherited_end: Lsn | None = None
-    """Of a fork's group: its last record that comes from the source. None: the group began empty."""
+    """For a fork's group: its last record that comes from the source. None if the group started empty."""
 
     @property
     def voters(self) -> tuple[SlotHolder, ...]:
@@ -190,34 +194,41 @@ class Group:
 
     @property
     def created_count(self) -> int:
-        """How many of the six segments were made. A slot without a voter counts, too: its segment existed once."""
+        """How many of the six segments were created. A slot without a voter counts too: its segment once
+        existed.
+        """
         return sum(member.created for member in self.voters) + COPIES - len(self.voters)
 
     def may_be_made(self, member: SlotHolder) -> bool:
-        """May the node be asked to make this member's segment, which begins empty?
+        """May the node be asked to create this member's segment, which starts empty?
 
-        Not if the member votes and four of the six segments exist. The group may have been written to since, and the
-        segment may exist although we have not heard of it. If it was then lost, an empty one in its place would vote
-        without the records that it has acknowledged. So a segment that is missing later is replaced and filled.
+        Not if the member votes and four of the six segments exist. The group may have been written to since,
+        and the segment may exist although its creation was never confirmed. If it was then lost, an empty one
+        in its place would vote without the records that it has acknowledged. So a segment that is missing
+        later is replaced and filled.
         """
         return not member.created and (member.filling or self.created_count < WRITE_QUORUM)
 
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Where a fork comes from. It never changes, so segments that are made later begin in the same way."""
+    """The source and starting point of a fork. It never changes, so segments created later start
+    identically.
+    """
 
     source: VolumeId
     lsn: Lsn
     source_epoch: Epoch
-    """The epoch of the source's timeline at the fork: segments with an older one may hold log that does not count."""
+    """The epoch of the source's timeline at the fork. Segments with an older one may hold annulled log."""
     timeline: Timeline
     """The fork's first timeline: that of the source, without anything that the source has written above `lsn`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreWish:
-    """A new cluster from a backup: as of a time, a kept snapshot, or else the backup's end."""
+    """A request to restore a new cluster from a backup: to a time, to a snapshot, or else to the backup's
+    end.
+    """
 
     name: str
     url: str
@@ -227,11 +238,11 @@ class RestoreWish:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """Where a volume from a backup begins, and how far it is (restoring.py)."""
+    """The restore point of a volume that comes from a backup, and the restore's progress (restoring.py)."""
 
     wish: RestoreWish
     holder: str
-    """Names the hold that keeps the backup's objects."""
+    """The name of the retention lock that keeps the backup's objects."""
     lsn: Lsn
     time_us: int
     problem: str = ""
@@ -241,20 +252,22 @@ class Restored:
 
 @dataclass(frozen=True, slots=True)
 class PlacedVolume:
+    """A volume, with the placement of its protection groups."""
+
     id: VolumeId
     name: str
     segment_size: int
     epoch: Epoch
-    """The newest one granted; 0 before the first writer."""
+    """The newest epoch that was granted; 0 before the first writer."""
     writer: str
     """The instance that this epoch was granted to; empty before the first writer."""
     groups: tuple[Group, ...]
     origin: Origin | None = None
-    """Of a fork."""
+    """Set only for a fork."""
     window_s: int = 0
-    """How long it keeps its history, as far as the disks allow."""
+    """The retention window. It applies as far as disk space allows."""
     first_opened_us: int = 0
-    """When a writer first opened it. Local caches tell it by this from another cluster's volume with the same id."""
+    """When a writer first opened it. Local caches use this to tell apart volumes that have the same id."""
     restored: Restored | None = None
     engine: EngineName = EngineName.POSTGRES
 
@@ -270,7 +283,7 @@ def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """A volume that a cluster has used until it was backtracked."""
+    """A volume that a cluster used until it was backtracked."""
 
     volume: str
     cluster: str
@@ -279,66 +292,68 @@ class Past:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """Where a cluster is backed up. The keys are in the keyring."""
+    """The backup configuration of a cluster. The access keys are in the keyring."""
 
     cluster: str
     identity: str
-    """Tells the cluster's archives from all others. It stays while the backup is off."""
+    """Distinguishes this cluster's backups from all others. It is kept while the backup is off."""
     url: str = ""
     on: bool = False
     bytes_per_s: int = 64 * MIB
     needs_from: int = 0
-    """The archive needs nothing more of the cluster's volumes with a lower id."""
+    """The backup needs nothing more from the cluster's volumes with a lower id."""
     keep_s: int = 7 * 24 * 3600
     """The retention period."""
 
 
 @dataclass(frozen=True, slots=True)
 class Appointment:
-    """An instance was made the writer. The newest one of a volume counts; the others are its history."""
+    """A writer term: the promotion of one instance. A volume's newest term is current; the others are
+    history.
+    """
 
     term: int
-    """Grows by one with each appointment."""
+    """Increases by one with each promotion."""
     writer: str
     reason: str
-    """Why the writer before it was replaced."""
+    """Why the previous writer was replaced."""
     lost_at_s: float
-    """When clients lost the writer before it, in seconds since 1970."""
+    """When clients lost the previous writer, as Unix time."""
     served_at_s: float | None = None
-    """When it first answered clients."""
+    """When this writer first served clients."""
     planned: bool = False
-    """The writer before it was replaced on purpose."""
+    """The previous writer was replaced in a switchover."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """An instance that writes a volume of its own, as one of several writers."""
+    """A member of a multi-writer cluster: an instance that writes its own volume."""
 
     id: str
     volume: str
-    """The name of that volume. It is missing until the member has got its first copy."""
+    """The name of that volume. The volume does not exist until the member has received its first copy."""
     address: str = ""
     """As in Peer."""
     counts: bool = False
-    """It may have acknowledged transactions that no other member that counts has."""
+    """It may have acknowledged transactions that no other member with this flag has."""
     copied_at_s: float = 0.0
     """When its volume was last replaced because it could not catch up."""
 
 
 @dataclass(frozen=True, slots=True)
 class WriterGroup:
-    """volume/writer_group.py explains the words."""
+    """The stored state of a multi-writer cluster. volume/writer_group.py explains the terms."""
 
     members: tuple[GroupMember, ...]
     begun_s: float
-    """When the group was made, or last backtracked."""
+    """When the group was created, or last backtracked."""
     generation: int
     founding: Founding | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What all instances of a cluster apply to their engine."""
+    """The configuration that all instances of a cluster apply to their engine."""
 
     options: Options = NO_OPTIONS
     siblings: tuple[Sibling, ...] = ()
@@ -348,14 +363,14 @@ class Setup:
 
 @dataclass(frozen=True, slots=True)
 class ClusterOrders:
-    """What every instance is told: who writes the volume."""
+    """The assignment that every instance of a cluster receives. It names the writer."""
 
     term: int
     writer: Instance
     alone: bool
-    """No other instance can answer as the writer any more."""
+    """No other instance can still serve clients as the writer."""
     renews: str
-    """The reader whose turn it is to begin again on a new view."""
+    """The reader whose turn it is to restart on a new read snapshot."""
     database: Database
     writer_serves: bool = False
     group: GroupOrders | None = None
@@ -364,7 +379,7 @@ class ClusterOrders:
 
 @dataclass(frozen=True, slots=True)
 class Fill:
-    """How far a segment has got in copying a peer's layers."""
+    """A segment's progress in copying a peer's layers."""
 
     source: str
     bytes_done: int
@@ -374,7 +389,7 @@ class Fill:
 
 @dataclass(frozen=True, slots=True)
 class SegmentReport:
-    """What a storage node says of one segment."""
+    """A storage node's report on one segment."""
 
     volume: VolumeId
     id: SegmentId
@@ -392,21 +407,23 @@ class SegmentReport:
     retained_from: Lsn = LSN_ZERO
     """Its pages can be read as of this LSN and any later one."""
     shared_bytes: int = 0
-    """Of layer_bytes: what segments of other volumes on the node use as well."""
+    """The part of `layer_bytes` that is shared with segments of other volumes on the node."""
     window_from: Lsn = LSN_ZERO
-    """Where the volume's window begins, as the control plane last told the node."""
+    """Where the volume's retention window starts, as the control plane last told the node."""
     hears_writer: bool = False
-    """The volume's writer is connected there, and has a lease."""
+    """The volume's writer is connected to the node, and has a lease."""
     writer_is_overdue: bool = False
-    """The writer is connected there, but has sent no beat for so long that its lease ends soon."""
+    """The writer is connected, but its heartbeat is so late that its lease expires soon."""
     failure: str = ""
     """Why it has failed, if it has."""
     remote_bytes: int = 0
     remote_problem: str = ""
     remote_damaged: bool = False
-    """Of a restore: what is still in the backup, why it does not come, and whether the reason is damage."""
+    """During a restore: the bytes still in the backup, why fetching fails, and whether the cause is
+    corruption.
+    """
     history_bytes: int = 0
-    """Of layer_bytes: what only reads of the past search. Nodes of older releases report none."""
+    """The part of `layer_bytes` that only reads of the past need. Nodes of older releases report 0."""
 
     @property
     def state_text(self) -> str:
@@ -415,10 +432,12 @@ class SegmentReport:
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
+    """A storage node's report on itself and its segments."""
+
     segments: tuple[SegmentReport, ...]
     free_bytes: int
     sync_us: int = 0
-    """How long a sync of its disk takes lately."""
+    """The recent latency of a sync on its disk."""
     failed: str = ""
     """Why its log has failed, if it has. It stays failed until the node is restarted."""
     clock_s: float = 0.0

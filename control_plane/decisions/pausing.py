@@ -1,4 +1,4 @@
-"""Where a cluster's gateway listens, and when the cluster may pause. Pure."""
+"""Rules for a cluster's capacity, its gateway, and auto-pause. Pure."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -20,7 +20,7 @@ _WHO_MAX: Final = 200
 def set_capacity(
     state: State, name: str, capacity: Capacity, now_s: float, *, restart: bool = False
 ) -> State:
-    """`restart`: engines start again if they would size their buffers differently now."""
+    """Set the cluster's capacity. With `restart`, engines restart if their buffer sizes would change."""
     check_capacity(capacity)
     before = state.profile(name).capacity
     if capacity.has_gateway and (why := why_no_gateway(state, name)):
@@ -39,7 +39,7 @@ def set_capacity(
 
 
 def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
-    """An unmodified MySQL cannot check IAM tokens, so its gateway does."""
+    """Enable the gateway if the cluster needs it for IAM tokens, which an unmodified MySQL cannot check."""
     profile = state.profile(name)
     if not profile.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
         return state
@@ -68,7 +68,7 @@ def pause(state: State, name: str, now_s: float) -> State:
 
 
 def resume(state: State, name: str, who: str, now_s: float) -> State:
-    """`who` may come from any client."""
+    """Resume an auto-paused cluster. `who` is untrusted text from a client."""
     if not state.profile(name).paused:
         return state
     who = "".join(each if each.isprintable() else "?" for each in who[:_WHO_MAX]) or "a client"
@@ -76,7 +76,7 @@ def resume(state: State, name: str, who: str, now_s: float) -> State:
 
 
 def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], gateways: GatewayCounts) -> str:
-    """What a pause would disturb now; empty if nothing. `reports`: of the instances that answer."""
+    """Return why the cluster cannot auto-pause now, or "". `reports` are those of the reachable instances."""
     if gateways.in_use:
         return "clients are using it"
     if not (instances := state.instances_of(name)):
@@ -96,7 +96,7 @@ def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], ga
 
 
 def why_called_off(gateways: GatewayCounts, *, is_held: bool) -> str:
-    """Why the gateways are against a pause, after a hold; empty if they are not."""
+    """Return why the gateways prevent an auto-pause after they were asked to hold clients, or ""."""
     if gateways.in_use:
         return "clients are using it"
     if gateways.pinned or gateways.connected:

@@ -1,8 +1,8 @@
-"""Where the six segments of a new group go: two in each of three AZs, each on another node.
+"""Places the six segments of a protection group: two in each of three AZs, each on a different node.
 
-Slots 0 and 1 lie in the first AZ, 2 and 3 in the second, 4 and 5 in the third. Nodes that answer and have a healthy disk
-are preferred, then a zone's second machine, then nodes with fewer segments, then lower names. So a control plane that restarts half way places a group
-in the same way again.
+Slots 0 and 1 are in the first AZ, 2 and 3 in the second, 4 and 5 in the third. Reachable nodes with a healthy
+disk are preferred, then a zone's second machine, then nodes with fewer segments, then lower names. The choice
+is deterministic, so a control plane that restarts halfway places a group in the same way again.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -55,10 +55,10 @@ def _pair(nodes: Sequence[Node], fit: Collection[NodeId]) -> list[Node]:
 def replacement_for(
     group: Group, slot: int, nodes: Iterable[Node], load: Mapping[NodeId, int], usable: Collection[NodeId]
 ) -> NodeId | None:
-    """The node that should take over the slot; None if there is none.
+    """Return the node that should take over the slot, or None.
 
-    A zone holds two members of a group. It gets a third one only if no node answers in any zone that lacks one. That
-    member moves back when such a zone returns (membership.py).
+    A zone holds two members of a group. It gets a third only if no node is usable in any zone that lacks a
+    member. That member moves back when such a zone recovers (membership.py).
     """
     nodes = list(nodes)
     az_of = {node.id: node.az for node in nodes}
@@ -71,7 +71,8 @@ def replacement_for(
     if not with_room:
         wanting = {node.az for node in nodes if held.count(node.az) < COPIES_PER_ZONE}
         if any(node.az in wanting and node.id in usable for node in nodes):
-            return None  # a zone answers, but all its nodes hold segments of the group already: it needs another node
+            # A zone is up, but all its nodes already hold segments of the group: it needs another node.
+            return None
         with_room = free
     own = next((az_of.get(member.node) for member in group.members if member.slot == slot), None)
 

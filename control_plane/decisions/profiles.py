@@ -1,4 +1,7 @@
-"""How operators may change a cluster and its instances. Each rule returns the next state, or raises InvalidRequest. Pure."""
+"""Rules for changing the spec of a cluster and its instances. Pure.
+
+Each rule returns the next state, or raises InvalidRequest.
+"""
 
 import re
 from dataclasses import replace
@@ -18,13 +21,13 @@ PORTS: Final = range(1024, 65535)
 """The reader endpoint also takes the port after the cluster's."""
 
 KEPT_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
-"""Of processes, zones and folders, including those that may come later."""
+"""Names that are reserved for processes, zones and directories, including future ones."""
 
 _KEPT_ON_MACHINES: Final = ("machine", "etcd", "tls", "password", "control-planes")
 
 
 def check_cluster(state: State, name: str) -> None:
-    """Raises InvalidRequest unless it is a cluster, and stays one."""
+    """Raise InvalidRequest unless the name is that of a cluster that is not being deleted."""
     if not state.is_cluster(name):
         raise InvalidRequest(no_such_cluster(name))
     if state.profile(name).deleting:
@@ -43,7 +46,7 @@ def refuse_idle(state: State, name: str) -> None:
 
 
 def why_idle(state: State, name: str) -> str:
-    """Why the cluster is not meant to answer clients, and what to do; empty if it is."""
+    """Return why the cluster is not meant to serve clients, and what to do; "" if it is meant to."""
     if not state.is_cluster(name):
         return ""
     if state.profile(name).stopped:
@@ -71,14 +74,14 @@ def check_ttl(ttl_s: int) -> None:
 
 
 def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
-    """With `ttl_s` 0 the cluster stays. A copy with an end ends no later than a source with an end."""
+    """Set the TTL; 0 removes it. A copy with a TTL expires no later than a source with a TTL."""
     check_ttl(ttl_s)
     if not ttl_s:
         return change_profile(state, name, expires_s=0.0)
     if name == MAIN_VOLUME:
         raise InvalidRequest("main cannot be deleted, so it cannot have a time to live")
     end_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
-    # A protected source outlives its end. That end must not delete a new copy at once.
+    # A protected source outlives its expiry time, which must not delete a new copy at once.
     return _end_at(state, name, min(end_s, source_s) if source_s > now_s else end_s)
 
 
@@ -91,7 +94,7 @@ def _end_at(state: State, name: str, end_s: float) -> State:
 
 
 def set_options(state: State, name: str, options: Options) -> State:
-    """They get the next version, if they differ."""
+    """Set the cluster's parameters, and increase their version if they have changed."""
     old = state.profile(name).options
     if replace(options, version=old.version) == old:
         return state
@@ -99,14 +102,16 @@ def set_options(state: State, name: str, options: Options) -> State:
 
 
 def set_port(state: State, name: str, port: int, first_port: int) -> State:
-    """Give the cluster a port of its own, or with 0 the first cluster's. Its instances must start again for that."""
+    """Set the cluster's port; 0 selects that of `main`. Instances whose address changes must restart."""
     moved = move_to_port(state, name, port or first_port)
     halting = moved.instances != state.instances or state.profile(name).halting
     return change_profile(moved, name, port=port, halting=halting)
 
 
 def move_to_port(state: State, name: str, port: int) -> State:
-    """The endpoints and instances of a clone keep their hosts. On several machines, only its two endpoints move."""
+    """Change the port of a clone's endpoints and instances. On several machines, only its two
+    endpoints move.
+    """
 
     def at(address: str, port: int) -> str:
         return f"{address.rpartition(':')[0]}:{port}"
@@ -161,7 +166,9 @@ def restarts_writer(before: State, after: State, name: str) -> bool:
 
 
 def as_configured(state: State, configured: Instance) -> Instance:
-    """An instance from cluster.json or the command line, with what only the metadata knows about it."""
+    """Return an instance from cluster.json or the command line, with the fields that only the
+    metadata has.
+    """
     known = next((each for each in state.instances if each.id == configured.id), configured)
     kept = ("tier", "restarts", "is_new", "leaving", "scaled", "dismissed_s")
     return replace(configured, **{name: getattr(known, name) for name in kept})
@@ -170,7 +177,7 @@ def as_configured(state: State, configured: Instance) -> Instance:
 def setup_of(state: State, name: str) -> Setup:
     instances = state.instances_of(name)
     endpoints = [each.address for each in state.endpoints if each.cluster == name]
-    if state.machines:  # every machine listens at their ports, also on loopback
+    if state.machines:  # every machine listens on the endpoints' ports, also on loopback
         ports = sorted(int(each.rpartition(":")[2]) for each in endpoints)
         endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]
         endpoints += [f"127.0.0.1:{port}" for port in ports]
