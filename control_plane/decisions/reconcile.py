@@ -1,4 +1,4 @@
-"""Which segments must still be made: those in the metadata whose creation no node has confirmed."""
+"""Finds the segments that must still be created: those in the metadata that no node has confirmed."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
@@ -8,7 +8,7 @@ from control_plane.decisions.model import Group, NodeId, PlacedVolume, SlotHolde
 
 @dataclass(frozen=True, slots=True)
 class CreateSegment:
-    """Ask a node for a segment that the metadata lists and nobody has confirmed yet."""
+    """The step that asks a node to create a segment."""
 
     volume: PlacedVolume
     group: Group
@@ -16,7 +16,9 @@ class CreateSegment:
 
 
 def plan_segments(volumes: Iterable[PlacedVolume], answering: Collection[NodeId]) -> list[CreateSegment]:
-    """Segments still to be made, on nodes that answer: of groups that cannot be written yet, and replacements."""
+    """Plan the missing segments on reachable nodes: for groups that are not writable yet, and
+    replacements.
+    """
     return [
         CreateSegment(volume, group, member)
         for volume in volumes

@@ -1,6 +1,7 @@
-"""Nodes that lately had no room to make a segment or to fill one. Pure.
+"""Tracks the nodes that recently lacked the disk space to create or fill a segment. Pure.
 
-They get no placements for five minutes, or until they report more than twice the free space that they had then.
+Such a node gets no placements for five minutes, or until it reports more than twice its lowest free space
+since the failure.
 """
 
 import math
@@ -10,24 +11,26 @@ from control_plane.decisions.model import NodeId, NodeReport
 from volume.segment_state import SegmentState
 
 REFUSED_S: Final = 300.0
-"""A node without room gets no placements for this long."""
+"""A node that lacks disk space gets no placements for this long."""
 
 
 class Refusals:
+    """The nodes that are excluded from placement because they lack disk space."""
+
     def __init__(self) -> None:
         self._since: dict[NodeId, tuple[float, float]] = {}
         """By node: when it last refused a segment, and the fewest free bytes that it has reported since."""
 
     def note(self, node: NodeId, now_s: float) -> None:
-        """The node has failed to make a segment."""
+        """Record that the node has failed to create a segment."""
         self._since[node] = now_s, math.inf
 
     def forget(self, node: NodeId) -> None:
-        """The node has made a segment."""
+        """Record that the node has created a segment."""
         self._since.pop(node, None)
 
     def note_report(self, node: NodeId, report: NodeReport, now_s: float) -> None:
-        """The node has answered."""
+        """Update the node's entry from its report."""
         if any(segment.state is SegmentState.LACKS_ROOM for segment in report.segments):
             self._since[node] = now_s, report.free_bytes
         elif node in self._since:

@@ -1,9 +1,11 @@
-"""Decides which region is the primary. Each rule returns the region's next standing, or raises InvalidRequest. Pure.
+"""Decides which region of a global database is the primary. Pure.
 
-A switchover has one deciding step: the old primary, which has stopped writing, records the next reign. Before that step
-no other region may write; after it the old primary may not. So an interruption never leaves two primaries.
+Each rule returns the next region state, or raises InvalidRequest.
 
-A promotion asks nobody. The old primary follows as soon as it hears of the higher term.
+A switchover has one commit point: the old primary, which has stopped writing, records the next primary term.
+Before that step no other region may write; after it the old primary may not. So an interruption never leaves
+two primaries. A promotion needs no other region's consent. The old primary becomes a secondary as soon as it
+learns of the higher term.
 """
 
 from dataclasses import replace
@@ -17,11 +19,14 @@ from volume.regions import Charter, Progress, Region, Reign, Standing
 
 REIGNS_KEPT: Final = 64
 MAX_LAG_S: Final = (1.0, 86_400.0)
-"""The smallest and the largest limit of the lag."""
+"""The range of the replica lag limit."""
 
 
 def with_standing(state: State, standing: Standing) -> State:
-    """A follower that begins to write continues the primary's database, although its volume began as a copy."""
+    """Store the region state.
+
+    A secondary that becomes writable continues the primary's database, although its volume started as a copy.
+    """
     if standing == state.standing:
         return state
     if state.standing.follows and not standing.follows:
@@ -38,7 +43,7 @@ def charter_of(standing: Standing) -> Charter:
 
 
 def founded(own: Region, user: str, id: str, now_s: float) -> Standing:
-    """A new global database with one region."""
+    """Return the state of a new global database with one region."""
     return Standing(own.name, Charter(id, (own,), (Reign(1, id, own.name, now_s, begun=True),), user))
 
 
@@ -53,7 +58,7 @@ def revised(standing: Standing, **changes: Any) -> Standing:
 
 
 def joined(standing: Standing, new: Region, primary: Region) -> Standing:
-    """The new region is the last one. It takes the place of a follower with the same address."""
+    """Append a region. It replaces a secondary with the same address."""
     assert standing.charter is not None
     known = standing.charter.regions if standing.others else (replace(primary, name=standing.own),)
     kept = [each for each in known if each.sql != new.sql or each.name == standing.own]
@@ -69,7 +74,7 @@ def joined(standing: Standing, new: Region, primary: Region) -> Standing:
 
 
 def follower(standing: Standing, name: str) -> Region:
-    """The primary's follower of this name. Without a name, its only follower."""
+    """Return the secondary region with this name or, without a name, the only secondary."""
     charter_of(standing)
     found = [each for each in standing.others if name in ("", each.name)]
     if len(found) != 1:
@@ -102,7 +107,7 @@ def resumed(standing: Standing) -> Standing:
 
 
 def handed_over(standing: Standing, pause: int, to: str, id: str, now_s: float) -> Standing:
-    """`pause`: the one in which the follower was found to have the whole log."""
+    """Commit a switchover. `pause` identifies the write pause in which the secondary had the whole log."""
     charter = charter_of(standing)
     if standing.pause != pause:
         raise InvalidRequest(f"{charter.reign.primary} became the primary in the meantime")
@@ -111,7 +116,9 @@ def handed_over(standing: Standing, pause: int, to: str, id: str, now_s: float) 
 
 
 def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standing:
-    """With two regions the limit of the lag ends: no follower is left, so every commit would wait."""
+    """Promote this region. With two regions, the lag limit is removed: without a secondary, commits would
+    wait.
+    """
     charter = charter_of(standing)
     if not standing.follows:
         raise InvalidRequest(f"{standing.own} is already the primary")
@@ -119,7 +126,7 @@ def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standi
         raise InvalidRequest(
             f"{standing.own} was removed from the global database; run `sixfold leave` to let it accept writes"
         )
-    if charter.reign.is_undecided:  # this region has nothing of that reign
+    if charter.reign.is_undecided:  # this region has no data of that term
         before, cut_s = charter.reigns[:-1], charter.reign.cut_s
     elif own.serves and own.complete_s:
         before, cut_s = charter.reigns, own.complete_s
@@ -131,7 +138,7 @@ def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standi
 
 
 def served(standing: Standing, mark: str, parting: str, user: str) -> Standing:
-    """The primary's writer answers clients under this mark."""
+    """Record that the primary's writer serves clients under this mark."""
     charter = standing.charter
     if charter is None or charter.mark != mark or (charter.reign.begun and charter.user == user):
         return standing
@@ -140,7 +147,7 @@ def served(standing: Standing, mark: str, parting: str, user: str) -> Standing:
 
 
 def heard(standing: Standing, told: Charter) -> Standing:
-    """Take another region's charter if it is newer. Of two promotions in one term, the later one counts."""
+    """Adopt another region's topology if it is newer. Of two promotions in one term, the later one wins."""
     own = standing.charter
     if own is None or own.id != told.id:
         raise InvalidRequest("the two regions do not belong to the same global database")
@@ -160,7 +167,10 @@ def _rank(charter: Charter) -> tuple[int, float, str, int]:
 
 
 def way_back_s(standing: Standing, tries: int) -> float:
-    """The time to which a diverged region takes its volume. Too early is right, and too late is noticed: clocks may differ."""
+    """Return the time to which a diverged region rewinds its volume for failback.
+
+    Clocks may differ. A time that is too early is safe, and one that is too late is detected.
+    """
     return standing.back_to_s - 0.25 * 4.0**tries
 
 

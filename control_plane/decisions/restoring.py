@@ -1,9 +1,9 @@
-"""The states of a volume that comes from a backup. Pure.
+"""The states of a volume that is restored from a backup. Pure.
 
-preparing   the volume has a name that no user can choose. Only restores.py makes its segments, and nobody writes
-fetching    it is a cluster's volume, and storage nodes still read from the backup
-complete    no copy needs the backup
-failed      the volume is deleted, and remembers why
+preparing   The volume has a reserved name. Only restores.py creates its segments, and it has no writer.
+fetching    It is a cluster's volume, and storage nodes still read from the backup.
+complete    No segment needs the backup.
+failed      The volume is deleted, and its record keeps the reason.
 """
 
 from collections.abc import Collection, Mapping
@@ -33,7 +33,7 @@ from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 def begin_restore(
     state: State, wish: RestoreWish, holder: str, recipe: Recipe, fit: Collection[NodeId], now_us: int
 ) -> State:
-    """Place the volume. An earlier attempt is deleted: the new one has a number that no node knows."""
+    """Place the volume. An earlier attempt is deleted, so that the new one has an id that no node knows."""
     if state.has_volume(wish.name):
         raise InvalidRequest(f"cannot restore: {wish.name!r} is already the name of a cluster or snapshot")
     name, facts = wish.name + RESTORING, recipe.facts
@@ -61,10 +61,11 @@ def begin_restore(
         restored=restored,
         engine=facts.engine,
     )
-    # A region hears of no later password. With the admin of the backup, its promotion would set the old one again.
+    # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
+    # the old password again.
     is_region = wish.name == MAIN_VOLUME and state.standing.follows
     profile = Profile() if is_region else Profile(options=facts.options)
-    # The volume's number will not do as its owner: the source may have had the same one.
+    # The volume's id cannot serve as its owner, because the source may have had the same id.
     record = VolumeRecord(
         volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD, profile=profile
     )
@@ -72,7 +73,7 @@ def begin_restore(
 
 
 def is_begun(state: State, wish: RestoreWish) -> bool:
-    """Is this restore under way already? Raises InvalidRequest if another one prepares a cluster of that name."""
+    """Is this restore already in progress? Raises InvalidRequest if another one is preparing that cluster."""
     for volume in state.volumes():
         if (
             volume.name in (wish.name, wish.name + RESTORING)
@@ -117,7 +118,7 @@ def fail_restore(state: State, name: str, why: str) -> State:
 
 
 def give_name(state: State, name: str) -> State:
-    """End the preparation of a cluster whose instances exist already."""
+    """Finish the preparation of a cluster whose instances already exist, by giving the volume its name."""
     if state.has_volume(name):
         raise InvalidRequest(f"cannot restore: {name!r} is already the name of a cluster or snapshot")
     return _changed(state, state.volume(name + RESTORING).id, name=name)
@@ -131,7 +132,9 @@ def _changed(state: State, id: VolumeId, **fields: Any) -> State:
 
 
 def unfinished(state: State) -> dict[VolumeId, Restored]:
-    """Also of deleted volumes: their forks may still read from the backup."""
+    """Return the incomplete restores, including those of deleted volumes, whose forks may still need the
+    backup.
+    """
     found = {id: record.volume.restored for id, record in state.records.items()}
     return {id: each for id, each in found.items() if each is not None and not each.complete}
 
@@ -142,7 +145,9 @@ def restore_of(state: State, volume: PlacedVolume) -> Restored | None:
 
 
 def first_ancestor(state: State, volume: PlacedVolume) -> PlacedVolume:
-    """Where the volume's chain of forks begins, as far as records are kept. A restored ancestor's record always is."""
+    """Return the root of the volume's chain of forks, as far as records are kept. A restored root
+    always is.
+    """
     while volume.origin is not None:
         volume = state.records[volume.origin.source].volume
     return volume

@@ -1,4 +1,7 @@
-"""How the state may change. Each rule returns the next state, or raises InvalidRequest unless it says otherwise. Pure."""
+"""The basic transitions of the control plane's state. Pure.
+
+Each rule returns the next state, or raises InvalidRequest unless it says otherwise.
+"""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -29,13 +32,13 @@ from volume.quorum import COPIES
 APPOINTMENTS_KEPT: Final = 1000
 
 HISTORIES_UNHEARD: Final = 4
-"""How many history numbers the control plane may not know, because the engine crashed soon after it had begun them."""
+"""How many history numbers may be unreported, because the engine crashed soon after it had started them."""
 
 # Storage nodes, instances and endpoints
 
 
 def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]) -> State:
-    """Add or change these. None is removed, a node goes on draining, and an instance stays in its cluster.
+    """Add or update nodes and instances. A node keeps its `draining` flag, and an instance keeps its cluster.
 
     Members know each other by address, so a group with a member that has moved gets a new membership epoch.
     """
@@ -117,7 +120,7 @@ def check_name(name: str, action: str) -> None:
 def create_volume(
     state: State, name: str, segment_size: int, engine: EngineName = EngineName.POSTGRES
 ) -> State:
-    """A volume without groups, in epoch 0. An existing one stays as it is."""
+    """Add a volume without groups, in epoch 0. An existing volume is left unchanged."""
     if segment_size <= 0:
         raise InvalidRequest(f"cannot create volume {name}: the segment size must be above 0")
     volume = PlacedVolume(
@@ -134,7 +137,7 @@ def create_fork(
     groups: Sequence[Group],
     moment_s: float = 0.0,
 ) -> State:
-    """A volume that begins as the source was. Its epoch is that of its first timeline."""
+    """Add a volume that starts as a copy of the source. Its epoch is that of its first timeline."""
     check_free(state, name, f"cannot copy {source.name}")
     id, placed = _next_id(state), tuple(_checked(state, group) for group in groups)
     fork = PlacedVolume(
@@ -153,7 +156,9 @@ def create_fork(
 
 
 def cluster_of(record: VolumeRecord) -> str:
-    """A volume that a cluster has left, and that of a writer group's member, have no options of their own."""
+    """Return the cluster whose parameters apply: an earlier volume or a multi-writer member's has none
+    itself.
+    """
     return (record.left[0] if record.left else record.volume.name).partition("@")[0]
 
 
@@ -165,7 +170,7 @@ def change_profile(state: State, name: str, **fields: Any) -> State:
 def begin_cluster(
     state: State, fork: str, name: str, instance: Instance | None, endpoints: Sequence[Endpoint]
 ) -> State:
-    """Make a cluster of a fork: give it its name, its first instance and its endpoints."""
+    """Turn a fork into a cluster: give it its name, its first instance and its endpoints."""
     origin = state.volume(fork).origin
     check_free(state, name, f"cannot copy {state.records[origin.source].volume.name}" if origin else "create")
     state = change_profile(rename(state, fork, name), name, is_cluster=True)
@@ -173,7 +178,9 @@ def begin_cluster(
 
 
 def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: float) -> State:
-    """Give the fork the name, the writers and the history numbers of a cluster's volume, and the volume another name."""
+    """Replace a cluster's volume with the fork, which takes over its name, writer terms and history
+    numbers.
+    """
     state = rename(rename(state, name, old_name), fork, name)
     old, new = state.record(old_name), state.record(name)
     new = replace(new, appointments=old.appointments, owner=old.owner, before=old.volume.id)
@@ -184,7 +191,9 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
 
 
 def delete_volume(state: State, name: str) -> State:
-    """Make the name free again. Remove the cluster's endpoints and memos, and all members of the volume's groups."""
+    """Delete a volume and free its name. Remove the cluster's endpoints and API records, and all group
+    members.
+    """
     old = state.record(name)
     for other in state.volumes():
         if is_pending(other, old.volume):
@@ -205,7 +214,7 @@ def set_window(state: State, name: str, window_s: int) -> State:
 
 
 def note_moment(state: State, name: str, moment: Moment, needed_since_s: float) -> State:
-    """Add a moment, and remove those that are older than the last one before `needed_since_s`."""
+    """Add a VDL sample, and remove those that are older than the last one before `needed_since_s`."""
     record = state.record(name)
     moments = sorted((*record.moments, moment), key=lambda each: each.lsn)
     first = max((each.lsn for each in moments if each.time_s <= needed_since_s), default=0)
@@ -244,7 +253,7 @@ def grant_epoch(state: State, name: str, writer: str, now_us: int = 0) -> State:
 
 
 def appoint(state: State, name: str, appointment: Appointment) -> State:
-    """Make an instance the writer. Raises StaleEpoch unless the term is the next one."""
+    """Promote an instance to writer. Raises StaleEpoch unless the term is the next one."""
     record, term = state.record(name), appointment.term
     newest = record.appointments[0].term if record.appointments else 0
     if term != newest + 1:
@@ -261,7 +270,9 @@ def add_appointment(state: State, name: str, appointment: Appointment) -> State:
 
 
 def note_served(state: State, name: str, term: int, served_at_s: float) -> State:
-    """The writer of that term answers clients. If it is the newest, no writer of an earlier volume answers any more."""
+    """Record that the term's writer serves clients. If it is the newest, no earlier volume's writer still
+    does.
+    """
     record = state.record(name)
     noted = tuple(
         replace(each, served_at_s=served_at_s) if each.term == term and each.served_at_s is None else each
@@ -281,7 +292,7 @@ def note_history(state: State, volume: VolumeId, history: int) -> State:
 
 
 def add_group(state: State, name: str, group: GroupId, members: Sequence[SlotHolder]) -> State:
-    """Append a group, in membership epoch 1. An existing one stays as it is."""
+    """Append a group, in membership epoch 1. An existing group is left unchanged."""
     count = len(state.volume(name).groups)
     if group > count:
         raise InvalidRequest(f"add group {group} to {name}: it has {count} groups")
@@ -289,7 +300,7 @@ def add_group(state: State, name: str, group: GroupId, members: Sequence[SlotHol
 
 
 def mark_created(state: State, name: str, group: GroupId, slot: int, node: NodeId) -> State:
-    """The node has confirmed that it holds the segment. Nothing changes if it is no member any more."""
+    """Record that the node holds the segment. Nothing changes if it is no longer a member."""
     if group >= len(state.volume(name).groups):
         return state
     old = _group(state, name, group)
@@ -324,7 +335,7 @@ def set_loss_accepted(state: State, name: str, group: GroupId, accepted: bool) -
 
 
 def _group(state: State, name: str, group: GroupId, expected: Epoch | None = None) -> Group:
-    """Raises StaleMembership unless its epoch is as expected."""
+    """Return the group. Raises StaleMembership unless its epoch is as expected."""
     groups = state.volume(name).groups
     if not 0 <= group < len(groups):
         raise InvalidRequest(f"change pg{group} of {name}: it has {len(groups)} groups")
@@ -338,7 +349,7 @@ def _next_membership(group: Group, members: Iterable[SlotHolder]) -> Group:
 
 
 def _checked(state: State, group: Group) -> Group:
-    """The group with its members in order. Each needs one of the six slots, and a known node to itself."""
+    """Validate and sort the group's members. Each needs one of the six slots, and a known node of its own."""
     free = {node.id for node in state.nodes}
     for member in group.members:
         if member.node not in free or not 0 <= member.slot < COPIES:

@@ -1,9 +1,10 @@
-"""When a cluster gets one more reader, and when a reader that scaling has added goes again. Pure.
+"""Autoscaling of readers: decides when to add one, and when to remove one that autoscaling has added. Pure.
 
-    Add ──> serves ──Dismiss──> leaving: no new connections ──Retire──> gone
-              ^──────Recall───────┘
+    Add ──> serving ──Dismiss──> draining: no new connections ──Retire──> removed
+               ^───────Recall───────┘
 
-Cool-downs and leaving readers are in the metadata. A new control plane only begins its observation of the load anew.
+Cooldowns and draining readers are stored in the metadata. A new control plane only has to observe the load
+again.
 """
 
 import math
@@ -21,20 +22,20 @@ READERS_MAX: Final = 15
 COOLDOWN_S_MAX: Final = 24 * 3600
 
 _LEAVE_S_MIN: Final = 5
-"""By then all endpoints know that the reader leaves, and the reader has counted its last new session."""
+"""By then all endpoints know that the reader is draining, and the reader has counted its last new session."""
 _HIGH_S: Final = 180
 _LOW_S: Final = 900
 _LOW: Final = 0.9
 
 
 class Measured(NamedTuple):
-    """An instance, as scaling sees it."""
+    """An instance's load and state, as input for autoscaling."""
 
     id: str
     load: float | None
-    """In the target's unit. None unless it serves, and has been measured."""
+    """In the unit of the target. None unless the instance serves clients and has been measured."""
     sessions: int | None = None
-    """None unless it serves."""
+    """None unless the instance serves clients."""
     scaled: bool = False
     starts: bool = False
     dismissed_s: float = 0.0
@@ -42,24 +43,32 @@ class Measured(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Add:
+    """The step that adds readers."""
+
     count: int
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Dismiss:
+    """The step that starts to drain a reader's connections."""
+
     id: str
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Recall:
+    """The step that puts a draining reader back into service."""
+
     id: str
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Retire:
+    """The step that removes a draining reader."""
+
     id: str
     why: str
 
@@ -68,7 +77,7 @@ Step = Add | Dismiss | Recall | Retire
 
 
 class Tracker:
-    """Remembers since when one cluster's load has been too high or too low."""
+    """The autoscaler of one cluster. It tracks since when the load has been too high or too low."""
 
     def __init__(self, scaling: Scaling | None) -> None:
         self.scaling: Final = scaling
@@ -77,7 +86,7 @@ class Tracker:
     def decide(
         self, writer: Measured, readers: Sequence[Measured], scaled_s: float, now_s: float
     ) -> Step | None:
-        """`scaled_s`: when the last step was taken."""
+        """Return the next step, if any. `scaled_s` is the time of the last step."""
         leaving = [each for each in readers if each.dismissed_s]
         staying = [each for each in readers if not each.dismissed_s]
         if writer.dismissed_s:
@@ -95,7 +104,7 @@ class Tracker:
     def _observe(self, scaling: Scaling, writer: Measured, readers: Sequence[Measured], now_s: float) -> None:
         loads = _loads(writer, readers)
         is_high = bool(loads) and sum(loads) / len(loads) > scaling.target
-        # The others must be able to take over. After the last reader, that is the writer.
+        # The remaining readers must be able to take the load. After the last reader, the writer must.
         total, others = sum(loads) + (writer.load or 0.0) * (len(loads) == 1), max(len(loads) - 1, 1)
         is_low = (
             bool(loads)
@@ -135,7 +144,7 @@ class Tracker:
 
 
 def _loads(writer: Measured, readers: Sequence[Measured]) -> list[float]:
-    """Without readers, the reader endpoint leads to the writer."""
+    """Return the readers' loads. Without readers, the reader endpoint routes to the writer."""
     return [each.load for each in readers or [writer] if each.load is not None]
 
 
@@ -154,7 +163,7 @@ def _in_words(scaling: Scaling, loads: Sequence[float]) -> str:
 
 
 def after(state: State, name: str, step: Step, now_s: float) -> State:
-    """Record a step, but for an added instance itself. Raises InvalidRequest if a failover has come between."""
+    """Record a step, except for the added instances. Raises InvalidRequest if a failover has intervened."""
     if isinstance(step, Add):
         told = f"Scaling adds {'a reader' if step.count == 1 else f'{step.count} readers'}"
     elif isinstance(step, Recall):
@@ -169,7 +178,7 @@ def after(state: State, name: str, step: Step, now_s: float) -> State:
 
 
 def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
-    """Raises InvalidRequest."""
+    """Set or clear the autoscaling policy. Raises InvalidRequest."""
     if scaling is None:
         return change_profile(state, name, scaling=None)
     if state.has_group(name):

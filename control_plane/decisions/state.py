@@ -1,4 +1,4 @@
-"""All that the control plane must remember, as one value, and the questions that it answers. Pure."""
+"""The control plane's whole persistent state as one immutable value, with its queries. Pure."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -33,31 +33,33 @@ from volume.ids import MAIN_VOLUME, VolumeId
 from volume.regions import NO_STANDING, Standing
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-"""Of a cluster or snapshot. All other volumes have names that do not match."""
+"""A valid name of a cluster or snapshot. The names of all other volumes do not match."""
 
 
 @dataclass(frozen=True, slots=True)
 class VolumeRecord:
+    """Everything that the metadata stores about one volume."""
+
     volume: PlacedVolume
     deleted: bool = False
     moments: tuple[Moment, ...] = ()
-    """By LSN."""
+    """The VDL samples, sorted by LSN."""
     appointments: tuple[Appointment, ...] = ()
-    """The newest first."""
+    """The writer terms, newest first."""
     owner: int = 0
     histories_used: int = 0
     """These two are explained in Database."""
     history: int = 0
     """The highest history number that the engine has reported here. Only the engine knows what it means."""
     before: VolumeId | None = None
-    """The cluster's previous volume, as long as its writer may still answer."""
+    """The cluster's previous volume, as long as its writer may still serve clients."""
     left: tuple[str, float] | None = None
     """The cluster that has left the volume in a backtrack, and when."""
     profile: Profile = NO_PROFILE
 
     @property
     def number(self) -> int:
-        """Tells a cluster or snapshot from all others that have ever had its name."""
+        """An id that distinguishes a cluster or snapshot from all others that have ever had its name."""
         return self.profile.number or self.volume.id
 
     @property
@@ -67,7 +69,7 @@ class VolumeRecord:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """Endpoints are ordered by address, everything else by id."""
+    """The metadata of a deployment. Endpoints are ordered by address, everything else by id."""
 
     nodes: tuple[Node, ...] = ()
     instances: tuple[Instance, ...] = ()
@@ -76,16 +78,16 @@ class State:
     backups: tuple[Backup, ...] = ()
     meter: MeterState = field(default_factory=MeterState)
     standing: Standing = NO_STANDING
-    """Of the first cluster, among the regions of a global database."""
+    """The region state of `main` in a global database."""
     writer_group: WriterGroup | None = None
-    """Of the first cluster, if it has several writers."""
+    """Set if `main` is a multi-writer cluster."""
     memos: Mapping[str, Memo] = field(default_factory=dict)
     events: Mapping[int, Event] = field(default_factory=dict)
-    """By a number that grows."""
+    """By sequence number."""
     tokens: tuple[PersonToken, ...] = ()
     audit: Mapping[int, AuditLine] = field(default_factory=dict)
     trust: Trust | None = None
-    """None as long as no process has a certificate."""
+    """The PKI; None as long as no process has a certificate."""
     region_tokens: tuple[RegionToken, ...] = ()
     machines: tuple[Machine, ...] = ()
     """In the order in which they joined, with the removed ones. Empty on loopback."""
@@ -119,7 +121,7 @@ class State:
         return self.record(name).volume
 
     def engine_of(self, cluster: str) -> EngineName:
-        """The first cluster has instances before it has a volume."""
+        """Return the cluster's engine. `main` has instances before it has a volume."""
         if self.has_volume(cluster):
             return self.volume(cluster).engine
         return next((each.engine for each in self.instances if each.cluster == cluster), EngineName.POSTGRES)
@@ -149,7 +151,7 @@ class State:
         found = source.left[0] if source.left else source.volume.name
         if source.deleted:  # it may be a volume that the source has left in a backtrack
             found = next((it for it, each in self.named().items() if each.number == source.number), "")
-        found = found.partition("@")[0]  # a writer group's member stands for the group
+        found = found.partition("@")[0]  # a member's volume represents its multi-writer cluster
         return "" if found == name else found
 
     def instances_of(self, cluster: str) -> tuple[Instance, ...]:
@@ -165,7 +167,7 @@ class State:
         return cluster == MAIN_VOLUME and self.writer_group is not None
 
     def seated(self) -> tuple[GroupMember, ...]:
-        """The members of the writer group that have a volume."""
+        """Return the members of the multi-writer cluster that have a volume."""
         members = self.writer_group.members if self.writer_group else ()
         return tuple(each for each in members if self.has_volume(each.volume))
 
@@ -182,7 +184,9 @@ class State:
         return VolumeId(max(self.records, default=0))
 
     def live_record(self, id: VolumeId) -> VolumeRecord:
-        """For work that may outlast its volume. Raises InvalidRequest once the volume is deleted."""
+        """Return the record for work that may outlast its volume. Raises InvalidRequest once that is
+        deleted.
+        """
         if (found := self.records.get(id)) is None or found.deleted:
             raise InvalidRequest(f"volume {id} was deleted")
         return found

@@ -1,4 +1,4 @@
-"""Makes the status of a cluster from the metadata and the last reports."""
+"""Builds a cluster's status from the metadata and the latest reports."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -39,7 +39,7 @@ Report = TypeVar("Report")
 
 @dataclass(frozen=True, slots=True)
 class Seen(Generic[Report]):
-    """The last answer of a process, and how long ago it came."""
+    """The last response of a process, with its age."""
 
     report: Report
     ago_s: float
@@ -47,23 +47,25 @@ class Seen(Generic[Report]):
 
 @dataclass(frozen=True, slots=True)
 class StatusSources:
+    """The inputs from which a cluster's status is built."""
+
     cluster: str
     volumes: Sequence[PlacedVolume]
     nodes: Sequence[Node]
     instances: Sequence[Instance]
     processes: Sequence[ProcessFacts]
-    """The control plane itself and the processes of a local cluster. Others are known only by their answers."""
+    """The control plane itself and the local processes. Others are known only from their responses."""
     node_reports: Mapping[NodeId, Seen[NodeReport]] = field(default_factory=dict)
     instance_reports: Mapping[str, Seen[InstanceReport]] = field(default_factory=dict)
     silent_s: Mapping[NodeId, float] = field(default_factory=dict)
-    """How long ago each storage node answered last, or was asked first."""
+    """By storage node: the time since its last response, or since it was first polled."""
     gone_after_s: float = GONE_AFTER_S
     volume: str = MAIN_VOLUME
     """The name of the volume to describe."""
     trouble: str = ""
-    """Why no instance writes, while nothing can be done about it."""
+    """Why there is no writer, while nothing can be done about it."""
     short_since_s: Mapping[VolumeId, float] = field(default_factory=dict)
-    """Volumes whose history is shorter than their window: when it begins."""
+    """For volumes whose history is shorter than their retention window: when the history starts."""
     writer_group: WriterGroup | None = None
 
 
@@ -118,7 +120,7 @@ def _volume(view: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
 
 
 def _vdl(view: StatusSources, volume: PlacedVolume | None) -> int:
-    """The VDL that the writer reports, while it answers; else the highest VDL that any segment knows."""
+    """Return the writer's VDL while it is reachable, and otherwise the highest VDL that any segment knows."""
     if volume is None:
         return 0
     writer = view.instance_reports.get(volume.writer)
@@ -174,14 +176,14 @@ def _answered_ago_s(view: StatusSources, id: str) -> float | None:
 
 
 def _is_reachable(view: StatusSources, id: str) -> bool:
-    """Does the process answer? The system tells at once if a local process has died or was paused."""
+    """Is the process responding? For a local process, the OS shows at once that it has died or is frozen."""
     ago = _answered_ago_s(view, id)
     facts = next((facts for facts in view.processes if facts.id == id), None)
     return answers(ago) if facts is None else process_state(facts, ago) == "running"
 
 
 def _own_state(view: StatusSources, id: str) -> str:
-    """What an instance says about itself, as in "opening: waiting for the writer"; empty for "ok"."""
+    """Return the state that an instance reports, as in "opening: waiting for the writer"; empty for "ok"."""
     seen = view.instance_reports.get(id)
     if seen is None or not _is_reachable(view, id) or seen.report.state == "ok":
         return ""

@@ -1,4 +1,4 @@
-"""People's tokens. The metadata has hashes of a token, never the token. Pure."""
+"""Rules for users' access tokens. The metadata stores hashes of a token, never the token. Pure."""
 
 import hmac
 import re
@@ -16,6 +16,8 @@ _ASK: Final = "ask an administrator for a new one (`sixfold token make`)"
 
 @dataclass(frozen=True, slots=True)
 class PersonToken:
+    """The stored form of a user's access token."""
+
     id: str
     name: str
     right: Right
@@ -23,7 +25,7 @@ class PersonToken:
     ends_s: float
     digest: str = field(repr=False)
     aws_secret: str = field(repr=False)
-    """Another hash of the token. AWS's signatures can be checked only with the secret that has made them."""
+    """Another hash of the token. An AWS signature can be verified only with the secret that created it."""
     revoked: bool = False
 
     def state(self, now_s: float) -> str:
@@ -45,7 +47,9 @@ def new_token(secret: str, name: str, right: Right, lifetime_s: int, now_s: floa
 
 
 def with_token(tokens: PersonTokens, new: PersonToken) -> PersonTokens:
-    """Tokens that are over stay until their room is needed, so that a refusal can name them."""
+    """Add a token. Expired and revoked ones are kept until the limit is reached, so that errors can name
+    them.
+    """
     if len(tokens) < TOKENS_MAX:
         return (*tokens, new)
     over = next((each for each in tokens if each.state(new.made_s) != "valid"), None)
@@ -70,7 +74,9 @@ def holder_of(tokens: PersonTokens, token: str, now_s: float) -> Who:
 
 
 def holder_of_key(tokens: PersonTokens, key_id: str, now_s: float) -> Who:
-    """An id is no secret. Ask this only for a process that checks the signature."""
+    """Look up a user by key id. The id is no secret, so call this only for a process that verifies the
+    signature.
+    """
     return _holder(next((each for each in tokens if each.id == key_id), None), now_s)
 
 

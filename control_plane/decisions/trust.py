@@ -1,23 +1,29 @@
-"""The cluster's own certificate authority, as the metadata keeps it. So any leading control plane can sign."""
+"""The stored records of the deployment's CA. They are in the metadata, so that any leader can sign."""
 
 from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
 class Trust:
+    """The deployment's PKI: its CA, and the names of issued and revoked certificates."""
+
     authority: str
-    """Its certificate, as PEM."""
+    """The CA's certificate, as PEM."""
     key: str = field(repr=False)
     accepts_plain: bool = False
-    """True until `sixfold secure`, in a cluster that began without certificates."""
+    """True until `sixfold secure`, in a deployment that started without certificates."""
     names: tuple[str, ...] = ()
-    """Of the certificates that `sixfold certificate` has made. Those of machines are not among them."""
+    """The names of the certificates that `sixfold certificate` has issued. Machines' certificates are not
+    listed.
+    """
     revoked: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class RegionToken:
-    """Another region has another authority, so this one calls it as a person would."""
+    """An access token for another region. That region has its own CA, so this one authenticates like
+    a user.
+    """
 
     control: str
     token: str = field(repr=False)

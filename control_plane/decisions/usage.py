@@ -1,4 +1,4 @@
-"""What the meter keeps in the metadata. Months and days are those of UTC. Pure."""
+"""The stored records of the usage meter. Months and days are in UTC. Pure."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -12,17 +12,21 @@ DAY_S: Final = 86400
 
 @dataclass(frozen=True, slots=True)
 class InstanceTime:
+    """The billable time of one instance at one size."""
+
     instance: str
     size: str
-    """The class that an operator has given the instance; empty if none. Only the bill knows what it means.
-    In a cluster with a maximum of ACUs it is SCALED."""
+    """The instance class that an operator has set; empty if none. Only the cost estimate interprets it.
+
+    In a cluster with a maximum of ACUs it is SCALED.
+    """
     seconds: float
     acu_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """Of one cluster in one month."""
+    """The usage of one cluster in one month."""
 
     month: str
     cluster: str
@@ -31,7 +35,7 @@ class Usage:
     used_byte_s: float = 0.0
     high_water_byte_s: float = 0.0
     backup_byte_s: float = 0.0
-    """These three are sizes, multiplied by the time for which they held."""
+    """These three are in byte-seconds."""
     reads: float = 0.0
     """In pages of the engine."""
     writes: float = 0.0
@@ -42,7 +46,7 @@ class Usage:
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """Up to where an instance's counts are in the usage."""
+    """The part of an instance's counters that the usage already includes."""
 
     instance: str
     cluster: str
@@ -50,22 +54,24 @@ class Counted:
     counts: Counts
     seen_s: float
     prepaid_s: float
-    """What is left of the minimum that its start has cost."""
+    """What is left of the minimum time that was billed for its start."""
     removed: bool = False
     """Also set while it is stopped."""
 
 
 @dataclass(frozen=True, slots=True)
 class VolumeDay:
+    """A volume's size and the log written to it on one day."""
+
     number: int
-    """Since 1970."""
+    """Days since 1970."""
     size_bytes: int
     log_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
 class Stock:
-    """The space that a cluster holds now."""
+    """The storage that a cluster uses now."""
 
     cluster: str
     size_bytes: int = 0
@@ -75,12 +81,14 @@ class Stock:
     keep_s: int = 0
     """How far back it can be restored."""
     days: tuple[VolumeDay, ...] = ()
-    """Those within `keep_s`, the oldest first."""
+    """The days within `keep_s`, oldest first."""
     paused: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotStock:
+    """The storage that a snapshot uses."""
+
     volume: int
     cluster: str
     size_bytes: int
@@ -89,7 +97,7 @@ class SnapshotStock:
 
 @dataclass(frozen=True, slots=True)
 class MeterState:
-    """The usage and the counts that it includes are stored together. So no restart counts anything twice."""
+    """The meter's stored state. Usage and counters are stored together, so a restart counts nothing twice."""
 
     at_s: float = 0.0
     usage: tuple[Usage, ...] = ()
@@ -99,8 +107,11 @@ class MeterState:
 
 
 def backup_bytes(days: Sequence[VolumeDay], old_snapshot_bytes: int) -> int:
-    """Aurora's rule. The window costs its first volume and all changes, but at most the sum of its daily sizes. Snapshots
-    from before the window cost their full size. One volume is free."""
+    """Return the billable backup size by Aurora's rule.
+
+    The retention window costs its first day's volume plus all changes, but at most the sum of its daily
+    sizes. Snapshots from before the window cost their full size. One volume's size is free.
+    """
     if not days:
         return old_snapshot_bytes
     changed = days[0].size_bytes + sum(each.log_bytes for each in days)
@@ -118,7 +129,7 @@ def end_of_month(time_s: float) -> float:
 
 
 def by_month(since_s: float, until_s: float) -> Iterator[tuple[str, float]]:
-    """The months of a period, each with its seconds."""
+    """Split a period into months, and yield each with its seconds."""
     while since_s < until_s:
         end_s = min(end_of_month(since_s), until_s)
         yield month_of(since_s), end_s - since_s

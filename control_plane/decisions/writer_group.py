@@ -1,11 +1,15 @@
-"""Decides the next step of a writer group (volume/writer_group.py), from its record and its members' reports. Pure.
+"""Decides the next step of a multi-writer cluster, from its record and its members' reports. Pure.
 
-    some member is online     a member without a usable volume gets a copy; a dead one is excused; the others join in turn
-    none is, all have left    the member with the most transactions founds the generation
-    none is, but some was     the next generation begins, which makes every member leave
+volume/writer_group.py explains the terms.
 
-An acknowledged transaction is certainly durable only at the member that acknowledged it. So a founder first fetches from
-every member that *counts*. Each step is recorded before a member hears of it, and a generation has one founding run.
+    some member is online   A member without a usable volume gets a copy, a dead member stops counting, and
+                            the others join one at a time.
+    none is, all have left  The member with the most transactions bootstraps the generation.
+    none is, but some was   The next generation starts, which makes every member leave.
+
+An acknowledged transaction is certainly durable only at the member that acknowledged it. So the bootstrapping
+member first fetches from every member that *counts*. Each step is stored before a member learns of it, and
+only one engine run may bootstrap a generation.
 """
 
 from collections.abc import Sequence
@@ -16,12 +20,14 @@ from control_plane.decisions.model import GroupMember, WriterGroup
 from volume.writer_group import Founding, MemberState
 
 COPY_PAUSE_S: Final = 600.0
-"""If a member cannot join even with a new copy, it gets the next one only after this time. Meanwhile it tries again."""
+"""A member that cannot join even with a new copy gets the next one only after this time. Until then it
+retries.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What a member says in the present generation."""
+    """A member's report in the current generation."""
 
     member: GroupMember
     has_volume: bool = True
@@ -30,42 +36,48 @@ class Heard:
     position: str = ""
     transactions: int = 0
     sees: tuple[str, ...] = ()
-    """The members that its engine has in the group, even if they do not answer."""
+    """The members that its engine lists in the group, even if they are unreachable."""
     outdated: bool = False
     """It has failed to fetch what it had missed."""
     is_dead: bool = False
-    """Its engine has certainly ended."""
+    """Its engine has certainly exited."""
 
 
 @dataclass(frozen=True, slots=True)
 class NextGeneration:
+    """The step that starts a new generation, which makes every member leave."""
+
     pass
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """The member's volume becomes a copy of an online member's."""
+    """The step that replaces a member's volume with a copy of an online member's."""
 
     member: str
 
 
 @dataclass(frozen=True, slots=True)
 class Excuse:
-    """Once an online member has caught up, this one need not count."""
+    """The step that stops counting a dead member, once an online member has caught up."""
 
     member: str
 
 
 @dataclass(frozen=True, slots=True)
 class Admit:
+    """The step that lets one run of a member's engine join the group."""
+
     member: str
     run: str
 
 
 @dataclass(frozen=True, slots=True)
 class Wait:
+    """The decision to do nothing now."""
+
     members: tuple[str, ...] = ()
-    """Those without which the group cannot begin."""
+    """The members without which the group cannot start."""
 
 
 Step = NextGeneration | Founding | Copy | Excuse | Admit | Wait
@@ -79,7 +91,7 @@ def next_step(group: WriterGroup, members: Sequence[Heard], now_s: float) -> Ste
         return _found(counted)
     if any(each.run == group.founding.run and each.state in _BEFORE_FOUNDED for each in counted):
         return Wait()
-    # A silent member may still be in a group that works, together with others that are silent.
+    # An unreachable member may still be in a working group, together with other unreachable members.
     silent = tuple(each.member.id for each in counted if each.state is MemberState.UNKNOWN)
     return Wait(silent) if silent else NextGeneration()
 
@@ -88,7 +100,7 @@ _BEFORE_FOUNDED: Final = (MemberState.WAITING, MemberState.FOUNDING)
 
 
 def _found(counted: Sequence[Heard]) -> Founding | Wait:
-    """The member that has most needs only recent log of the others, which they still keep."""
+    """Choose the member with the most transactions: it needs only recent log, which the others still keep."""
     if missing := tuple(each.member.id for each in counted if each.state is not MemberState.WAITING):
         return Wait(missing)
     founder = max(counted, key=lambda each: each.transactions)
@@ -105,9 +117,9 @@ def _complete(members: Sequence[Heard], now_s: float) -> Step:
         if each.is_dead and each.member.counts:
             return Excuse(each.member.id)
     if any(each.state is MemberState.JOINING for each in outside):
-        return Wait()  # the group takes in one member at a time
+        return Wait()  # the group admits one member at a time
     if any(each.is_dead or each.state is MemberState.WAITING for each in members if each.member.id in seen):
-        # The group may have lost its majority. An admitted member would count then, although it never got in.
+        # The group may have lost its majority. An admitted member would then count, although it never joined.
         return Wait()
     waiting = sorted(
         (each for each in outside if each.state is MemberState.WAITING), key=lambda it: it.outdated
