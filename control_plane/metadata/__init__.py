@@ -1,1 +1,1 @@
-"""What the control plane must remember: one interface, and the stores behind it."""
+"""The persistence of the control plane's state: one interface, and the stores behind it."""

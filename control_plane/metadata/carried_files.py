@@ -1,6 +1,7 @@
-"""Small files of the control plane's folder that the next leader needs. In etcd, each change of the metadata takes them along.
+"""Replicates through etcd the small files of the control plane's directory that the next leader needs.
 
-So a key of an object store is there no later than the backup that needs it.
+Each change of the metadata includes them, so an object store's access key is replicated no later than the
+backup that needs it.
 """
 
 from contextlib import suppress
@@ -16,12 +17,16 @@ CARRIED: Final = (f"backup/{KEYS_FILE}", f"restore/{KEYS_FILE}")
 
 
 class CarriedFiles:
+    """Synchronizes the keyring files with their copies in the metadata."""
+
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._is_current = False
 
     def carry(self, state: State) -> State:
-        """Gets every state before it is stored. The first one comes from the last leader: its files replace ours."""
+        """Add the files to a state before it is stored. The first state is the last leader's: its files
+        replace ours.
+        """
         if state.council.in_etcd and not self._is_current:
             self._unpack(dict(state.council.files))
         self._is_current = True

@@ -1,6 +1,7 @@
-"""The state in a store: JSON under the keys `nodes`, `instances`, `endpoints`, `volume/ID`, `memo/KEY`, `event/NUMBER` and others.
+"""Encodes the state as JSON values under keys such as `nodes`, `volume/ID`, `memo/KEY` and `event/NUMBER`.
 
-A dataclass is stored by the names of its fields. So a new field with a default needs no migration; a renamed one does.
+A dataclass is stored by the names of its fields. So a new field with a default needs no migration; a renamed
+one does.
 """
 
 import json
@@ -48,7 +49,7 @@ def decode(stored: Mapping[str, bytes]) -> State:
 
 
 def decode_values(stored: Mapping[str, bytes]) -> dict[str, Any]:
-    """Decode any share of the keys. `state_of` joins the results. Raises UnknownFormat."""
+    """Decode any subset of the keys. `state_of` joins the results. Raises UnknownFormat."""
     with _well_formed():
         return {key: _decode_value(key, json.loads(value)) for key, value in stored.items()}
 
@@ -61,7 +62,7 @@ def _decode_value(key: str, found: Any) -> Any:
 
 
 def state_of(values: Mapping[str, Any]) -> State:
-    """Raises UnknownFormat."""
+    """Assemble the state from decoded values. Raises UnknownFormat."""
     parts = dict(values)
     with _well_formed():
         for part, (prefix, id_type, _) in _ONE_KEY_EACH.items():

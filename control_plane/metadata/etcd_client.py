@@ -1,6 +1,7 @@
-"""Asks the member of etcd on this machine, which passes requests on to the others.
+"""A client of the etcd member on this machine, which forwards requests to the other members.
 
-A control plane whose own member is down or cut off cannot lead. Another one can, so no list of members is needed.
+A control plane whose own member is down or partitioned cannot lead. Another one can, so the client needs no
+list of members.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ _OPTIONS: Final = (
 
 
 class EtcdClient:
-    """All methods raise VolumeBusy. A request that has failed may have been carried out all the same."""
+    """The gRPC client of etcd. Requests raise VolumeBusy, and a failed one may still have been applied."""
 
     def __init__(self, seat: OwnSeat) -> None:
         credentials = grpc.ssl_channel_credentials(
@@ -54,14 +55,15 @@ class EtcdClient:
     def renew(self, lease: int, timeout_s: float, on_answer: Callable[[int], None]) -> None:
         """Renew a lease, without the event loop and without waiting.
 
-        A thread of gRPC calls `on_answer` with the seconds that the lease lasts, or 0 if it has expired. A failure calls nothing.
+        A gRPC thread calls `on_answer` with the lease's TTL in seconds, or with 0 if it has expired. After a
+        failure it is not called.
         """
 
         def on_done(call: "grpc.Future[bytes]") -> None:
             if not call.cancelled() and call.exception() is None:
                 on_answer(pb.LeaseResponse.FromString(call.result()).ttl)
 
-        # The method takes a stream, and gives one answer for one request.
+        # The method is streaming, but sends one response for one request.
         keep_alive: grpc.UnaryUnaryMultiCallable[bytes, bytes] = self._lease_channel.unary_unary(
             "/etcdserverpb.Lease/LeaseKeepAlive"
         )
@@ -85,7 +87,8 @@ class EtcdClient:
             call.cancel()
 
     async def members(self) -> list[EtcdMember]:
-        await self.ask("KV/Range", pb.KeyRange(key=b"none"), pb.RangeResponse)  # our member catches up first
+        # Makes our member catch up first.
+        await self.ask("KV/Range", pb.KeyRange(key=b"none"), pb.RangeResponse)
         found = await self.ask("Cluster/MemberList", pb.Empty(), pb.MemberListResponse)
         return [EtcdMember(it.id, it.peer_urls[0], not it.is_learner, bool(it.name)) for it in found.members]
 

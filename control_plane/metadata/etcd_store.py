@@ -1,10 +1,11 @@
-"""The store of several control planes: etcd. Only the leader writes.
+"""The metadata store for several control planes: etcd. Only the leader writes.
 
-    leader       the leader's name; the key ends with the leader's lease
-    state/       changes with every write, and names that write; its revision is the store's revision
-    state/KEY    what encoding.py describes
+    leader       the leader's name; the key expires with the leader's lease
+    state/       changes with every write, and identifies that write; its revision is the store's revision
+    state/KEY    the values that encoding.py describes
 
-A write is one transaction with two conditions: `state/` has the expected revision, and `leader` is still ours.
+A write is one transaction with two conditions: `state/` has the expected revision, and `leader` is still
+ours.
 """
 
 import asyncio
@@ -38,19 +39,21 @@ _HISTORY_BYTES_MAX: Final = 16 * MIB
 
 
 class EtcdStore:
+    """The `Store` in etcd, including leader election."""
+
     def __init__(self, client: EtcdClient, clock: Clock) -> None:
         self.client: Final = client
         self.leader = ""
-        """Who led at the last look."""
+        """The leader's name at the last poll."""
         self._clock = clock
         self._lease_id = 0
         self._lease: LeaderLease | None = None
         self._elected_at = -1
-        """The revision that made our key `leader`."""
+        """The revision at which this control plane created the key `leader`."""
         self._leading: asyncio.Task[None] | None = None
-        self._history_bytes = _HISTORY_BYTES_MAX  # the last leader may have left some
+        self._history_bytes = _HISTORY_BYTES_MAX  # the previous leader may have left uncompacted history
         self._in_doubt = False
-        """Is a write still under way that nobody waits for?"""
+        """Whether an abandoned write may still be in flight."""
 
     def leads(self) -> bool:
         return self._lease is not None and self._lease.is_valid()
@@ -62,7 +65,7 @@ class EtcdStore:
             if not (self._in_doubt and self.leads()):
                 return {it.key[len(_HEAD) :].decode(): it.value for it in found if it.key != _HEAD}, revision
             with suppress(Conflict):
-                await self.write({}, revision)  # after this one, the late write fails
+                await self.write({}, revision)  # this write makes the one in flight fail
 
     async def _read_pages(self) -> list[pb.KeyValue]:
         """All keys of the state, as of the revision of the first page."""
@@ -89,7 +92,7 @@ class EtcdStore:
             await self._compact_if_due(size, done.header.revision)
             return done.header.revision
         for head in done.responses[0].range.kvs:
-            if head.value == mark:  # an earlier try has succeeded
+            if head.value == mark:  # an earlier attempt has succeeded
                 return head.mod_revision
         raise Conflict
 
@@ -113,7 +116,7 @@ class EtcdStore:
                 self._history_bytes = 0
 
     async def _insist(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a request while etcd elects a leader of its own."""
+        """Retry a request while etcd elects its own leader."""
         give_up_s = self._clock.monotonic() + _PATIENCE_S
         while True:
             try:
@@ -158,7 +161,7 @@ class EtcdStore:
         return held if held.is_valid() else None
 
     async def close(self) -> None:
-        """Another control plane can lead at once."""
+        """Revoke the lease, so that another control plane can lead at once, and close the client."""
         if self._lease is not None:
             self._lease.end()
         if self._leading is not None:

@@ -1,4 +1,4 @@
-"""The leader's lease in etcd. A thread renews it, so that long work in the event loop does not cost the leadership."""
+"""The leader's lease in etcd. A thread renews it, so that a busy event loop does not lose the leadership."""
 
 import threading
 from collections.abc import Callable
@@ -8,19 +8,21 @@ from typing import Final
 from runtime.clock import Clock
 
 STALL_S_MAX: Final = 10.0
-"""Renewals stop when the event loop has not run for this long. A hung leader must give way to another control plane."""
+"""Renewals stop when the event loop has not run for this long, so that a hung leader is replaced."""
 
 _RENEWALS_PER_LEASE: Final = 5
 
 Renew = Callable[[Callable[[int], None]], None]
-"""Sends one renewal without waiting. If etcd answers, the callback gets the seconds that are left, in any thread."""
+"""Sends one renewal without waiting. If etcd responds, the callback gets the remaining seconds, in any
+thread.
+"""
 
 
 class LeaderLease:
-    """Tracks until when etcd has granted the lease. It expires here before it does in etcd, and never begins again."""
+    """The local view of the lease. It expires here before it does in etcd, and never becomes valid again."""
 
     def __init__(self, renew: Renew, ttl_s: int, sent_s: float, clock: Clock) -> None:
-        """`sent_s`: the monotonic time before the request that has granted the lease."""
+        """`sent_s` is the monotonic time before the request that granted the lease was sent."""
         self._renew = renew
         self._clock = clock
         self._interval_s = ttl_s / _RENEWALS_PER_LEASE
@@ -43,7 +45,7 @@ class LeaderLease:
                 await self._clock.sleep(self._interval_s)
         finally:
             self.end()
-            thread.join()  # it never waits for etcd
+            thread.join()  # the thread never waits for etcd
 
     def end(self) -> None:
         self._ended.set()
@@ -54,7 +56,7 @@ class LeaderLease:
         return not self._ended.is_set()
 
     def _keep_renewing(self) -> None:
-        """Renewals overlap: on a busy machine a late answer still counts, and a lost one delays no other."""
+        """Send overlapping renewals, so that a late response still counts and a lost one delays no other."""
         while self.is_valid():
             if (now_s := self._clock.monotonic()) - self._loop_ran_s < STALL_S_MAX:
                 self._renew(partial(self._on_answer, now_s))

@@ -1,6 +1,7 @@
-"""The state, kept in memory and in a store. decisions/state.py and decisions/rules.py say what each method does.
+"""The state, cached in memory and persisted in a store.
 
-Each change is made whole or not at all, and nobody sees it before it is durable.
+decisions/state.py and decisions/rules.py document the methods. Each change is atomic, and becomes visible
+only when it is durable.
 """
 
 import asyncio
@@ -49,15 +50,17 @@ def _changes_and_reads(
 
 
 class Metadata:
+    """Reads and changes the control plane's state, one change at a time."""
+
     def __init__(
         self,
         store: Store,
         annotate: Callable[[State, State], State] = lambda _, new: new,
         key: ClusterKey | None = None,
     ) -> None:
-        """`annotate`: gets the state before and after each change, and returns what is stored."""
+        """`annotate` gets the state before and after each change, and returns the state to store."""
         self.key = key
-        """Of an encrypted cluster."""
+        """The key of an encrypted deployment."""
         self._sealing = ValueSealing(key)
         self._annotate = annotate
         self._store = store
@@ -72,12 +75,18 @@ class Metadata:
         return self._state or await self.change(lambda state: state)
 
     def check_leading(self) -> None:
-        """A process that was paused must not act on what it remembers. Raises PeerUnavailable."""
+        """Raise PeerUnavailable unless this is the leader: a process that was frozen must not act on stale
+        state.
+        """
         if not self._store.leads():
             raise PeerUnavailable("cannot read the metadata: this control plane is no longer the leader")
 
     async def change(self, rule: Callable[[State], State], *, always_write: bool = False) -> State:
-        """`always_write`: even if nothing changes. A write proves that no other control plane has taken over."""
+        """Apply a rule, and store the result.
+
+        `always_write` writes even if nothing changes, which proves that no other control plane has taken
+        over.
+        """
         async with self._turn:
             self.check_leading()
             if self._state is None:
@@ -98,7 +107,7 @@ class Metadata:
             return state
 
     async def _decode(self, stored: Mapping[str, bytes]) -> State:
-        """Decode page by page. Other tasks run in between."""
+        """Decode the keys in pages, and let other tasks run in between."""
         items = list(stored.items())
         values: dict[str, Any] = {}
         for at in range(0, len(items), _PAGE_KEYS):
@@ -108,7 +117,9 @@ class Metadata:
         return state_of(values)
 
     async def move_to(self, store: Store, rule: Callable[[State], State], commit: Callable[[], None]) -> None:
-        """Let another store hold exactly what ours does, changed by the rule. Once `commit` has returned, it is ours."""
+        """Migrate the state, changed by the rule, to another store. That store is used once `commit` has
+        returned.
+        """
         async with self._turn:
             (stored, _), (remains, revision) = await self._store.read(), await store.read()
             state = rule(before := await self._decode(stored))

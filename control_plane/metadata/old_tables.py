@@ -1,6 +1,6 @@
-"""Reads formats 1 to 3 of the SQLite file, which had a table for each kind of thing.
+"""Reads formats 1 to 3 of the SQLite file, which had a table for each kind of record.
 
-Each of them only added tables, and columns at the end. What an older one lacks gets its default.
+Each format only added tables and trailing columns. Fields that an older format lacks get their defaults.
 """
 
 import sqlite3

@@ -7,10 +7,12 @@ from runtime.sealed import Key, Sealer
 from volume.errors import InvalidRequest
 
 _SEALED: Final = b"\1"
-"""Begins an encrypted value, and is its format. No JSON begins so."""
+"""The first byte of an encrypted value, and its format number. No JSON starts with it."""
 
 
 class ValueSealing:
+    """Encrypts and decrypts stored values. Without a key, it passes them through."""
+
     def __init__(self, key: Key | None) -> None:
         self._sealer = Sealer(key.derive(b"metadata")) if key else None
 

@@ -1,7 +1,8 @@
-"""The store of a single control plane: one SQLite file, synced at each commit. encoding.py describes its keys.
+"""The metadata store for a single control plane: one SQLite file, synced at each commit.
 
-Each change blocks the event loop for one fdatasync. That does no harm: changes are rare, and nothing on the data path
-waits for the control plane. An exclusive lock on the file keeps a second control plane out.
+encoding.py describes its keys. Each change blocks the event loop for one fdatasync. That is harmless: changes
+are rare, and nothing on the data path waits for the control plane. An exclusive lock on the file keeps a
+second control plane out.
 """
 
 import asyncio
@@ -19,8 +20,10 @@ from volume.errors import UnknownFormat, VolumeBusy
 
 FORMAT: Final = 8
 """Format 7 keeps the record of every deleted volume, and its table is STRICT.
-Format 6 also has no machines, authority, tokens and audit log. Format 5 also has no profiles, memos and events. Format 4 also knows only PostgreSQL.
-Their records lack some fields, which get their defaults."""
+
+Format 6 also has no machines, CA, tokens or audit log. Format 5 also has no cluster specs, API records or
+events. Format 4 also knows only PostgreSQL. Fields that their records lack get their defaults.
+"""
 
 _FIRST_WITH_RECORDS: Final = 4
 _LAST_STRICT: Final = 7
@@ -39,12 +42,14 @@ def _remove_strict(path: Path) -> None:
 
 
 class SqliteStore:
+    """The `Store` in an SQLite file."""
+
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         _remove_strict(path)
         self._db = sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None)
         if path.exists():  # a database in memory has no file
-            path.chmod(0o600)  # it holds secrets; SQLite gives its journal the same mode
+            path.chmod(0o600)  # the file holds secrets; SQLite gives its journal the same mode
         self._written = asyncio.Event()
         self._leading: asyncio.Future[None] | None = None
         try:
@@ -56,7 +61,8 @@ class SqliteStore:
     def _prepare(self) -> None:
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
         self._db.execute("PRAGMA journal_mode = DELETE")
-        self._db.execute("PRAGMA synchronous = EXTRA")  # also sync the folder after the journal is deleted
+        # Also syncs the directory after the journal is deleted.
+        self._db.execute("PRAGMA synchronous = EXTRA")
         with self._transaction():
             (found,) = self._db.execute("PRAGMA user_version").fetchone()
             if not 0 <= found <= FORMAT:
@@ -107,7 +113,7 @@ class SqliteStore:
             await self._written.wait()
 
     async def lead(self, name: str, ttl_s: int) -> asyncio.Future[None]:
-        """Whoever has the file open leads."""
+        """Lead at once: the process that has the file open is the leader."""
         self._leading = asyncio.Future()
         return self._leading
 

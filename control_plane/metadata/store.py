@@ -1,4 +1,4 @@
-"""What a store promises, whichever one it is. It knows keys, bytes and one revision, and none of the rules."""
+"""The interface of a metadata store. A store knows keys, bytes and one revision, but none of the rules."""
 
 from asyncio import Future
 from collections.abc import Mapping
@@ -6,26 +6,31 @@ from typing import Protocol
 
 
 class Conflict(Exception):
-    """Nothing was written: the store has changed meanwhile, or another control plane leads."""
+    """A write was rejected, because the store has changed in the meantime or another control plane leads."""
 
 
 class Store(Protocol):
+    """A key-value store with atomic conditional writes and leader election."""
+
     async def read(self) -> tuple[dict[str, bytes], int]:
         """All keys with their values, and the revision."""
 
     async def write(self, changed: Mapping[str, bytes | None], after: int) -> int:
-        """Write all of it durably, or nothing; None removes a key. Returns the new revision.
+        """Write all changes atomically and durably; None removes a key. Returns the new revision.
 
-        Raises Conflict if something was written since revision `after`. After any other error, read to see what holds.
+        Raises Conflict if something was written since revision `after`. After any other error the outcome is
+        unknown, and the caller must read again.
         """
 
     async def until_changed(self, known: int) -> None:
         """Wait until something has been written since that revision."""
 
     async def lead(self, name: str, ttl_s: int) -> Future[None]:
-        """Wait until this control plane leads. The result is done when it may not lead any more."""
+        """Wait until this control plane is the leader. The returned future completes when it loses the
+        leadership.
+        """
 
     def leads(self) -> bool:
-        """May this control plane act and answer at this moment?"""
+        """May this control plane act and respond as the leader right now?"""
 
     async def close(self) -> None: ...
