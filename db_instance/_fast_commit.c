@@ -15,8 +15,7 @@ enum { REQUEST_OFFSET = 48, REQUEST_FSYNC_FLAGS = 48, REQUEST_SIZE = 56, REQUEST
 enum { ANSWER_HEADER = 16, ATTRIBUTES_BYTES = 104, ATTRIBUTES_SIZE_AT = 24 };
 
 typedef struct {
-    u32 number;
-    u64 lsn;
+    u64 number, lsn;
     PyObject *committed; /* NULL if the content is unknown */
     PyObject *written;   /* content that no commit contains; else NULL */
     bool has_changed;    /* by a commit of this run */
@@ -50,7 +49,7 @@ struct Run {
     u64 commit_alignment;
 
     Node nodes[NODES];
-    u64 volume, epoch, next_lsn, last_lsn, vdl, stamp;
+    u64 volume, epoch, next_lsn, last_lsn, vdl, stamp, page_base;
     u32 group, size_pages;
     long long stamp_offset_us, hedge_us, blocking_us;
     Py_ssize_t log_bytes_max, commit_pages_max;
@@ -113,7 +112,7 @@ static u8 *put_record(Run *run, u8 *record, Page *page, bool is_last) {
     bool is_whole, has_base = page->lsn && crc % WHOLE_ONE_IN;
     end = put_change(end, has_base ? data_of(page->committed) : NULL, after, &is_whole);
     u8 *to = put64(put64(put64(record, run->next_lsn), run->last_lsn), page->lsn);
-    to = put32(put32(put32(to, page->number), crc), (is_last ? FLAG_CPL : 0) | (is_whole ? FLAG_WHOLE_PAGE : 0));
+    to = put32(put32(put32(to, (u32)(page->number - run->page_base)), crc), (is_last ? FLAG_CPL : 0) | (is_whole ? FLAG_WHOLE_PAGE : 0));
     put32(to, (u32)(end - payload));
 
     page->lsn = run->last_lsn = run->next_lsn++;
@@ -390,16 +389,15 @@ static bool is_bytes_or_none(PyObject *object, Py_ssize_t size) {
 
 /* fast_commit.KnownPage */
 static bool parse_known_page(Window *window, PyObject *tuple) {
-    u32 number;
-    u64 lsn;
+    u64 number, lsn;
     PyObject *committed, *written;
-    if (!PyArg_Parse(tuple, "(IKOO)", &number, &lsn, &committed, &written)) return false;
+    if (!PyArg_Parse(tuple, "(KKOO)", &number, &lsn, &committed, &written)) return false;
     if (!is_bytes_or_none(committed, PAGE) || !is_bytes_or_none(written, PAGE)) return false;
     Page *page = number == window->inode.number && written == Py_None ? &window->inode : NULL;
     for (int i = 0; !page && i < window->page_count; i++)
         if (window->pages[i].number == number) page = &window->pages[i];
     if (!page || page->committed || page->written || (lsn && committed == Py_None))
-        return PyErr_Format(PyExc_ValueError, "page %u does not fit its window", number);
+        return PyErr_Format(PyExc_ValueError, "page %llu does not fit its window", number);
     page->lsn = lsn;
     page->committed = committed == Py_None ? NULL : Py_NewRef(committed);
     return written == Py_None || (page->written = PyBytes_FromStringAndSize(PyBytes_AsString(written), PAGE));
@@ -417,9 +415,9 @@ static bool parse_window(Run *run, PyObject *tuple) {
     if (PyList_Size(numbers) > WINDOW_PAGES_MAX || window->offset % PAGE ||
         (window->size != window->committed_size && window->inode_image == Py_None))
         return PyErr_Format(PyExc_ValueError, "the window of inode %llu is not valid", window->ino);
-    window->inode.number = (u32)window->ino;
+    window->inode.number = window->ino;
     for (; window->page_count < PyList_Size(numbers); window->page_count++)
-        window->pages[window->page_count] = (Page){.number = (u32)PyLong_AsUnsignedLong(PyList_GetItem(numbers, window->page_count))};
+        window->pages[window->page_count] = (Page){.number = PyLong_AsUnsignedLongLong(PyList_GetItem(numbers, window->page_count))};
     if (PyErr_Occurred()) return false;
     for (Py_ssize_t i = 0; i < PyList_Size(known); i++)
         if (!parse_known_page(window, PyList_GetItem(known, i))) return false;
@@ -427,8 +425,8 @@ static bool parse_window(Run *run, PyObject *tuple) {
 }
 
 static bool report_page(Page *page, PyObject *committed, PyObject *written) {
-    return (!page->has_changed || append_new(committed, Py_BuildValue("(IKO)", page->number, page->lsn, page->committed))) &&
-           (!page->written || append_new(written, Py_BuildValue("(IO)", page->number, page->written)));
+    return (!page->has_changed || append_new(committed, Py_BuildValue("(KKO)", page->number, page->lsn, page->committed))) &&
+           (!page->written || append_new(written, Py_BuildValue("(KO)", page->number, page->written)));
 }
 
 /* fast_commit.WindowReport. Adds the window's committed pages to `committed`. */
@@ -483,10 +481,10 @@ static PyObject *run_commits(PyObject *Py_UNUSED(module), PyObject *args) {
     Node *nodes = run.nodes;
     Py_ssize_t request_size;
     PyObject *windows, *found = NULL;
-    if (!PyArg_ParseTuple(args, "O&(iw*nO)(O&O&O&O&)(KKIKKKKLI)LLO!Knn", parse_loop, &run.loop, &run.device, &run.request, &request_size,
+    if (!PyArg_ParseTuple(args, "O&(iw*nO)(O&O&O&O&)(KKIKKKKLIK)LLO!Knn", parse_loop, &run.loop, &run.device, &run.request, &request_size,
                           &run.serve_other, parse_channel, &nodes[0].channel, parse_channel, &nodes[1].channel, parse_channel,
                           &nodes[2].channel, parse_channel, &nodes[3].channel, &run.volume, &run.epoch, &run.group, &run.next_lsn,
-                          &run.last_lsn, &run.vdl, &run.stamp, &run.stamp_offset_us, &run.size_pages, &run.hedge_us,
+                          &run.last_lsn, &run.vdl, &run.stamp, &run.stamp_offset_us, &run.size_pages, &run.page_base, &run.hedge_us,
                           &run.blocking_us, &PyList_Type, &windows, &run.commit_alignment, &run.commit_pages_max, &run.log_bytes_max))
         return NULL;
     for (int i = 0; i < NODES; i++) {

@@ -21,14 +21,14 @@ _PLAIN_START_PAGES_MAX: Final = 4096
 
 
 class StartPages:
-    """A file of the instance with little-endian page numbers of four bytes each."""
+    """A file of the instance with little-endian page numbers of four bytes each. It omits pages beyond 16 TiB."""
 
     def __init__(self, folder: Path) -> None:
         self._file = folder / "reader.start-pages"
 
     def remember(self, pages: Sequence[PageNumber]) -> None:
         """`pages`: all pages in memory, the most recently used one first."""
-        kept = pages[:_PAGES_MAX]
+        kept = [page for page in pages[:_PAGES_MAX] if page < 1 << 32]
         self._file.write_bytes(struct.pack(f"<{len(kept)}I", *kept))
 
     def remember_first(self, pages: Sequence[PageNumber]) -> None:

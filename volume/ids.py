@@ -12,7 +12,7 @@ Lsn = NewType("Lsn", int)
 """A position in the volume's one redo log. Grows by one for each record, never reused."""
 
 PageNumber = NewType("PageNumber", int)
-"""A page of the volume; the first one is 1."""
+"""A page of the volume; the first one is 1. Storage knows a page by its group and a 32-bit number: see `page_base`."""
 
 VolumeId = NewType("VolumeId", int)
 MAIN_VOLUME: Final = "main"
@@ -25,6 +25,19 @@ GroupId = NewType("GroupId", int)
 def group_of(page: PageNumber, pages_per_group: int) -> GroupId:
     """The protection group that the page is in. A volume grows by whole groups."""
     return GroupId((page - 1) // pages_per_group)
+
+
+WIDE_FIRST: Final = PageNumber(1 << 31)
+"""The first page beyond 8 TiB. Releases with 32-bit page numbers used only the pages below it."""
+
+
+def page_base(group: GroupId, pages_per_group: int) -> int:
+    """What an instance subtracts from the group's page numbers before it sends them, so that they fit into 32 bits.
+
+    Groups beyond 8 TiB number their pages from 1. The others keep the volume's numbers, as in older releases.
+    """
+    pages_before = group * pages_per_group
+    return pages_before if pages_before >= WIDE_FIRST else 0
 
 
 Epoch = NewType("Epoch", int)

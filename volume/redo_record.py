@@ -5,7 +5,7 @@
          0     8  lsn             position in the volume's log
          8     8  group_prev_lsn  the record before this one in the same protection group
         16     8  page_prev_lsn   the record before this one of the same page
-        24     4  page_number     the page this record changes
+        24     4  page_number     the page this record changes, less its group's `page_base` (ids.py)
         28     4  page_crc        crc32c of the page after the change
         32     1  flags           bit 0: consistency point (CPL); bit 1: payload is a whole page
         33     3  reserved        zero
@@ -14,7 +14,7 @@
                                   with bit 1, and in the page's first record
 
 A consistency point's payload begins with 12 bytes: commit time (microseconds since 1970, 8 bytes)
-and the volume's size in pages after the commit (4 bytes). All integers are little-endian. Any change
+and the volume's size in pages after the commit (4 bytes; at most STAMP_PAGES_MAX). All integers are little-endian. Any change
 to this table raises FRAME_FORMAT in frame.py; the frame around the records carries the checksum.
 """
 
@@ -34,6 +34,8 @@ assert HEADER.size == 40
 _FLAGS_AT: Final = 32
 COMMIT_STAMP: Final = struct.Struct("<QI")
 assert COMMIT_STAMP.size == 12
+STAMP_PAGES_MAX: Final = 2**32 - 1
+"""The stamps of a larger volume have this size. Nothing depends on the field."""
 
 FLAG_CPL: Final = 1
 FLAG_WHOLE_PAGE: Final = 2

@@ -295,7 +295,8 @@ class CommitTwin:
         )
         flags = is_last * FLAG_CPL | is_whole * FLAG_WHOLE_PAGE
         stamp = COMMIT_STAMP.pack(self._stamp, self._end.size_pages) if is_last else b""
-        record = RedoRecord(self._next_lsn, self.last_lsn, page.lsn, page.number, crc, flags, stamp + packed)
+        number = page.number - self._end.page_base
+        record = RedoRecord(self._next_lsn, self.last_lsn, page.lsn, number, crc, flags, stamp + packed)
         page.lsn = self.last_lsn = self._next_lsn
         self._next_lsn += 1
         page.committed, page.written, page.has_changed = page.written, None, True

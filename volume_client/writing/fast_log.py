@@ -7,7 +7,8 @@ from runtime.events import get_logger
 from runtime.transport import Stream
 from volume.commit_stamps import make_stamp, next_stamp, period_of
 from volume.errors import Internal
-from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
+from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base
+from volume.redo_record import STAMP_PAGES_MAX
 from volume_client.lifetime import Lifetime
 from volume_client.opening import Opened
 from volume_client.page_cache import PageCache, Version
@@ -38,6 +39,8 @@ class LogEnd(NamedTuple):
     stamp_offset_us: int
     """A commit's stamp is the wall clock plus this, but not less than the stamp before it, which is `stamp` at first."""
     size_pages: int
+    page_base: int = 0
+    """Records name a page by its number less this."""
 
 
 class LogGrant(NamedTuple):
@@ -116,7 +119,8 @@ class FastLog:
                 frontier.vdl,
             ),
             *(stamp, make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s)),
-            len(frontier.groups) * layout.pages_per_group,
+            min(len(frontier.groups) * layout.pages_per_group, STAMP_PAGES_MAX),
+            page_base(group, layout.pages_per_group),
         )
         return LogGrant(end, clients, streams, HEDGE_S, QUICK_COMMIT_S)
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from volume.frame import seal_frames
-from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
+from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base
 from volume.limits import LSN_ALLOCATION_LIMIT
 from volume.redo_record import FLAG_CPL, HEADER
 from volume_client.writing.durable_frontier import SentCommit
@@ -41,9 +41,11 @@ class Framer:
         self._floor = Lsn(next_lsn - 1)
         self._ends: dict[GroupId, Lsn] = {}
         """Each group's last record."""
+        self._bases: dict[GroupId, int] = {}
 
     def add_group(self, group: GroupId, end: Lsn) -> None:
         assert group not in self._ends
+        self._bases[group] = page_base(group, self._pages_per_group)
         self._ends[group] = end
 
     def lsns_left(self, vdl: Lsn) -> int:
@@ -59,11 +61,11 @@ class Framer:
         """Number the changes of one commit, in order, and put them into frames."""
         assert changes[-1].flags & FLAG_CPL, "a commit's last record says that it is complete"
         assert len(changes) <= self.lsns_left(vdl)
-        lsn, ends, pages_per_group = self.next_lsn, self._ends, self._pages_per_group
+        lsn, ends, bases, pages_per_group = self.next_lsn, self._ends, self._bases, self._pages_per_group
         records: defaultdict[GroupId, list[bytes]] = defaultdict(list)
         for page, page_prev, crc, flags, payload in changes:
             group = GroupId((page - 1) // pages_per_group)
-            header = HEADER.pack(lsn, ends[group], page_prev, page, crc, flags, len(payload))
+            header = HEADER.pack(lsn, ends[group], page_prev, page - bases[group], crc, flags, len(payload))
             records[group].append(header + payload)
             ends[group] = lsn
             lsn = Lsn(lsn + 1)

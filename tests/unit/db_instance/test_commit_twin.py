@@ -252,13 +252,14 @@ def _stored(grant: CommitGrant, log: LogReport) -> dict[int, tuple[int, bytes]]:
         records = frame_records(frame)
         assert [record.is_cpl for record in records] == [False] * (header.record_count - 1) + [True]
         for record in records:
-            lsn, before = (known | pages).get(record.page_number, (0, None))
+            page = record.page_number + grant.log.end.page_base
+            lsn, before = (known | pages).get(page, (0, None))
             assert (record.group_prev_lsn, record.page_prev_lsn) == (last_lsn, lsn)
             assert lsn or record.flags & FLAG_WHOLE_PAGE
             before = b"" if record.flags & FLAG_WHOLE_PAGE else before
             after = apply_records(record.page_number, before, encode_record(record))
             assert after != ZERO_PAGE or only_page(encode_record(record)) == PACKED_ZEROS
-            pages[record.page_number], last_lsn = (record.lsn, after), record.lsn
+            pages[page], last_lsn = (record.lsn, after), record.lsn
     return pages
 
 
@@ -316,6 +317,21 @@ def test_storage_decodes_the_written_page(first: list[Any], second: list[Any], i
     case = _one_commit(before if is_known else None, after)
     seen = _observe(case, _in_c)
     assert _stored(case.grant, seen["log"]) == ({} if is_known and before == after else {700: (1001, after)})
+    assert seen == _observe(case, _in_twin)
+
+
+def test_a_record_names_a_high_page_by_its_place_in_the_group() -> None:
+    base = 2**35 - 2**20
+    ino, page = base + 2, base + 700
+    known = [KnownPage(page, 900, ZERO_PAGE, None), KnownPage(ino, 900, ZERO_PAGE, None)]
+    log = LogGrant(_END._replace(page_base=base), (), (), 60.0, 0.0)
+    grant = CommitGrant(log, [Window(ino, 0, [page, page + 1], known, 0, 0, ZERO_PAGE)], 0, 15, 2**17)
+    content = _NOISE[:PAGE]
+    case = Case(grant, [_write(2, ino, 0, content), _sync(3, ino), _NODES_ANSWER])
+    seen = _observe(case, _in_c)
+    assert [record.page_number for record in frame_records(seen["log"].frames)] == [700, 2]
+    assert {each[0] for each in seen["log"].pages} == {page, ino}
+    assert _stored(grant, seen["log"])[page] == (1001, content)
     assert seen == _observe(case, _in_twin)
 
 
