@@ -53,6 +53,11 @@ class PrivateLayer:
         found = [data for page in run if (data := self.get(PageNumber(page)))]
         return b"".join(found) if len(found) == len(run) else None
 
+    def read_local(self, run: range, done: Callable[[Content | None], None]) -> bool:
+        return self._is_unchanged(run) and self._view.runs.read_local(
+            run, lambda data: done(data if self._is_unchanged(run) else None)
+        )
+
     def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
         seen = (range(run.start, min(run.stop, self._view.size_pages + 1)) for run in runs)
         needed = [run for run in seen if any(page not in self._places for page in run)]

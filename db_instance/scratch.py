@@ -37,6 +37,9 @@ class MemoryStore:
     def get_run(self, run: range) -> bytes:
         return b"".join(map(self.get, run))
 
+    def read_local(self, run: range, done: Callable[[bytes], None]) -> bool:
+        return False
+
     def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
         """Everything is in memory."""
         if then is not None:

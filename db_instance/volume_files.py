@@ -35,7 +35,7 @@ _SMALL_COMMIT_PAGES: Final = 128
 _DIRTY_BYTES_MAX: Final = 64 * MIB
 """Writes wait while more than this is not committed yet."""
 
-Content = bytes | bytearray | memoryview
+Content = bytes | memoryview
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -47,6 +47,14 @@ def _tree_on_disk(folder: Path) -> list[tuple[Path, os.stat_result, bytes]]:
     for path in sorted(folder.rglob("*")):
         found.append((path, path.stat(), b"" if path.is_dir() else path.read_bytes()))
     return found
+
+
+def _attempt(operation: Callable[[int, int, int], _T], ino: int, offset: int, size: int) -> _T | None:
+    """None if pages are missing, or if the operation fails. A callback must not raise, and `read` meets the same error."""
+    try:
+        return operation(ino, offset, size)
+    except Exception:
+        return None
 
 
 class LocalPages:
@@ -81,11 +89,13 @@ class LocalPages:
 
 
 class PageRuns(Protocol):
-    """Reads the newest committed content of neighbouring pages in one piece."""
+    """Reads the newest committed content of neighbouring pages in one piece. ReadBatcher describes the methods."""
 
     def get_run(self, run: range) -> Content | None: ...
-    def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
-        """See ReadBatcher.prefetch."""
+    def read_local(self, run: range, done: Callable[[Content | None], None]) -> bool: ...
+    def prefetch(
+        self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None
+    ) -> None: ...
 
 
 class PageStore(Protocol):
@@ -191,21 +201,40 @@ class VolumeFiles:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     async def read(self, ino: int, offset: int, size: int) -> bytes:
-        """A part of a file, as it is at the moment of return. Unlike `prefetch`, this holds each page until all are there."""
+        """A part of a file, as it is at the moment of return. Unlike `begin_read`, this holds each page until all are there."""
         return await self.call(self.tree.read, ino, offset, size)
 
-    def prefetch(
-        self, ino: int, offset: int, size: int, *, keep: bool, then: Callable[[], None] | None = None
+    def begin_read(
+        self, ino: int, offset: int, size: int, done: Callable[[Content | None], None], *, keep: bool
     ) -> None:
-        """Begin to fetch a part of a file, if the file's inode is in memory. `keep`: store it in the local cache.
+        """Read what `read_now` has not found, without a task. `keep`: store the pages in the local cache.
 
-        `then` is called once, perhaps at once, when `read_now` is likely to succeed. It must not raise.
+        `done` is called once, perhaps at once, and must not raise. It gets the content as of that moment. In unusual cases
+        it gets None; then call `read`, which also reports errors.
         """
-        try:
-            runs = self.tree.runs_in(ino, offset, size)
-        except PagesMissing:
-            runs = []
-        self.volume.runs.prefetch(runs, keep=keep, then=then)
+
+        def on_fetched() -> None:
+            done(_attempt(self.read_now, ino, offset, size))
+
+        def fetch() -> None:
+            self.volume.runs.prefetch(runs or self._runs_in(ino, offset, size), keep=keep, then=on_fetched)
+
+        def on_local(data: Content | None) -> None:
+            if data is None:
+                fetch()
+            else:  # a program may have changed the file meanwhile
+                done(data if _attempt(self.tree.runs_of, ino, offset, size) == runs else None)
+
+        runs = _attempt(self.tree.runs_of, ino, offset, size)
+        if not (runs and len(runs) == 1 and self.volume.runs.read_local(runs[0], on_local)):
+            fetch()
+
+    def prefetch(self, ino: int, offset: int, size: int, *, keep: bool) -> None:
+        """Begin to fetch a part of a file, if the file's inode is in memory. `keep`: store it in the local cache."""
+        self.volume.runs.prefetch(self._runs_in(ino, offset, size), keep=keep)
+
+    def _runs_in(self, ino: int, offset: int, size: int) -> list[range]:
+        return _attempt(self.tree.runs_in, ino, offset, size) or []
 
     async def read_file(self, path: str) -> bytes | None:
         """The whole content of a small file; None if there is none."""

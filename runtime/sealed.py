@@ -68,7 +68,7 @@ class Sealer:
         places = enumerate(range(0, len(data), size), offset // size)
         return b"".join([self.seal(data[at : at + size], number.to_bytes(8)) for number, at in places])
 
-    def open_pieces(self, stored: bytes | bytearray, offset: int = 0) -> bytes:
+    def open_pieces(self, stored: bytes | memoryview, offset: int = 0) -> bytes:
         """The reverse of `seal_pieces`. A damaged piece reads as zeros, so the caller's checksums find it."""
         view, size, found = memoryview(stored), self._stored_bytes, []
         for number, at in enumerate(range(0, len(view), size), offset // self._plain_bytes):

@@ -22,7 +22,7 @@ class NativePages(Protocol):
         None leaves the reply to the twin, PackedPages.unpack.
         """
 
-    def hash_pages(self, data: bytes | bytearray | memoryview, /) -> bytes:
+    def hash_pages(self, data: bytes | memoryview, /) -> bytes:
         """The twin is the function of this name in local/index.py."""
 
 

@@ -115,6 +115,10 @@ class PageCache:
                     new.append(run)
         return new, coming + new
 
+    def expects(self, page: int) -> bool:
+        """Is the page in a run, which may still be on its way?"""
+        return self._runs.find(page) is not None
+
     def run_arrived(self, run: CachedRun, versions: Versions | None) -> None:
         """None: the read has failed. A few pages become single pages, which stay for as long as they are used."""
         if versions is not None and len(run.pages) >= _SCAN_PAGES:

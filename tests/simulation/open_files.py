@@ -105,12 +105,9 @@ class OpenFiles:
         if (data := files.read_now(inode, offset, size)) is not None:
             return bytes(data)
         files.prefetch(inode, offset + size, size, keep=True)
-        fetched = asyncio.Event()
-        files.prefetch(inode, offset, size, keep=True, then=fetched.set)
-        await fetched.wait()
-        if (data := files.read_now(inode, offset, size)) is not None:
-            return bytes(data)
-        return await files.read(inode, offset, size)
+        found = asyncio.Queue[bytes | None]()
+        files.begin_read(inode, offset, size, lambda data: found.put_nowait(data and bytes(data)), keep=True)
+        return await found.get() or await files.read(inode, offset, size)
 
     async def write(self, inode: int, offset: int, data: bytes) -> None:
         if self.volume_files.is_full:

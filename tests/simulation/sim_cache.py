@@ -9,6 +9,7 @@ from volume.ids import GroupId, PageNumber
 from volume.limits import GIB, PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
 from volume_client.local.cache import CacheState, LocalCache
+from volume_client.local.direct_reads import OnRead
 from volume_client.local.files import Piece
 from volume_client.view import View
 from volume_client.volume import Volume
@@ -22,7 +23,6 @@ class SimCacheFiles:
         self.free = 100 * GIB
         self.fails = False
         self.writes = 0
-        self.in_memory_rate = 0.5
         self._dice = dice
         self._fault_rate = fault_rate
 
@@ -47,8 +47,13 @@ class SimCacheFiles:
     async def open(self) -> None:
         await self._wait()
 
-    def read_now(self, offset: int, size: int) -> bytes | None:
-        return None if self.fails or self._dice.random() >= self.in_memory_rate else self._read(offset, size)
+    def begin_read(self, offset: int, size: int, done: OnRead) -> None:
+        if self.fails or self._is_unlucky():
+            done(OSError(errno.EAGAIN, "try a thread"))
+        else:
+            asyncio.get_running_loop().call_later(
+                self._dice.expovariate(500.0), done, self._read(offset, size)
+            )
 
     async def read(self, offset: int, size: int) -> bytes:
         data = self._read(offset, size)

@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 from runtime.disk import QUICK_SYNC_S, File, tell_end
 from runtime.fast_path import FileEnd
-from runtime.kernel_sync import OnSynced
+from runtime.kernel_io import OnSynced
 from runtime.sealed import Key
 from runtime.sealed_disk import HEAD_BYTES, SealedDisk
 

@@ -9,9 +9,12 @@ import shutil
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar
+
+from volume_client.local.direct_reads import DirectReads, OnRead
 
 T = TypeVar("T")
 
@@ -28,10 +31,13 @@ class CacheFiles(Protocol):
     async def open(self) -> None:
         """Make the files ready for use. May be called again."""
 
-    def read_now(self, offset: int, size: int) -> bytes | bytearray | None:
-        """A part of the file of pages, if the kernel has all of it in memory. Raises nothing."""
+    def begin_read(self, offset: int, size: int, done: OnRead) -> None:
+        """Try to read without a thread. `done` is called once, perhaps at once, and must not raise.
 
-    async def read(self, offset: int, size: int) -> bytes: ...
+        Only a TimeoutError says that the disk has failed. After any other error, call `read`.
+        """
+
+    async def read(self, offset: int, size: int) -> bytes | memoryview: ...
     async def write(self, pieces: Sequence[Piece]) -> None: ...
     async def load_index(self) -> bytes:
         """Empty if there is no index."""
@@ -87,12 +93,24 @@ def _settle(done: asyncio.Future[Any], result: object) -> None:
         done.set_result(result)
 
 
+def _reopen(fd: int, path: Path, flags: int) -> int:
+    """Open the file under the number `fd` unless that is -1, because other threads may be using the number."""
+    opened = os.open(path, flags, 0o600)
+    if fd < 0:
+        return opened
+    os.dup2(opened, fd, inheritable=False)
+    os.close(opened)
+    return fd
+
+
 class CacheFolder:
     """The files in a folder of this machine that only their owner may enter. They stay open until the process ends."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._pages = -1
+        self._direct = DirectReads(_READ_S)
+        self.begin_read = self._direct.begin
         self._readers = _DiskThreads(_READERS, _READ_S)
         self._writer = _DiskThreads(1, _WRITE_S)
 
@@ -101,21 +119,17 @@ class CacheFolder:
 
     def _open(self) -> None:
         self._folder.mkdir(mode=0o700, exist_ok=True)
-        opened = os.open(self._folder / "pages", os.O_RDWR | os.O_CREAT, 0o600)
-        if self._pages < 0:
-            self._pages = opened
-        else:  # other threads may be using the number
-            os.dup2(opened, self._pages, inheritable=False)
-            os.close(opened)
+        self._pages = _reopen(self._pages, self._folder / "pages", os.O_RDWR | os.O_CREAT)
+        with suppress(OSError):
+            self._direct.fd = _reopen(self._direct.fd, self._folder / "pages", os.O_RDONLY | os.O_DIRECT)
 
-    def read_now(self, offset: int, size: int) -> bytearray | None:
-        data = bytearray(size)
-        try:
-            return data if os.preadv(self._pages, [data], offset, os.RWF_NOWAIT) == size else None
-        except (OSError, AttributeError):  # some file systems and some builds of Python lack RWF_NOWAIT
-            return None
-
-    async def read(self, offset: int, size: int) -> bytes:
+    async def read(self, offset: int, size: int) -> bytes | memoryview:
+        done: asyncio.Future[bytes | memoryview | OSError] = asyncio.get_running_loop().create_future()
+        self.begin_read(offset, size, partial(_settle, done))
+        if not isinstance(result := await done, OSError):
+            return result
+        if isinstance(result, TimeoutError):
+            raise result
         return await self._readers.run(lambda: os.pread(self._pages, size, offset))
 
     async def write(self, pieces: Sequence[Piece]) -> None:

@@ -47,7 +47,7 @@ class CacheStamp(NamedTuple):
 NO_STAMP: Final = CacheStamp(VolumeId(0), 0, LSN_ZERO)
 
 
-def hash_pages(data: bytes | bytearray | memoryview) -> bytes:
+def hash_pages(data: bytes | memoryview) -> bytes:
     """The hash of each page, in 8 bytes."""
     if native_pages.native:
         return native_pages.native.hash_pages(data)
@@ -89,7 +89,7 @@ class CacheIndex:
         here, slots, end = self._pages, self.slots, len(self._pages)
         return [page for page in pages if (slot := page % slots) < end and here[slot] == page]
 
-    def confirms(self, run: range, data: bytes | bytearray) -> bool:
+    def confirms(self, run: range, data: bytes | memoryview) -> bool:
         """Is this the content of pages that are here? Then they count as used."""
         slot = run.start % self.slots
         if hash_pages(data) != self._hashes[slot : slot + len(run)].tobytes():

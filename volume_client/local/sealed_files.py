@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from runtime.sealed import Key, Sealer
 from volume.limits import PAGE_SIZE_BYTES
+from volume_client.local.direct_reads import OnRead
 from volume_client.local.files import CacheFiles, Piece
 
 
@@ -17,9 +18,11 @@ class SealedCacheFiles:
         self._index = Sealer(key.derive(b"cache index"))
         self.open, self.erase, self.free_bytes = files.open, files.erase, files.free_bytes
 
-    def read_now(self, offset: int, size: int) -> bytes | None:
-        stored = self._files.read_now(*self._pages.stored_range(offset, size))
-        return None if stored is None else self._pages.open_pieces(stored, offset)
+    def begin_read(self, offset: int, size: int, done: OnRead) -> None:
+        def on_read(stored: bytes | memoryview | OSError) -> None:
+            done(stored if isinstance(stored, OSError) else self._pages.open_pieces(stored, offset))
+
+        self._files.begin_read(*self._pages.stored_range(offset, size), on_read)
 
     async def read(self, offset: int, size: int) -> bytes:
         return self._pages.open_pieces(

@@ -59,9 +59,19 @@ class ReadBatcher:
 
     # Runs
 
-    def get_run(self, run: range) -> bytes | bytearray | memoryview | None:
-        """The content of neighbouring pages, if it can be had in one piece without waiting."""
-        return self.cache.get_run(run) or (self.local.get_run(run) if self.local else None)
+    def get_run(self, run: range) -> bytes | memoryview | None:
+        """The content of neighbouring pages, if all are in memory."""
+        return self.cache.get_run(run)
+
+    def read_local(self, run: range, done: Callable[[bytes | memoryview | None], None]) -> bool:
+        """Begin to read neighbouring pages straight from the local cache. False if it lacks some, or `prefetch` was quicker.
+
+        Otherwise `done` gets their content as of that moment, or None. It must not raise.
+        """
+        if not self.local or not self.local.has(run) or self.cache.expects(run.start):
+            return False
+        self.local.begin_read(run, done)
+        return True
 
     def prefetch(self, runs: Iterable[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
         """Begin to bring neighbouring pages into memory. `keep`: store them in the local cache, too.
@@ -71,8 +81,6 @@ class ReadBatcher:
         """
         awaited = []
         for pages in () if self._lifetime.ended.done() else runs:
-            if then is None and self.local and self.local.has(pages):
-                continue
             new, coming = self.cache.expect(pages, self._request_pages_from)
             awaited += coming
             for run in new:

@@ -10,11 +10,13 @@ from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.private_layer import PrivateLayer
 from db_instance.volume_files import LocalPages, VolumeFiles
+from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock
 from tests.unit.db_instance.test_private_layer import ViewInMemory
 from tests.unit.volume_client.volume_world import World, in_world, page
 from volume.errors import StaleEpoch
 from volume.ids import Lsn
+from volume_client.local.cache import LocalCache
 from volume_client.view import View
 
 
@@ -41,9 +43,10 @@ async def test_a_flush_waits_for_what_the_background_has_committed_a_moment_ago(
     store.close()
 
 
+@pytest.mark.parametrize("is_cached", [False, True])
 @pytest.mark.parametrize("is_committed", [False, True])
-def test_a_read_that_waits_for_storage_sees_a_write_that_overtakes_it(
-    tmp_path: Path, is_committed: bool
+def test_a_read_that_waits_sees_a_write_that_overtakes_it(
+    tmp_path: Path, is_committed: bool, is_cached: bool
 ) -> None:
     old, new = page("old"), page("new")
 
@@ -57,17 +60,29 @@ def test_a_read_that_waits_for_storage_sees_a_write_that_overtakes_it(
         view = await View.open(
             world.control_of("r")[0], SimClock(), world.dice, volume.read_point(), "az1", 1 << 20
         )
+        local = LocalCache(SimCacheFiles(world.dice, fault_rate=0.0), 1 << 26)
+        view.use(local)
+        await until_checked(local)
         layer = PrivateLayer(view, tmp_path)
         files = VolumeFiles(layer, SimClock(), LocalPages(tmp_path), FILE_NAMES)
         await files.open(0, 0)
         await files.call(files.tree.read, ino, 0, 1)
-        assert files.tree.runs_of(ino, 0, 4 * len(old))
-        reading = asyncio.create_task(files.read(ino, 0, 4 * len(old)))
-        await asyncio.sleep(1e-6)
+        (run,) = files.tree.runs_of(ino, 0, 4 * len(old))
+        if is_cached:
+            local.keep(run[1:], 3 * old, ())
+            await asyncio.sleep(1)
+            assert local.has(run)
+        found = asyncio.Queue[object]()
+        files.begin_read(ino, 0, 4 * len(old), found.put_nowait, keep=True)
         files.tree.write(ino, 0, 2 * new)
         if is_committed:
-            await files.sync(ino)
-        assert await reading == files.read_now(ino, 0, 4 * len(old)) == 2 * new + 2 * old
+            assert files.commit_small(files.tree.sync(ino, own=True))
+        assert await found.get() in (None, 2 * new + 2 * old)
+        assert (
+            await files.read(ino, 0, 4 * len(old))
+            == files.read_now(ino, 0, 4 * len(old))
+            == 2 * new + 2 * old
+        )
         layer.close()
 
     in_world(scene)

@@ -1,6 +1,7 @@
 """The local cache answers only with a page's newest content, whatever has happened while it was not in use."""
 
 import asyncio
+import os
 import random
 from dataclasses import replace
 from pathlib import Path
@@ -162,7 +163,6 @@ def test_a_commit_overtakes_a_read(from_storage: bool) -> None:
         if from_storage:
             await files.erase()
         volume, cache = await _open(world, files)
-        files.in_memory_rate = 0.0
         reading = asyncio.create_task(_read_run(volume))
         await asyncio.sleep(1e-6)
         volume.commit({PAGES[0]: NEW})
@@ -233,8 +233,10 @@ async def test_files_on_a_real_disk(tmp_path: Path) -> None:
     await files.save_index([b"in", b"dex"])
     await files.open()
     assert await files.read(MIB, MIB) == OLD[0] + OLD[1]
-    assert files.read_now(MIB, PAGE_SIZE_BYTES) in (OLD[0], None)
-    assert files.read_now(MIB, MIB) is None
+    os.fsync(files._pages)  # before that, the kernel refuses to read directly
+    assert await files.read(MIB, MIB) == OLD[0] + OLD[1]
+    assert await files.read(MIB + 28, 4124) == (OLD[0] + OLD[1])[28:4152]
+    assert await files.read(2 * MIB, MIB) == b""
     assert await files.load_index() == b"index"
     await files.erase()
     assert await files.load_index() == await files.read(0, MIB) == b""

@@ -8,25 +8,25 @@ from pathlib import Path
 import pytest
 
 from runtime.disk import RealDisk
-from runtime.kernel_sync import _EVENT, KernelSync
+from runtime.kernel_io import _EVENT, KernelIo
 
 
 @pytest.fixture
-async def kernel() -> KernelSync:
+async def kernel() -> KernelIo:
     try:
-        return KernelSync(asyncio.get_running_loop())
+        return KernelIo(asyncio.get_running_loop())
     except OSError as error:
         pytest.skip(f"the kernel does not do it here: {error}")
 
 
-async def _sync(kernel: KernelSync, fd: int) -> None:
+async def _sync(kernel: KernelIo, fd: int) -> None:
     ended = asyncio.get_running_loop().create_future()
     kernel.fdatasync(fd, ended.set_result)
     if error := await ended:
         raise error
 
 
-async def test_many_at_once_end(kernel: KernelSync, tmp_path: Path) -> None:
+async def test_many_at_once_end(kernel: KernelIo, tmp_path: Path) -> None:
     for turn in range(3):
         files = [os.open(tmp_path / str(count), os.O_RDWR | os.O_CREAT) for count in range(20)]
         for fd in files:
@@ -37,7 +37,7 @@ async def test_many_at_once_end(kernel: KernelSync, tmp_path: Path) -> None:
         assert not kernel._waiting, turn
 
 
-async def test_a_sync_that_cannot_begin_says_so(kernel: KernelSync) -> None:
+async def test_a_sync_that_cannot_begin_says_so(kernel: KernelIo) -> None:
     reading, writing = os.pipe()
     with pytest.raises(OSError, match="Invalid argument"):
         await _sync(kernel, writing)
@@ -48,7 +48,7 @@ async def test_a_sync_that_cannot_begin_says_so(kernel: KernelSync) -> None:
 
 
 async def test_a_sync_that_fails_says_so(
-    kernel: KernelSync, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    kernel: KernelIo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     call = kernel._call
 
@@ -69,10 +69,10 @@ async def test_a_sync_that_fails_says_so(
 async def test_where_the_kernel_may_not_a_thread_does_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def forbidden(_: object) -> KernelSync:
+    def forbidden(_: object) -> KernelIo:
         raise OSError(errno.EPERM, "operation not permitted")
 
-    monkeypatch.setattr("runtime.disk.KernelSync", forbidden)
+    monkeypatch.setattr("runtime.disk.KernelIo", forbidden)
     file = RealDisk(tmp_path).open("log", create=True)
     for _ in range(2):
         file.append(b"log")

@@ -1,11 +1,11 @@
-"""Syncs files without a thread: the kernel syncs in the background, and signals an eventfd at the end (io_submit(2)).
+"""Syncs and reads files without a thread: the kernel works in the background, and signals an eventfd at the end (io_submit(2)).
 
 With a thread, both threads would take the interpreter's lock several times. Measured on a busy virtual machine: 150
 instead of 450 us of CPU for each sync, and a quarter less time.
 
     iocb, 64 bytes     u64 data, u32 key, u32 flags, u16 opcode, i16 priority, u32 fd, u64 buffer, u64 bytes, i64 offset,
                        u64 zero, u32 1 for "signal the eventfd", u32 eventfd
-    io_event, 32 bytes u64 data, u64 iocb, i64 result (0, or an errno below zero), i64 zero
+    io_event, 32 bytes u64 data, u64 iocb, i64 result (bytes read, or an errno below zero), i64 zero
 """
 
 import asyncio
@@ -23,7 +23,10 @@ _IOCB: Final = struct.Struct("<QIIHhIQQqQII")
 _EVENT: Final = struct.Struct("<QQqq")
 assert _IOCB.size == 64
 assert _EVENT.size == 32
+_PREAD: Final = 0
 _FDATASYNC: Final = 3
+_NO_WAIT: Final = 8
+_ALIGNMENT: Final = 4096
 _TELL_EVENTFD: Final = 1
 _UNDER_WAY_MAX: Final = 64
 
@@ -34,8 +37,8 @@ OnSynced = Callable[[BaseException | None], None]
 """Hears that a sync has ended, and its error if it has failed. It must not raise."""
 
 
-class KernelSync:
-    """The syncs of one event loop. Raises OSError if the kernel cannot do this, or a container forbids it."""
+class KernelIo:
+    """The syncs and reads of one event loop. Raises OSError if the kernel cannot do this, or a container forbids it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         if sys.platform != "linux" or platform.machine() not in _CALLS:
@@ -49,7 +52,7 @@ class KernelSync:
         self._iocb = ctypes.create_string_buffer(_IOCB.size)
         self._iocbs = (ctypes.c_void_p * 1)(ctypes.addressof(self._iocb))
         self._events = ctypes.create_string_buffer(_UNDER_WAY_MAX * _EVENT.size)
-        self._waiting: dict[int, OnSynced] = {}
+        self._waiting: dict[int, Callable[[int], None]] = {}
         self._count = 0
         weakref.finalize(self, _release, self._syscall, destroy, self._context, self._eventfd)
         loop.add_reader(self._eventfd, self._on_done)
@@ -65,10 +68,33 @@ class KernelSync:
 
         If the kernel refuses to begin, this function raises OSError. That says nothing about the file.
         """
+        self._begin(_FDATASYNC, 0, fd, (0, 0, 0), lambda result: done(_error(result) if result else None))
+
+    def read(self, fd: int, offset: int, size: int, done: Callable[[memoryview | OSError], None]) -> None:
+        """Begin to read from a file that was opened with O_DIRECT. Offset and size need no alignment.
+
+        The kernel refuses instead of blocking the caller, for example while that part is not written to the disk yet. Then
+        this function raises OSError, or `done` gets it. `done` must not raise.
+        """
+        skip = offset % _ALIGNMENT
+        length = skip + size + -(skip + size) % _ALIGNMENT
+        memory = bytearray(length + _ALIGNMENT)
+        address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+        start = -address % _ALIGNMENT
+
+        def on_read(result: int) -> None:  # this also keeps the memory alive while the kernel fills it
+            end = start + min(result, skip + size)
+            done(_error(result) if result < 0 else memoryview(memory)[start + skip : end])
+
+        self._begin(_PREAD, _NO_WAIT, fd, (address + start, length, offset - skip), on_read)
+
+    def _begin(
+        self, opcode: int, flags: int, fd: int, transfer: tuple[int, int, int], done: Callable[[int], None]
+    ) -> None:
         if len(self._waiting) >= _UNDER_WAY_MAX:
-            raise OSError(errno.EAGAIN, "too many syncs are under way")
+            raise OSError(errno.EAGAIN, "too many requests are under way")
         self._count += 1
-        fields = (self._count, 0, 0, _FDATASYNC, 0, fd, 0, 0, 0, 0, _TELL_EVENTFD, self._eventfd)
+        fields = (self._count, 0, flags, opcode, 0, fd, *transfer, 0, _TELL_EVENTFD, self._eventfd)
         _IOCB.pack_into(self._iocb, 0, *fields)
         self._call(self._submit, self._context, 1, self._iocbs)
         self._waiting[self._count] = done
@@ -78,7 +104,11 @@ class KernelSync:
         count = self._call(self._getevents, self._context, 0, _UNDER_WAY_MAX, self._events, None)
         for at in range(count):
             number, _, result, _ = _EVENT.unpack_from(self._events, at * _EVENT.size)
-            self._waiting.pop(number)(OSError(-result, os.strerror(-result)) if result else None)
+            self._waiting.pop(number)(result)
+
+
+def _error(result: int) -> OSError:
+    return OSError(-result, os.strerror(-result))
 
 
 def _release(syscall: Callable[..., int], destroy: int, context: ctypes.c_ulong, eventfd: int) -> None:

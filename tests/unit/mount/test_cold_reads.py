@@ -1,0 +1,62 @@
+"""Reads through a real mount, from storage and from the local cache on a real disk."""
+
+import os
+import random
+from pathlib import Path
+
+import pytest
+
+from db_instance.mount.read_ahead import AHEAD_BYTES_MAX
+from runtime.sealed import Key
+from tests.harness.mounted_volume import MountedVolume, needs_mount
+from tests.simulation.sim_cache import until_checked
+from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
+from volume_client.local import cache
+from volume_client.local.files import CacheFolder
+from volume_client.local.sealed_files import SealedCacheFiles
+
+pytestmark = needs_mount
+
+_CONTENT = random.Random(1).randbytes(2 * MIB + 100)
+
+
+def _scan(path: Path) -> bytes:
+    with path.open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        return b"".join(iter(lambda: file.read(8192), b""))
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+def test_a_flipped_bit_in_the_local_cache_is_read_from_storage(
+    tmp_path: Path, is_sealed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cache, "FREE_BYTES_MIN", 0)
+    monkeypatch.setattr(cache, "_GATHER_S", 0)
+    with MountedVolume(tmp_path, cache_bytes=0) as mounted:
+        (table := mounted.folder / "table").write_bytes(_CONTENT)
+        mounted.reopen()
+        files = CacheFolder(tmp_path / "cache")
+        local = cache.LocalCache(SealedCacheFiles(files, Key.random()) if is_sealed else files, GIB)
+        mounted.call(lambda: mounted.volume.use(local))
+        mounted.run(until_checked(local))
+        assert _scan(table) == _CONTENT
+        mounted.run(local._write())
+        os.fsync(files._pages)
+        from_storage = mounted.volume.traffic()[0]
+        assert _scan(table) == _CONTENT
+        assert local.hits >= 2 * MIB // PAGE_SIZE_BYTES
+        assert mounted.volume.traffic()[0] == from_storage
+
+        at = os.fstat(files._pages).st_size - MIB
+        os.pwrite(files._pages, bytes([os.pread(files._pages, 1, at)[0] ^ 1]), at)
+        os.fsync(files._pages)
+        assert _scan(table) == _CONTENT
+        assert mounted.volume.traffic()[0] > from_storage
+
+
+@pytest.mark.skipif(not os.access("/sys/class/bdi", os.W_OK), reason="needs root and a writable /sys")
+def test_the_kernel_reads_far_ahead(tmp_path: Path) -> None:
+    with MountedVolume(tmp_path / "a b") as mounted:
+        device = os.stat(mounted.folder).st_dev
+        setting = Path(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}/read_ahead_kb")
+        assert int(setting.read_text()) * 1024 == AHEAD_BYTES_MAX
