@@ -5,7 +5,7 @@ While the view is open, it pins the moment at the storage nodes. Otherwise they 
 
 import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from runtime.clock import Clock
@@ -18,7 +18,7 @@ from volume_client.local.cache import LocalCache
 from volume_client.local.source import CacheSource
 from volume_client.page_cache import PageCache
 from volume_client.pins import Pin
-from volume_client.reading.node_stream import NodeStream
+from volume_client.reading.node_stream import NodeStream, PagesAnswer
 from volume_client.reading.read_batcher import ReadBatcher
 from volume_client.reading.read_plan import GroupRead, ReadCandidate
 from volume_client.reading.segment_chooser import SegmentChooser
@@ -60,7 +60,9 @@ class View:
         stream_to = partial(NodeStream, control.transport, self.id, NO_EPOCH, at.timeline_epoch)
         self._chooser = SegmentChooser(stream_to, clock, az, self._candidates)
         self._cache = PageCache(cache_bytes, at.lsn)
-        self._batcher = ReadBatcher(self._cache, pin.layout.pages_per_group, self._fetch, self._lifetime)
+        self._batcher = ReadBatcher(
+            self._cache, pin.layout.pages_per_group, self._fetch, self._begin_fetch, self._lifetime
+        )
         lost = LsnCollected(f"view at lsn {at.lsn}: storage may have deleted it")
         pin.lost.add_done_callback(lambda _: self._lifetime.end(lost))
 
@@ -105,14 +107,20 @@ class View:
     async def _fetch(self, group: GroupId, pages: list[PageNumber]) -> Versions:
         async def attempt() -> Versions:
             try:
-                return await self._chooser.read(
-                    GroupRead(group, pages, self.at.lsn, self.at.group_ends[group])
-                )
+                return await self._chooser.read(self._group_read(group, pages))
             except VolumeError:
                 await self._pin.learn_members()  # the segments may be on other nodes by now
                 raise
 
         return await self._lifetime.persist(f"read {len(pages)} pages of pg{group}", attempt)
+
+    def _begin_fetch(
+        self, group: GroupId, pages: list[PageNumber], done: Callable[[PagesAnswer], None]
+    ) -> None:
+        self._chooser.begin_read(self._group_read(group, pages), done)
+
+    def _group_read(self, group: GroupId, pages: list[PageNumber]) -> GroupRead:
+        return GroupRead(group, pages, self.at.lsn, self.at.group_ends[group])
 
     def _candidates(self, group: GroupId) -> list[ReadCandidate]:
         """All segments count as complete. A segment that is not refuses the read."""

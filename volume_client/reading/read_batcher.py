@@ -21,6 +21,7 @@ from volume_client.run_cache import CachedRun
 from volume_client.versions import Version, Versions
 
 Fetch = Callable[[GroupId, list[PageNumber]], Awaitable[Versions]]
+BeginFetch = Callable[[GroupId, list[PageNumber], Callable[[Versions | VolumeError], None]], None]
 
 _LARGE_REQUESTS_MAX: Final = 12
 """How many large requests are under way at once: two for each of six segments. More would only wait at the nodes."""
@@ -38,12 +39,21 @@ class _Request:
 
 
 class ReadBatcher:
-    def __init__(self, cache: PageCache, pages_per_group: int, fetch: Fetch, lifetime: Lifetime) -> None:
+    def __init__(
+        self,
+        cache: PageCache,
+        pages_per_group: int,
+        fetch: Fetch,
+        begin_fetch: BeginFetch,
+        lifetime: Lifetime,
+    ) -> None:
         self.cache = cache
         self.local: LocalCache | None = None
         self._pages_per_group = pages_per_group
         self._fetch = fetch
         """Gets pages of one group from storage. Raises an error only if another attempt is useless."""
+        self._begin_fetch = begin_fetch
+        """One attempt of `fetch`, without a task."""
         self._lifetime = lifetime
         self._coming: dict[PageNumber, _Request] = {}
         self._gathering: dict[GroupId, _Request] = {}
@@ -85,13 +95,33 @@ class ReadBatcher:
             awaited += coming
             for run in new:
                 self._coming_runs[run] = None
-                self._lifetime.spawn(self._bring_run(run, keep))
+                self._begin_run(run, keep)
         if then is not None:
             _call_after(awaited, then)
 
     def _request_pages_from(self, page: int) -> int:
         """The most neighbouring pages that one request can have."""
         return min(READ_PAGES_MAX, self._pages_per_group - (page - 1) % self._pages_per_group)
+
+    def _begin_run(self, run: CachedRun, keep: bool) -> None:
+        """A read by key gets its first attempt without a task."""
+        if len(run.pages) >= _LARGE_PAGES or (self.local and self.local.has_any(run.pages)):
+            self._lifetime.spawn(self._bring_run(run, keep))
+            return
+        pages = cast("list[PageNumber]", list(run.pages))
+        self._begin_fetch(
+            group_of(pages[0], self._pages_per_group), pages, partial(self._on_fetched, run, keep)
+        )
+
+    def _on_fetched(self, run: CachedRun, keep: bool, answer: Versions | VolumeError) -> None:
+        if self._lifetime.ended.done():
+            self._finish_run(run, None)
+        elif isinstance(answer, VolumeError):
+            self._lifetime.spawn(self._bring_run(run, keep))
+        else:
+            if self.local and keep:
+                self.local.keep(run.pages, answer.data, run.stale)
+            self._finish_run(run, answer)
 
     async def _bring_run(self, run: CachedRun, keep: bool) -> None:
         pages = cast(Sequence[PageNumber], run.pages)

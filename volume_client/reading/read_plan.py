@@ -85,13 +85,21 @@ def read_order(
     `expected_s`: how long each node will take to answer, with the work that it already has.
     """
 
-    def rank(candidate: ReadCandidate) -> tuple[bool, bool, float, int]:
-        distance = 1.0 if candidate.member.az == own_az else _FOREIGN_AZ_FACTOR
-        return (
-            candidate.scl < required,
-            not candidate.connected,
-            expected_s[candidate.member.node] * distance,
-            candidate.member.slot,
-        )
+    return sorted(candidates, key=lambda each: (*_rank(each, required, own_az, expected_s), each.member.slot))
 
-    return sorted(candidates, key=rank)
+
+def best_segments(
+    candidates: Sequence[ReadCandidate], required: Lsn, own_az: str, usual_s: Mapping[str, float]
+) -> list[tuple[Member, float]]:
+    """The segments that may come first in `read_order`, depending on their work. Each has its cost when it is idle."""
+    ranks = [(_rank(each, required, own_az, usual_s), each.member) for each in candidates]
+    least = min((doubts for (doubts, _), _ in ranks), default=None)
+    return [(member, cost_s) for (doubts, cost_s), member in ranks if doubts == least]
+
+
+def _rank(
+    candidate: ReadCandidate, required: Lsn, own_az: str, time_s: Mapping[str, float]
+) -> tuple[tuple[bool, bool], float]:
+    """The reasons to doubt that the segment can answer, and the cost of asking it."""
+    distance = 1.0 if candidate.member.az == own_az else _FOREIGN_AZ_FACTOR
+    return (candidate.scl < required, not candidate.connected), time_s[candidate.member.node] * distance

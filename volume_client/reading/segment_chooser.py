@@ -3,18 +3,22 @@
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Final, NamedTuple
 
 from runtime.clock import Clock
 from runtime.metrics import Durations
-from volume.errors import QuorumLost, VolumeError
-from volume.ids import GroupId
+from volume.errors import PeerUnavailable, QuorumLost, VolumeError
+from volume.ids import GroupId, Lsn
+from volume.quorum_set import Member
 from volume_client.reading.node_stream import NodeStream, PagesAnswer
 from volume_client.reading.read_plan import (
     GroupRead,
     Latencies,
     ReadCandidate,
+    best_segments,
     hedge_after,
     read_order,
 )
@@ -25,38 +29,40 @@ _FAILED_S: Final = 0.1
 """A failed read counts as at least this slow. Otherwise a dead node, which refuses at once, would rank first."""
 
 
-class _Asked(NamedTuple):
+_RANKING_S: Final = 0.02
+"""How long a ranking of a group's segments is reused. Ranking them for each read would cost a fifth of a small read."""
+
+
+class _Ranking(NamedTuple):
+    """The segments of a group that seem able to answer, each with the time that it takes when it is idle."""
+
+    required: Lsn
+    until_s: float
+    costs: list[tuple[Member, float]]
+
+
+@dataclass(slots=True, eq=False)
+class _Request:
+    """A read as it was sent to one node."""
+
     stream: NodeStream
-    id: int
     began_s: float
+    id: int = 0
 
 
-class _Answers:
-    """The answers to one read, each with its node. Waiting here costs much less than a task for each node."""
+@dataclass(slots=True, eq=False)
+class _Read:
+    """A read that is under way."""
 
-    def __init__(self) -> None:
-        self._arrived: list[tuple[str, PagesAnswer]] = []
-        self._waiter: asyncio.Future[None] | None = None
-
-    def put(self, node: str, answer: PagesAnswer) -> None:
-        self._arrived.append((node, answer))
-        self._wake()
-
-    def _wake(self) -> None:
-        if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
-
-    async def take(self, patience_s: float | None) -> list[tuple[str, PagesAnswer]]:
-        """Wait for answers. Returns none if the time is over first."""
-        if not self._arrived:
-            loop = asyncio.get_running_loop()
-            self._waiter = loop.create_future()
-            timer = None if patience_s is None else loop.call_later(patience_s, self._wake)
-            await self._waiter
-            if timer is not None:
-                timer.cancel()
-        arrived, self._arrived = self._arrived, []
-        return arrived
+    wanted: GroupRead
+    weight: float
+    done: Callable[[PagesAnswer], None]
+    asked: dict[str, _Request]
+    """By node: the requests without an answer."""
+    not_asked: deque[Member] | None = None
+    """Best first. Only listed once a second segment is needed."""
+    hedge_at: float = inf
+    """In the event loop's time."""
 
 
 class SegmentChooser:
@@ -77,6 +83,12 @@ class SegmentChooser:
         self._latencies = Latencies()
         self._work: defaultdict[str, float] = defaultdict(float)
         """By node: the weight of the requests that the node has not answered yet."""
+        self._rankings: dict[GroupId, _Ranking] = {}
+        self._reads: dict[_Read, None] = {}
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        """One timer hedges all reads."""
+        self._timer_at = inf
 
     def recent_us(self, node: str) -> int:
         """How long the node takes to answer a small read; 0 if nobody has asked it lately."""
@@ -84,32 +96,87 @@ class SegmentChooser:
 
     async def read(self, wanted: GroupRead) -> Versions:
         """If no segment gives the pages, raises the error that came last."""
-        not_asked, weight, answers = deque(self._order(wanted)), wanted.weight, _Answers()
-        asked: dict[str, _Asked] = {}
-        reason: VolumeError | None = None
-        patience_s: float | None = None
-        try:
-            while not_asked or asked:
-                if not_asked:
-                    member, now_s = not_asked.popleft().member, self._clock.monotonic()
-                    node, stream = member.node, self._stream(member.address)
-                    patience_s = (
-                        hedge_after(self._latencies.of(node, now_s), weight, len(asked))
-                        if not_asked
-                        else None
-                    )
-                    asked[node] = _Asked(stream, stream.ask(wanted, partial(answers.put, node)), now_s)
-                    self._work[node] += weight
-                for node, answer in await answers.take(patience_s):
-                    if not isinstance(answer, VolumeError):
-                        self.pages_read += len(answer)
-                        return answer
-                    reason = answer
-                    self._finish(node, asked.pop(node), weight, _FAILED_S)
-        finally:
-            for node, request in asked.items():
-                self._finish(node, request, weight, 0.0)
-        raise reason or QuorumLost(f"read page {wanted.pages[0]}: pg{wanted.group} has no segments")
+        answered: asyncio.Future[PagesAnswer] = self._loop.create_future()
+        self.begin_read(wanted, lambda answer: None if answered.done() else answered.set_result(answer))
+        if isinstance(answer := await answered, VolumeError):
+            raise answer
+        return answer
+
+    def begin_read(self, wanted: GroupRead, done: Callable[[PagesAnswer], None]) -> None:
+        """Like `read`, without a task. `done` is called once, perhaps at once, and must not raise."""
+        now_s = self._clock.monotonic()
+        if (member := self._best(wanted, now_s)) is None:
+            done(QuorumLost(f"read page {wanted.pages[0]}: pg{wanted.group} has no segments"))
+            return
+        read = _Read(wanted, wanted.weight, done, {})
+        self._reads[read] = None
+        self._ask(read, member, now_s)
+
+    def _ask(self, read: _Read, member: Member, now_s: float) -> None:
+        node = member.node
+        patience_s = hedge_after(self._latencies.of(node, now_s), read.weight, len(read.asked))
+        self._hedge_at(read, self._loop.time() + patience_s)
+        request = read.asked[node] = _Request(self._stream(member.address), now_s)
+        self._work[node] += read.weight
+        request.id = request.stream.ask(read.wanted, partial(self._on_answer, read, node))
+
+    def _on_answer(self, read: _Read, node: str, answer: PagesAnswer) -> None:
+        if not isinstance(answer, VolumeError):
+            self.pages_read += len(read.wanted.pages)
+            self._complete(read, answer)
+            return
+        others = self._others(read)
+        self._finish(node, read.asked.pop(node), read.weight, _FAILED_S)
+        if others:
+            self._ask(read, others.popleft(), self._clock.monotonic())
+        elif not read.asked:
+            self._complete(read, answer)
+
+    def _complete(self, read: _Read, answer: PagesAnswer) -> None:
+        del self._reads[read]
+        for node, request in read.asked.items():
+            self._finish(node, request, read.weight, 0.0)
+        read.done(answer)
+
+    # Hedging
+
+    def _hedge_at(self, read: _Read, time: float) -> None:
+        read.hedge_at = time
+        if time < self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_at(time, self._hedge), time
+
+    def _hedge(self) -> None:
+        due, self._timer, self._timer_at = max(self._timer_at, self._loop.time()), None, inf
+        for read in list(self._reads):
+            if read.hedge_at > due:
+                self._hedge_at(read, read.hedge_at)
+            elif read in self._reads and (others := self._others(read)):
+                self._ask(read, others.popleft(), self._clock.monotonic())
+
+    # Choosing
+
+    def _best(self, wanted: GroupRead, now_s: float) -> Member | None:
+        ranking = self._rankings.get(wanted.group)
+        if ranking is None or ranking.required != wanted.required or ranking.until_s <= now_s:
+            candidates = self._candidates(wanted.group)
+            usual_s = {each.member.node: self._latencies.of(each.member.node, now_s) for each in candidates}
+            costs = best_segments(candidates, wanted.required, self._az, usual_s)
+            ranking = self._rankings[wanted.group] = _Ranking(wanted.required, now_s + _RANKING_S, costs)
+        best, least_s = None, inf
+        for member, cost_s in ranking.costs:
+            if (expected_s := cost_s * (1 + self._work[member.node])) < least_s:
+                best, least_s = member, expected_s
+        return best
+
+    def _others(self, read: _Read) -> deque[Member]:
+        """The segments that were not asked yet. A segment has failed or is slow, so the ranking is out of date."""
+        self._rankings.pop(read.wanted.group, None)
+        if read.not_asked is None:
+            members = (each.member for each in self._order(read.wanted))
+            read.not_asked = deque(member for member in members if member.node not in read.asked)
+        return read.not_asked
 
     def _order(self, wanted: GroupRead) -> list[ReadCandidate]:
         now_s = self._clock.monotonic()
@@ -125,7 +192,7 @@ class SegmentChooser:
             self._streams[address] = self._stream_to(address)
         return self._streams[address]
 
-    def _finish(self, node: str, request: _Asked, weight: float, least_s: float) -> None:
+    def _finish(self, node: str, request: _Request, weight: float, least_s: float) -> None:
         """The request was answered, or another node was quicker."""
         request.stream.forget(request.id)
         self._work[node] -= weight
@@ -135,5 +202,9 @@ class SegmentChooser:
         self.times.observe(took_s)
 
     async def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        while self._reads:
+            self._complete(next(iter(self._reads)), PeerUnavailable("the volume was closed"))
         for stream in self._streams.values():
             await stream.close()

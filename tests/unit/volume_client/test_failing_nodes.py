@@ -112,3 +112,25 @@ def test_an_opening_that_several_segments_refuse_fails_quietly() -> None:
         gc.collect()
 
     run(main())
+
+
+def test_reads_by_key_are_hedged_when_nodes_are_silent() -> None:
+    async def story(world: World) -> None:
+        volume = await world.open("w")
+        await volume.durable(volume.commit({PageNumber(number): page(f"{number}") for number in (1, 2, 3)}))
+        seen = await _view(world, volume)
+        await seen.read([PageNumber(9)])
+        world.cut("r", *"bcd")  # both nodes of the view's zone, and one more
+        found = asyncio.Queue[object]()
+        for pages in range(1, 2), range(2, 3), range(3, 4):
+            seen.runs.prefetch(
+                [pages], keep=True, then=lambda pages=pages: found.put_nowait(seen.runs.get_run(pages))
+            )
+            await asyncio.sleep(0.005)
+        async with asyncio.timeout(1):  # simulated, and far below the timeout of a request
+            assert {await found.get() for _ in range(3)} == {page(f"{number}") for number in (1, 2, 3)}
+        assert not any(seen._chooser._work.values())
+        await seen.close()
+        await volume.close()
+
+    in_world(story)

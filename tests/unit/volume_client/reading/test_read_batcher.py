@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.simulation.virtual_loop import run
-from volume.errors import StaleEpoch
+from volume.errors import PeerUnavailable, StaleEpoch
 from volume.ids import GroupId, Lsn, PageNumber, group_of
 from volume.limits import READ_PAGES_MAX
 from volume.page import ZERO_PAGE
@@ -38,6 +38,11 @@ class Storage:
         await asyncio.sleep(self._dice.random())
         return Versions.of(found)
 
+    def begin_fetch(self, group: GroupId, pages: list[PageNumber], done) -> None:
+        found = Versions.of(self.newest(page, self.vdl) for page in pages)
+        answer = self._dice.choice([found, found, PeerUnavailable("try again")])
+        asyncio.get_running_loop().call_later(self._dice.random(), done, answer)
+
     def newest(self, page: PageNumber, lsn: Lsn) -> Version:
         known = [version for version in self.versions.get(page, ()) if version.lsn <= lsn]
         return known[-1] if known else Version(Lsn(0), ZERO_PAGE)
@@ -61,7 +66,7 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
         dice = random.Random(seed)
         storage, lifetime = Storage(dice, _SMALL), Lifetime(dice, StaleEpoch)
         cache = PageCache(cached_pages * page_cache.BYTES_PER_PAGE, Lsn(0))
-        pages = ReadBatcher(cache, _SMALL, storage.fetch, lifetime)
+        pages = ReadBatcher(cache, _SMALL, storage.fetch, storage.begin_fetch, lifetime)
         last = Lsn(0)
 
         async def read(wanted: list[PageNumber]) -> None:
@@ -122,7 +127,9 @@ def test_reads_of_one_turn_share_requests_for_neighbouring_pages() -> None:
     async def main() -> None:
         dice, geometry = random.Random(1), 10_000
         storage, lifetime = Storage(dice, geometry), Lifetime(dice, StaleEpoch)
-        pages = ReadBatcher(PageCache(1 << 22, Lsn(0)), geometry, storage.fetch, lifetime)
+        pages = ReadBatcher(
+            PageCache(1 << 22, Lsn(0)), geometry, storage.fetch, storage.begin_fetch, lifetime
+        )
         many = [PageNumber(number) for number in range(600, 0, -1)]
         await asyncio.gather(pages.read([PageNumber(700)]), pages.read(many), pages.read(many[:20]))
         assert [len(asked) for asked in storage.asked] == [
@@ -142,7 +149,7 @@ def _batcher(cached_pages: int) -> tuple[ReadBatcher, Storage, Lifetime]:
     dice = random.Random(1)
     storage, lifetime = Storage(dice, 1000), Lifetime(dice, StaleEpoch)
     cache = PageCache(cached_pages * page_cache.BYTES_PER_PAGE, Lsn(0))
-    return ReadBatcher(cache, 1000, storage.fetch, lifetime), storage, lifetime
+    return ReadBatcher(cache, 1000, storage.fetch, storage.begin_fetch, lifetime), storage, lifetime
 
 
 def test_a_scan_asks_for_each_page_once_and_in_the_largest_requests() -> None:
