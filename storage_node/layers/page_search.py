@@ -6,11 +6,12 @@ pages are read from its file in one piece.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
+from itertools import pairwise
 from typing import Final
 
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_DELTA, IndexEntry, LayerReader
 from storage_node.layers.remote import ChunkId, ChunksMissing
-from storage_node.segment.page_changes import PageChanges, changes_where
+from storage_node.segment.page_changes import PageChanges, changes_where, merged_changes
 from volume.ids import LSN_ZERO, Lsn, PageNumber
 from volume.packed_pages import PackedPages
 from volume.page import checksum, pack_page
@@ -163,29 +164,13 @@ class PageSearch:
 
 
 def _with_changes(image: PageParts, newest_first: Sequence[PageChanges]) -> PageParts:
-    if len(newest_first) == 1 and newest_first[0].first_lsn > image.lsn:
-        records = newest_first[0].data
-    elif newest_first := _each_once(newest_first, image.lsn):
-        records = b"".join([changes.data for changes in reversed(newest_first)])
-    else:
-        return image
+    """Records may repeat. They can be in memory and in a layer that a peer has sent, and an image can cover a part of a
+    delta layer whose end was annulled."""
+    if newest_first[-1].first_lsn <= image.lsn or any(
+        older.last_lsn >= newer.first_lsn for newer, older in pairwise(newest_first)
+    ):
+        if (merged := merged_changes(newest_first, image.lsn)) is None:
+            return image
+        newest_first = [merged]
+    records = b"".join([changes.data for changes in reversed(newest_first)])
     return PageParts(newest_first[0].last_lsn, image.image, image.image_crc, records)
-
-
-def _each_once(newest_first: Sequence[PageChanges], image_lsn: Lsn) -> list[PageChanges]:
-    """Remove repeated records. A record may be in memory and in a new layer. An image may cover a part of a delta layer
-    whose end was annulled."""
-    found: list[PageChanges] = []
-    for changes in newest_first:
-        if changes.first_lsn <= image_lsn or (found and changes.last_lsn >= found[-1].first_lsn):
-            before = found[-1].first_lsn if found else Lsn(changes.last_lsn + 1)
-            some = changes_where(changes.data, partial(_lies_between, image_lsn, before))
-            if some is None:
-                continue
-            changes = some
-        found.append(changes)
-    return found
-
-
-def _lies_between(after: Lsn, before: Lsn, lsn: Lsn) -> bool:
-    return after < lsn < before

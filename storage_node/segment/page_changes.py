@@ -8,6 +8,7 @@ from volume.ids import LSN_ZERO, Lsn
 from volume.redo_record import (
     FLAG_WHOLE_PAGE,
     HEADER,
+    RedoRecord,
     encode_record,
     from_last_whole,
     is_whole,
@@ -47,5 +48,22 @@ def changes_up_to(encoded: Sequence[bytes], lsn: Lsn) -> PageChanges | None:
 
 def changes_where(data: bytes, counts: Callable[[Lsn], bool]) -> PageChanges | None:
     """The records that count; None if none does."""
-    kept = from_last_whole([record for record in iter_records(data) if counts(record.lsn)])
+    return _encoded([record for record in iter_records(data) if counts(record.lsn)])
+
+
+def merged_changes(overlapping: Sequence[PageChanges], after: Lsn) -> PageChanges | None:
+    """Each record above `after`, once; None if there is none.
+
+    Of two copies of a record, one that holds the whole page is kept: the records before it may not have been read.
+    """
+    by_lsn: dict[Lsn, RedoRecord] = {}
+    for changes in overlapping:
+        for record in iter_records(changes.data):
+            if record.lsn > after and (record.lsn not in by_lsn or record.flags & FLAG_WHOLE_PAGE):
+                by_lsn[record.lsn] = record
+    return _encoded([by_lsn[lsn] for lsn in sorted(by_lsn)])
+
+
+def _encoded(records: Sequence[RedoRecord]) -> PageChanges | None:
+    kept = from_last_whole(records)
     return page_changes(b"".join(map(encode_record, kept)), kept[-1].lsn) if kept else None
