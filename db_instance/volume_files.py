@@ -209,8 +209,8 @@ class VolumeFiles:
     ) -> None:
         """Read what `read_now` has not found, without a task. `keep`: store the pages in the local cache.
 
-        `done` is called once, perhaps at once, and must not raise. It gets the content as of that moment. In unusual cases
-        it gets None; then call `read`, which also reports errors.
+        `done` is called once, perhaps at once, and must not raise. It gets the content as of that moment, and must not
+        keep it. In unusual cases it gets None; then call `read`, which also reports errors.
         """
 
         def on_fetched() -> None:

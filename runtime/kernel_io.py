@@ -26,7 +26,6 @@ assert _EVENT.size == 32
 _PREAD: Final = 0
 _FDATASYNC: Final = 3
 _NO_WAIT: Final = 8
-_ALIGNMENT: Final = 4096
 _TELL_EVENTFD: Final = 1
 _UNDER_WAY_MAX: Final = 64
 
@@ -70,23 +69,13 @@ class KernelIo:
         """
         self._begin(_FDATASYNC, 0, fd, (0, 0, 0), lambda result: done(_error(result) if result else None))
 
-    def read(self, fd: int, offset: int, size: int, done: Callable[[memoryview | OSError], None]) -> None:
-        """Begin to read from a file that was opened with O_DIRECT. Offset and size need no alignment.
+    def read(self, fd: int, address: int, size: int, offset: int, done: Callable[[int], None]) -> None:
+        """Begin to read into memory from a file that was opened with O_DIRECT. Address, size and offset must be aligned.
 
-        The kernel refuses instead of blocking the caller, for example while that part is not written to the disk yet. Then
-        this function raises OSError, or `done` gets it. `done` must not raise.
+        `done` gets the number of bytes, or an errno below zero, and must not raise. The kernel refuses instead of blocking
+        the caller, for example while that part is not written to the disk yet. Then this function may raise OSError, too.
         """
-        skip = offset % _ALIGNMENT
-        length = skip + size + -(skip + size) % _ALIGNMENT
-        memory = bytearray(length + _ALIGNMENT)
-        address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
-        start = -address % _ALIGNMENT
-
-        def on_read(result: int) -> None:  # this also keeps the memory alive while the kernel fills it
-            end = start + min(result, skip + size)
-            done(_error(result) if result < 0 else memoryview(memory)[start + skip : end])
-
-        self._begin(_PREAD, _NO_WAIT, fd, (address + start, length, offset - skip), on_read)
+        self._begin(_PREAD, _NO_WAIT, fd, (address, size, offset), done)
 
     def _begin(
         self, opcode: int, flags: int, fd: int, transfer: tuple[int, int, int], done: Callable[[int], None]

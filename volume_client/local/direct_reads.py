@@ -1,14 +1,47 @@
 """Reads the local cache with O_DIRECT and without a thread. That saves a copy, and the kernel caches the mount's files anyway."""
 
 import asyncio
+import ctypes
 import errno
+import mmap
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, partial
+from typing import Final
 
 from runtime.kernel_io import KernelIo
+from volume.limits import KIB, MIB
 
 OnRead = Callable[[bytes | memoryview | OSError], None]
+
+_ALIGNMENT: Final = 4 * KIB
+_SMALL_BYTES: Final = 32 * KIB
+_LARGE_BYTES: Final = MIB + 16 * KIB
+"""The longest run, with room for its encryption and alignment."""
+
+_SMALL_AREA_BYTES: Final = 64 * _SMALL_BYTES
+_MEMORY_BYTES: Final = _SMALL_AREA_BYTES + 32 * _LARGE_BYTES
+
+
+class _Buffers:
+    """Aligned memory for the reads under way. It asks for huge pages, which the kernel pins and transfers in one piece."""
+
+    def __init__(self) -> None:
+        self._memory = mmap.mmap(-1, _MEMORY_BYTES, mmap.MAP_PRIVATE)
+        with suppress(OSError):
+            self._memory.madvise(mmap.MADV_HUGEPAGE)
+        self.view = memoryview(self._memory)
+        self.address = ctypes.addressof(ctypes.c_char.from_buffer(self._memory))
+        self.small = list(reversed(range(0, _SMALL_AREA_BYTES, _SMALL_BYTES)))
+        self.large = list(reversed(range(_SMALL_AREA_BYTES, _MEMORY_BYTES, _LARGE_BYTES)))
+        """The offsets of the free buffers. The one that was used last is used next."""
+        self._count = len(self.small) + len(self.large)
+
+    def release_if_unused(self) -> None:
+        """Return the memory to the kernel. The next read gets new memory at the same address."""
+        if len(self.small) + len(self.large) == self._count:
+            self._memory.madvise(mmap.MADV_DONTNEED)
 
 
 class DirectReads:
@@ -19,13 +52,16 @@ class DirectReads:
         """-1 if the file system has no O_DIRECT."""
         self._timeout_s = timeout_s
         self._waiting: dict[int, tuple[float, OnRead]] = {}
-        """The reads under way by their numbers, oldest first, with their deadlines."""
-        self._count = 0
+        """The reads under way by the offsets of their buffers, oldest first, with their deadlines."""
         self._has_timer = False
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
         return asyncio.get_running_loop()
+
+    @cached_property
+    def _buffers(self) -> _Buffers:
+        return _Buffers()
 
     @cached_property
     def _kernel(self) -> KernelIo | None:
@@ -35,29 +71,47 @@ class DirectReads:
 
     def begin(self, offset: int, size: int, done: OnRead) -> None:
         """See CacheFiles.begin_read."""
-        if self.fd < 0 or self._kernel is None:
-            done(OSError(errno.ENOSYS, "no direct reads"))
-            return
-        self._count += 1
         try:
-            self._kernel.read(self.fd, offset, size, partial(self._finish, self._count))
+            at = self._submit(offset, size)
         except OSError as error:
             done(error)
             return
-        self._waiting[self._count] = self._loop.time() + self._timeout_s, done
+        self._waiting[at] = self._loop.time() + self._timeout_s, done
         if not self._has_timer:
             self._has_timer = True
             self._loop.call_later(self._timeout_s, self._expire)
 
-    def _finish(self, number: int, result: memoryview | OSError) -> None:
-        if waiting := self._waiting.pop(number, None):
+    def _submit(self, offset: int, size: int) -> int:
+        """Returns the offset of the read's buffer. Raises OSError."""
+        if self.fd < 0 or self._kernel is None:
+            raise OSError(errno.ENOSYS, "no direct reads")
+        buffers, skip = self._buffers, offset % _ALIGNMENT
+        length = skip + size + -(skip + size) % _ALIGNMENT
+        free = buffers.small if length <= _SMALL_BYTES else buffers.large
+        if not free or length > _LARGE_BYTES:
+            raise OSError(errno.EAGAIN, "no buffer for this read")
+        on_read = partial(self._on_read, free, free[-1], skip, size)
+        self._kernel.read(self.fd, buffers.address + free[-1], length, offset - skip, on_read)
+        return free.pop()
+
+    def _on_read(self, free: list[int], at: int, skip: int, size: int, result: int) -> None:
+        """A buffer is free only now, even if its read has timed out."""
+        if result < 0:
+            self._finish(at, OSError(-result, os.strerror(-result)))
+        else:
+            self._finish(at, self._buffers.view[at + skip : at + min(result, skip + size)])
+        free.append(at)
+
+    def _finish(self, at: int, result: memoryview | OSError) -> None:
+        if waiting := self._waiting.pop(at, None):
             waiting[1](result)
 
     def _expire(self) -> None:
         while self._waiting:
-            number, (deadline, _) = next(iter(self._waiting.items()))
+            at, (deadline, _) = next(iter(self._waiting.items()))
             if deadline > self._loop.time():
                 self._loop.call_at(deadline, self._expire)
                 return
-            self._finish(number, TimeoutError("the disk does not answer"))
+            self._finish(at, TimeoutError("the disk does not answer"))
         self._has_timer = False
+        self._buffers.release_if_unused()

@@ -9,7 +9,6 @@ import shutil
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar
@@ -34,10 +33,10 @@ class CacheFiles(Protocol):
     def begin_read(self, offset: int, size: int, done: OnRead) -> None:
         """Try to read without a thread. `done` is called once, perhaps at once, and must not raise.
 
-        Only a TimeoutError says that the disk has failed. After any other error, call `read`.
+        The bytes are valid only until `done` returns. Only a TimeoutError says that the disk has failed. After any other error, call `read`.
         """
 
-    async def read(self, offset: int, size: int) -> bytes | memoryview: ...
+    async def read(self, offset: int, size: int) -> bytes: ...
     async def write(self, pieces: Sequence[Piece]) -> None: ...
     async def load_index(self) -> bytes:
         """Empty if there is no index."""
@@ -123,9 +122,9 @@ class CacheFolder:
         with suppress(OSError):
             self._direct.fd = _reopen(self._direct.fd, self._folder / "pages", os.O_RDONLY | os.O_DIRECT)
 
-    async def read(self, offset: int, size: int) -> bytes | memoryview:
-        done: asyncio.Future[bytes | memoryview | OSError] = asyncio.get_running_loop().create_future()
-        self.begin_read(offset, size, partial(_settle, done))
+    async def read(self, offset: int, size: int) -> bytes:
+        done: asyncio.Future[bytes | OSError] = asyncio.get_running_loop().create_future()
+        self.begin_read(offset, size, lambda it: _settle(done, it if isinstance(it, OSError) else bytes(it)))
         if not isinstance(result := await done, OSError):
             return result
         if isinstance(result, TimeoutError):

@@ -76,7 +76,7 @@ class ReadBatcher:
     def read_local(self, run: range, done: Callable[[bytes | memoryview | None], None]) -> bool:
         """Begin to read neighbouring pages straight from the local cache. False if it lacks some, or `prefetch` was quicker.
 
-        Otherwise `done` gets their content as of that moment, or None. It must not raise.
+        Otherwise `done` gets their content as of that moment, or None. It must neither raise nor keep the content.
         """
         if not self.local or not self.local.has(run) or self.cache.expects(run.start):
             return False
