@@ -1,1 +1,1 @@
-"""Answers the calls of AWS's tools, and serves the console. It asks the control plane, as the command line does."""
+"""The AWS-compatible APIs and the web console. Like the CLI, they are clients of the control plane."""

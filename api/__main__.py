@@ -1,6 +1,6 @@
-"""`python -m api`: the process that answers AWS's tools and serves the console.
+"""`python -m api`: the process that serves the AWS APIs and the console.
 
-It loads its libraries when the first client connects. So a cluster that does not use it pays almost nothing.
+It imports its libraries when the first client connects, so it costs an idle deployment almost nothing.
 """
 
 import argparse

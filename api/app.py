@@ -1,4 +1,6 @@
-"""Leads each request to its service: a signed one by the service that it was signed for, all others to the console."""
+"""Routes a signed request to the AWS service named in its signature, and all other requests to
+the console.
+"""
 
 import asyncio
 import time
@@ -30,7 +32,9 @@ BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 BODY_S_MAX: Final = 30.0
 
 SignedService = Callable[[Plane, Request, bytes, Signed], Awaitable[Response]]
-"""Gets a request whose signature is valid, and calls `Plane.admit` for it. It may raise ApiError and VolumeError."""
+"""A handler for requests with a valid signature. It must call `Plane.admit`, and may raise ApiError and
+VolumeError.
+"""
 
 
 def make_app(plane: Plane, keys: KeyPair) -> Starlette:
@@ -46,6 +50,8 @@ def make_app(plane: Plane, keys: KeyPair) -> Starlette:
 
 
 class _SignedRequests:
+    """ASGI middleware that verifies the signature of an AWS request and dispatches it to its service."""
+
     def __init__(
         self, others: ASGIApp, plane: Plane, keys: KeyPair, services: dict[str, SignedService]
     ) -> None:
@@ -103,7 +109,7 @@ def _is_for_aws(request: Request) -> bool:
 
 
 async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
-    """Raises ApiError as soon as the body is known to be too large, or if it takes too long."""
+    """Read the body. Raises ApiError as soon as it is known to be too large, or on timeout."""
     too_large = ApiError("RequestEntityTooLarge", f"a request has at most {bytes_max} bytes", 413)
     if int(request.headers.get("content-length", 0)) > bytes_max:
         raise too_large
@@ -122,7 +128,7 @@ async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
 
 
 def error_response(request: Request, error: ApiError) -> Response:
-    """The error in the request's protocol: XML for a form, else JSON."""
+    """Encode the error in the request's protocol: XML for a form, otherwise JSON."""
     if request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded"):
         return Response(error_xml(error), error.status, media_type="text/xml")
     content = {"__type": error.code, "message": error.message}

@@ -12,12 +12,15 @@ _IDENTIFIER: Final = re.compile(r"[a-z](-?[a-z0-9])*")
 
 
 def arn(kind: str, name: str, service: str = "rds") -> str:
-    """`kind`: "cluster", "db", "cluster-snapshot", "cluster-endpoint", "cluster-pg", "pg", "subgrp", ..."""
+    """Build an ARN.
+
+    `kind` is "cluster", "db", "cluster-snapshot", "cluster-endpoint", "pg", "subgrp", etc.
+    """
     return f"arn:aws:{service}:{'' if kind == 'global-cluster' else REGION}:{ACCOUNT}:{kind}:{name}"
 
 
 def kind_and_name(text: str) -> tuple[str, str]:
-    """Of an ARN, whatever its region and account are."""
+    """Return the resource type and the name in an ARN, ignoring its region and account."""
     parts = text.split(":", 6)
     if len(parts) != 7 or parts[0] != "arn":
         raise invalid(f"{text!r} is not an ARN such as {arn('cluster', 'main')}")
@@ -30,7 +33,7 @@ def name_in(identifier: str) -> str:
 
 
 def new_name(identifier: str, length_max: int = 63) -> str:
-    """Check the name of something new by the rules of RDS, and return it in lower case."""
+    """Validate a new resource's name by the rules of RDS, and return it in lower case."""
     if len(identifier) > length_max or not _IDENTIFIER.fullmatch(identifier.lower()):
         raise invalid(
             f"{identifier!r} is not a valid identifier: use up to {length_max} letters, digits and"

@@ -1,4 +1,6 @@
-"""Aurora's metrics in CloudWatch, computed from the meter's samples. Like Aurora's, they have one value a minute. Pure."""
+"""Aurora's CloudWatch metrics, computed from the usage samples. As in Aurora, each has one value a minute.
+Pure.
+"""
 
 import math
 import re
@@ -19,16 +21,20 @@ Dimensions = Mapping[str, str]
 
 
 class AuroraMetric(NamedTuple):
+    """The definition of one CloudWatch metric in terms of the usage samples."""
+
     unit: str
     column: str
-    """Of a Series."""
+    """The field of a Series that holds the values."""
     per_second: bool = False
     role: str = ""
     """Only instances in this role have a value."""
     of_cluster: Callable[[Iterable[float]], float] | None = None
-    """For a metric that only a cluster has: makes one value of those of its instances."""
+    """For a cluster-level metric, the function that aggregates its instances' values."""
     of_capacity: bool = False
-    """Only instances of a cluster with a maximum of ACUs have a value. The unit Percent refers to that maximum."""
+    """Whether only instances of a cluster with an ACU maximum have a value. Percent then refers to that
+    maximum.
+    """
 
 
 METRICS: Final = {
@@ -80,7 +86,10 @@ def dimensions_of(metric: AuroraMetric, series: Series, at: int) -> list[Dimensi
 def periods(
     metric: AuroraMetric, dimensions: Dimensions, found: Iterable[Series], span: range
 ) -> dict[int, list[float]]:
-    """The values in each period that has any, by its beginning. `span`: start, end and period, in seconds."""
+    """Return the values of each non-empty period, by its start.
+
+    `span` is start, end and period, in seconds.
+    """
     minutes: defaultdict[int, list[float]] = defaultdict(list)
     for series in found:
         if dimensions.get(CLUSTER) == series.cluster or dimensions.get(INSTANCE) == series.instance:

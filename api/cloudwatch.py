@@ -37,7 +37,7 @@ _METRICS_PER_PAGE: Final = 500
 _RECENT_S: Final = 3 * 3600
 _TIME_S_MAX: Final = 2**37
 _SHORT_PERIODS_S: Final = (1, 5, 10, 20, 30)
-"""CloudWatch takes these for metrics with one value a minute, too."""
+"""CloudWatch accepts these periods even for metrics with one value a minute."""
 
 
 async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
@@ -100,7 +100,9 @@ def _has_all(dimensions: Dimensions, filters: Iterable[Fields]) -> bool:
 
 
 async def get_metric_data(plane: Plane, given: Fields) -> Fields:
-    """A NextToken names the query and the time of the next point. So new samples do not shift the pages."""
+    """Handle GetMetricData. NextToken holds the query and the next point's time, so new samples do not shift
+    the pages.
+    """
     queries, room = (
         _queries(given["MetricDataQueries"]),
         min(given.get("MaxDatapoints", _POINTS_MAX), _POINTS_MAX),
@@ -138,7 +140,7 @@ async def get_metric_data(plane: Plane, given: Fields) -> Fields:
 
 
 def _queries(queries: Sequence[Fields]) -> list[Fields]:
-    """Those whose data is wanted."""
+    """Validate the queries, and return those with ReturnData."""
     if not 1 <= len(queries) <= _QUERIES_MAX:
         raise invalid(f"MetricDataQueries must have 1 to {_QUERIES_MAX} queries")
     ids = [each["Id"] for each in queries]
@@ -173,7 +175,9 @@ async def get_metric_statistics(plane: Plane, given: Fields) -> Fields:
 
 
 async def _values(plane: Plane, given: Fields) -> dict[int, list[float]]:
-    """The values of one metric, by period. As in CloudWatch, an unknown instance or another unit has none."""
+    """Return one metric's values by period. As in CloudWatch, an unknown instance or another unit yields
+    none.
+    """
     metric, span = METRICS.get(given.get("MetricName", "")), _span(given)
     if metric is None or given.get("Namespace") != NAMESPACE:
         raise invalid(f"Sixfold has only the namespace {NAMESPACE}, with the metrics {', '.join(METRICS)}")
@@ -192,7 +196,7 @@ async def _values(plane: Plane, given: Fields) -> dict[int, list[float]]:
 
 
 def _span(given: Fields) -> range:
-    """The start is rounded down to the minute."""
+    """Return the time range and period, with the start rounded down to the minute."""
     start_s, end_s, period_s = given["StartTime"], given["EndTime"], given["Period"]
     if not 0 <= start_s < end_s < _TIME_S_MAX:
         raise invalid("StartTime must be before EndTime, and after 1970")

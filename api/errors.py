@@ -14,7 +14,7 @@ from volume.errors import (
 
 
 class ApiError(Exception):
-    """`code` is AWS's, as on the wire. The message says what to do, and contains no secret."""
+    """An error response with an AWS error code. The message says what to do, and contains no secret."""
 
     def __init__(self, code: str, message: str, status: int = 400) -> None:
         super().__init__(message)
@@ -28,7 +28,7 @@ def invalid(message: str) -> ApiError:
 
 
 def from_plane(error: VolumeError) -> ApiError:
-    """What a client gets for an error of the control plane. AWS's clients try again after a status of 500 or more."""
+    """Translate a control plane error for the client. AWS's clients retry after a status of 500 or more."""
     match error:
         case Protected():
             return ApiError("InvalidParameterCombination", str(error))

@@ -1,7 +1,8 @@
 """Keeps idle and slow clients from using up the API's connections.
 
-A connection is in the lobby whenever the server waits for its client: for the TLS handshake, for the headers or the body of
-a request, or for room to send a response. The lobby limits how long that takes, and how many connections wait.
+A connection is *pending* whenever the server waits for its client: for the TLS handshake, for a request's
+headers or body, or for buffer space to send a response. Both the waiting time and the number of pending
+connections are limited.
 """
 
 import asyncio
@@ -20,13 +21,15 @@ _STATE_KEY: Final = "connection"
 
 
 class HttpConnection(H11Protocol):
-    """uvicorn's HTTP connection, which is in the lobby unless a handler works for it."""
+    """uvicorn's HTTP connection, which counts as pending unless a handler is working for it."""
 
     def __init__(self, lobby: Lobby, app_state: dict[str, Any], **given: Any) -> None:
         super().__init__(app_state={**app_state, _STATE_KEY: self}, **given)
         self._lobby = lobby
         self._working = 0
-        """The handlers that do not wait for the client. With pipelined requests, two may overlap."""
+        """The number of handlers that are not waiting for the client. With pipelined requests, two may
+        overlap.
+        """
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
@@ -55,7 +58,7 @@ class HttpConnection(H11Protocol):
 
 
 def tracking_waits(app: ASGIApp) -> ASGIApp:
-    """The same app. It tells the HttpConnection of each request when the handler waits for the client."""
+    """Wrap the app, so that each request's connection knows when the handler waits for the client."""
 
     async def tracked(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":

@@ -1,4 +1,6 @@
-"""HTTPS beside HTTP at one port, with the machine's certificate. A client's first byte tells which one it speaks."""
+"""Serves HTTP and HTTPS on one port, with the machine's certificate. A client's first byte selects the
+protocol.
+"""
 
 import asyncio
 from typing import cast
@@ -10,7 +12,7 @@ from runtime.tls_layer import FIRST_BYTE, TlsLayer
 
 
 class HttpOrHttps(asyncio.Protocol):
-    """Waits in the lobby for the first bytes, and then leaves the connection to `http`."""
+    """A pending connection that waits for the first bytes, adds TLS if needed, and hands over to `http`."""
 
     def __init__(self, tls: Tls, http: asyncio.Protocol, lobby: Lobby) -> None:
         self._lobby = lobby

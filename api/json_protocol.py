@@ -25,17 +25,19 @@ _TYPES: Final[dict[str, tuple[str, tuple[type, ...]]]] = {
 
 
 class BadBody(Exception):
+    """The request body is not JSON, or does not match the operation's model."""
+
     pass
 
 
 @cache
 def service_model(service: str) -> ServiceModel:
-    """The first call reads files."""
+    """Return botocore's model of the service. The first call reads files."""
     return botocore.session.get_session().get_service_model(service)
 
 
 def read_json(service: str, operation: str, body: bytes) -> dict[str, Any]:
-    """Fields that are null are left out. Blobs stay in base64. Raises BadBody."""
+    """Parse and validate a body. Null fields are omitted, and blobs stay in base64. Raises BadBody."""
     shape = service_model(service).operation_model(operation).input_shape
     try:
         fields: dict[str, Any] = _checked(shape, json.loads(body or b"{}"), "the body")

@@ -1,4 +1,4 @@
-"""The control plane, as the api process sees it while it answers one caller."""
+"""The API process's client for the control plane."""
 
 from dataclasses import dataclass, replace
 from functools import cache
@@ -15,12 +15,14 @@ from volume.errors import NotAllowed
 from volume.rights import KEY_HOLDER, Act, Who, may, why_not
 
 ASK_S_MAX: Final = 55.0
-"""A stop may take almost this long. AWS's clients give up after a minute."""
+"""Stopping a cluster may take almost this long. AWS's clients time out after a minute."""
 
 _service_of: Final = cache(Service)
 
 
 class Visitor(NamedTuple):
+    """The authenticated caller of an API or console request."""
+
     who: Who
     address: str
     via: str
@@ -30,14 +32,16 @@ class Visitor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Plane:
+    """A control plane client that can act on behalf of one caller."""
+
     transport: Transport
     address: str
     folder: Path
-    """The api process's own folder. In a local cluster, its parent is the cluster's folder."""
+    """The API process's own directory. In a local deployment, its parent is the data directory."""
     visitor: Visitor | None = None
-    """The control plane checks each request against this caller's right, and logs it under this name."""
+    """The control plane checks each request against this caller's role, and audits it under this name."""
     abroad: Transport | None = None
-    """Calls other regions. They are other deployments, so it names no deployment ID."""
+    """The transport for other regions. They are other deployments, so it sends no deployment ID."""
 
     @property
     def people(self) -> People:
@@ -48,19 +52,19 @@ class Plane:
         return self.visitor.who if self.visitor else KEY_HOLDER
 
     async def admit(self, action: Act, what: str) -> "Plane":
-        """The plane for one operation of the visitor. Raises NotAllowed."""
+        """Authorize one operation of the caller, and return the client for it. Raises NotAllowed."""
         if not may(self.who, action):
             await self.note(what, refusal := why_not(self.who, action, what))
             raise NotAllowed(refusal)
         return replace(self, visitor=self.visitor and self.visitor._replace(what=what))
 
     async def note(self, what: str, refusal: str = "") -> None:
-        """A line for the audit log, about something that the control plane does not see."""
+        """Write an audit log entry for an action that the control plane does not see."""
         if self.visitor:
             await self.people.note(self.who, self.visitor.address, self.visitor.via, what, refusal)
 
     async def ask(self, request: Message, reply: type[Reply], timeout_s: float = ASK_S_MAX) -> Reply:
-        """Ask the service that the request belongs to. Raises VolumeError, which app.py turns into an answer."""
+        """Send the request to its gRPC service. Raises VolumeError, which app.py turns into a response."""
         service = _service_of(request.DESCRIPTOR.file)
         if self.visitor is None:
             return await service.ask(self.transport, self.address, request, reply, timeout_s)

@@ -1,4 +1,4 @@
-"""AWS's Query protocol, for any service that botocore has a model of: a form comes in, XML goes out. Pure."""
+"""AWS's Query protocol (form requests, XML responses) for any service that botocore has a model of. Pure."""
 
 import math
 import re
@@ -25,7 +25,10 @@ _Tree = dict[str, Any]
 
 
 class QueryCodec:
-    """Times are seconds since 1970, and blobs stay base64. Making a codec reads the model from disk."""
+    """The Query protocol codec of one service.
+
+    Times are seconds since 1970, and blobs stay in base64. The constructor reads the model from disk.
+    """
 
     def __init__(self, service: str) -> None:
         self.model = ServiceModel(Loader().load_service_model(service, "service-2"), service)
@@ -35,7 +38,7 @@ class QueryCodec:
         }
 
     def read(self, body: bytes) -> tuple[str, Fields]:
-        """The action and its parameters. Raises ApiError."""
+        """Return the action and its parameters. Raises ApiError."""
         tree = _tree(body)
         action = tree.pop("Action", {}).get("", "")
         tree.pop("Version", None)
@@ -47,7 +50,7 @@ class QueryCodec:
         )
 
     def write(self, action: str, answer: Fields) -> bytes:
-        """Leaves out fields that are None, and those that the action's answer does not have."""
+        """Encode a response, omitting fields that are None or not in the action's output shape."""
         shape = self.model.operation_model(action).output_shape
         result = _xml(shape, answer, f"{action}Result") if shape else ""
         namespace = self.model.metadata.get("xmlNamespace", "")
@@ -57,7 +60,7 @@ class QueryCodec:
         ).encode()
 
     def status_of(self, error: ApiError) -> int:
-        """The HTTP status that AWS answers this error with."""
+        """Return the HTTP status that AWS uses for this error."""
         return int(self._statuses.get(error.code, error.status))
 
 
@@ -121,7 +124,7 @@ def _structure(members: dict[str, Any], required: list[str], tree: _Tree, path: 
 
 
 def _numbered(tree: _Tree, word: str, path: str) -> list[tuple[str, _Tree]]:
-    """The items of PATH.WORD.1, PATH.WORD.2 and so on. AWS takes the word "member" for every list."""
+    """Return the items PATH.WORD.1, PATH.WORD.2 and so on. AWS accepts the word "member" for every list."""
     for name in tree.keys() - {word, "member", ""}:
         raise _unknown(f"{path}.{name}")
     items = tree.get(word, {}) | tree.get("member", {})
@@ -132,7 +135,7 @@ def _numbered(tree: _Tree, word: str, path: str) -> list[tuple[str, _Tree]]:
 
 
 def _scalar(kind: str, text: str, path: str) -> Any:
-    """The error does not quote the value, which may be a password."""
+    """Parse a scalar. The error does not quote the value, which may be a password."""
     try:
         if kind == "boolean":
             return {"true": True, "false": False}[text.lower()]
@@ -146,7 +149,7 @@ def _scalar(kind: str, text: str, path: str) -> Any:
         if kind in ("string", "blob") and not _NOT_IN_XML.search(text):
             return text
     except (KeyError, ValueError):
-        pass  # the error below says it
+        pass  # reported below
     raise invalid(
         f"{path} is not a valid {kind}" + (": it has a control character" if kind == "string" else "")
     )

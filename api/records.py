@@ -1,4 +1,7 @@
-"""What the API remembers about each ARN. The control plane keeps the records, and changes them with what they describe."""
+"""API records: the attributes that the API stores for each ARN.
+
+The control plane stores them, and changes them together with the resources that they describe.
+"""
 
 import json
 from contextvars import ContextVar
@@ -10,31 +13,33 @@ from proto import clusters_pb2 as pb
 from volume.protection import cluster_in_key, cluster_record
 
 Fields = dict[str, Any]
-"""A request, an answer or a part of them, by AWS's names. Times are seconds since 1970."""
+"""A request, a response or a part of one, with AWS's field names. Times are seconds since 1970."""
 
 CALL: Final = ContextVar("call", default="")
-"""The id that the client has given to the call that is being answered."""
+"""The client's invocation ID for the current call."""
 
 MADE_BY: Final = "madeBy"
-"""The field in which a record keeps the id of the call that has made it."""
+"""The field in which a record stores the invocation ID of the call that created it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """One record. It goes when its cluster, snapshot or instance goes."""
+    """One API record. It is deleted with its cluster, snapshot or instance."""
 
     key: str
     fields: Fields = field(default_factory=dict)
     cluster: str = ""
     instance: str = ""
     version: int = 0
-    """0: the control plane does not have it."""
+    """0 if the record is not stored yet."""
 
     def with_fields(self, changes: Fields) -> "Kept":
         return replace(self, fields=self.fields | changes)
 
     def saved(self) -> pb.Record:
-        """For a request. The request fails if the record has changed since it was read."""
+        """Return the change that stores this record. Its request fails if the record has changed since it was
+        read.
+        """
         return self._record(json.dumps(self.fields if self.version else self.fields | {MADE_BY: CALL.get()}))
 
     def removed(self) -> pb.Record:
@@ -56,10 +61,12 @@ async def get_records(plane: Plane, prefix: str) -> dict[str, Kept]:
 
 
 def _fields_of(record: pb.Record) -> Fields:
-    """An unreadable record of a cluster shows as deletion protection. Disabling that writes a readable one."""
+    """Parse a record. An unreadable cluster record counts as deletion protection; disabling that writes a
+    readable one.
+    """
     return cluster_record(record.json) if cluster_in_key(record.key) else dict(json.loads(record.json))
 
 
 async def put_records(plane: Plane, *records: pb.Record) -> None:
-    """Change all of them, or none."""
+    """Apply the record changes atomically."""
     await plane.ask(pb.PutRecordsRequest(record=records), pb.ChangeReply)

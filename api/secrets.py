@@ -1,4 +1,7 @@
-"""As much of Secrets Manager as clients of a database need. A secret is one record, and has one version."""
+"""The subset of Secrets Manager that database clients need.
+
+A secret is one API record, and has one version.
+"""
 
 import asyncio
 import re
@@ -19,7 +22,7 @@ from runtime.aws_signature import Signed
 from volume.rights import Act
 
 _PREFIX: Final = arn("secret", "", "secretsmanager")
-"""A record's key is this and the name. The secret's ARN has a random suffix besides."""
+"""A record's key is this prefix and the name. The secret's ARN also has a random suffix."""
 
 _SUFFIX_LENGTH: Final = len("-a1b2c3")
 _STAGE: Final = "AWSCURRENT"
@@ -38,13 +41,16 @@ _DAY_S: Final = 24 * 3600
 
 
 def new_secret(name: str, fields: Fields, cluster: str = "") -> Kept:
-    """The record of a secret that does not exist yet. With `cluster`, the secret goes when that cluster goes."""
+    """Build the record of a new secret. With `cluster`, the secret is deleted with that cluster."""
     own = {"Name": name, "ARN": f"{_PREFIX}{name}-{uuid.uuid4().hex[:6]}", "CreatedDate": time.time()}
     return Kept(_PREFIX + name, {"VersionId": str(uuid.uuid4())} | fields | own, cluster)
 
 
 async def find_secret(plane: Plane, secret_id: str) -> Kept | None:
-    """By its name or its ARN, with or without the suffix. A secret whose recovery window is over is removed."""
+    """Find a secret by name or ARN, with or without the suffix.
+
+    A secret past its recovery window is removed.
+    """
     name = re.sub(r"^arn:[\w-]+:secretsmanager:[\w-]*:\d*:secret:", "", secret_id)
     keys = [_PREFIX + name] if name == secret_id else [_PREFIX + name[:-_SUFFIX_LENGTH], _PREFIX + name]
     for key in keys:
@@ -88,7 +94,7 @@ async def _create_secret(plane: Plane, given: Fields) -> Fields:
     fields["VersionId"] = given.get("ClientRequestToken") or str(uuid.uuid4())
     if secret := await find_secret(plane, given["Name"]):
         _refuse_deleted(secret)
-        if _only(secret.fields, *fields) != fields:  # else the client has repeated its request
+        if _only(secret.fields, *fields) != fields:  # otherwise this is a retry
             raise ApiError("ResourceExistsException", f"The secret {given['Name']} already exists.")
     else:
         secret = new_secret(given["Name"], fields)

@@ -1,4 +1,4 @@
-"""Wakes a paused cluster for a caller that wants to run SQL. Looking at a cluster never wakes it."""
+"""Resumes a paused cluster for a caller that wants to run SQL. Describing a cluster never resumes it."""
 
 import time
 from dataclasses import replace
@@ -8,16 +8,18 @@ from api.plane import Plane
 from proto import capacity_pb2, clusters_pb2
 
 _RESUME_S_MAX: Final = 30.0
-"""An instance that does not serve so long after a wake-up has another problem."""
+"""An instance that still does not serve this long after a resume has another problem."""
 
 
 async def wake(plane: Plane, cluster: str, what: str) -> None:
-    """Any client of the database can wake it, so the caller needs no right to operate."""
+    """Resume the cluster. Any database client can do that, so the caller does not need the role `operate`."""
     who = f"{what} (from {plane.visitor.address})" if plane.visitor else what
     request = capacity_pb2.WakeRequest(cluster=cluster, who=who)
     await replace(plane, visitor=None).ask(request, capacity_pb2.CapacityReply)
 
 
 def is_resuming(cluster: clusters_pb2.Cluster) -> bool:
-    """Only meaningful while an instance does not serve."""
+    """Return whether the cluster was resumed recently. This is meaningful only while an instance does not
+    serve.
+    """
     return not cluster.paused and time.time() - cluster.woken_s < _RESUME_S_MAX

@@ -15,11 +15,11 @@ from runtime.lobby import GUESTS_MAX, Lobby
 from runtime.tls import Tls
 
 REQUESTS_MAX: Final = 512
-"""So many handlers can work at once, however many other connections wait for their clients."""
+"""This many handlers can run at once, however many other connections are waiting for their clients."""
 
 _KEEP_ALIVE_S: Final = 65
 _CLIENT_S_MAX: Final = _KEEP_ALIVE_S + 5
-"""The longest wait for a client. uvicorn closes an idle connection in an orderly way just before."""
+"""The longest wait for a client. uvicorn closes an idle connection gracefully just before that."""
 
 _LAST_REQUESTS_S: Final = 1
 

@@ -1,4 +1,4 @@
-"""Turns usage into money. Each line is rounded to the cent, and a total is the sum of its lines. Pure."""
+"""Prices the usage. Each line is rounded to the cent, and a total is the sum of its lines. Pure."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -13,20 +13,22 @@ _ZERO: Final = Decimal(0)
 
 @dataclass(frozen=True, slots=True)
 class Quantities:
-    """In the units of AWS's prices."""
+    """Billable usage, in the units of AWS's prices."""
 
     instance_hours: Mapping[str, Decimal] = field(default_factory=dict)
-    """By class. The prices must have each one."""
+    """Hours by instance class. Each class must have a price."""
     acu_hours: Decimal = _ZERO
     storage_gib_months: Decimal = _ZERO
     high_water_gib_months: Decimal = _ZERO
-    """Costs nothing: Aurora bills the space that is used."""
+    """Not billed, because Aurora bills only the space in use."""
     requests: Decimal = _ZERO
     backup_gib_months: Decimal = _ZERO
     transfer_gib: Decimal = _ZERO
 
 
 class Charge(NamedTuple):
+    """One line of the bill, with its cost under both storage configurations."""
+
     item: str
     quantity: Decimal
     unit: str
@@ -56,7 +58,7 @@ def charges(used: Quantities, prices: Prices) -> list[Charge]:
 
 
 def totals(lines: list[Charge]) -> tuple[Decimal, Decimal]:
-    """With Standard, and with I/O-Optimized."""
+    """Return the totals for Standard and for I/O-Optimized."""
     zero = _ZERO.quantize(_CENT)
     return sum((each.standard for each in lines), zero), sum((each.io_optimized for each in lines), zero)
 

@@ -1,4 +1,4 @@
-"""Turns what the meter has counted into the quantities of a bill. Pure."""
+"""Converts metered usage into billable quantities. Pure."""
 
 from collections import defaultdict
 from collections.abc import Callable
@@ -19,11 +19,13 @@ _HOUR_S: Final = 3600
 def quantities(
     usage: Usage, prices: Prices, class_of: Callable[[str], str], acus: Decimal, ahead_s: float = 0.0
 ) -> Quantities:
-    """`class_of`: the class that an instance's size is billed as. `acus`: the capacity of a serverless instance
-    whose capacity was not counted.
+    """Return the billable quantities, projected `ahead_s` into the future.
 
-    `ahead_s`: add this much of the future. Instances and space stay as they are. I/O and transfer keep their mean rate,
-    taken over at least an hour. An instance keeps its mean capacity.
+    `class_of` maps an instance's size to the class that it is billed as. `acus` is the capacity of a
+    serverless instance whose capacity was not metered.
+
+    In the projection, instances and storage stay as they are, and each instance keeps its mean capacity. I/O
+    and transfer continue at their mean rate, taken over at least an hour.
     """
     hours: defaultdict[str, Decimal] = defaultdict(Decimal)
     acu_s = 0.0

@@ -1,4 +1,4 @@
-"""Reads a file of prices. prices.toml is the one that comes with Sixfold."""
+"""Reads a price file. prices.toml is the one that ships with Sixfold."""
 
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -16,12 +16,12 @@ _PRICE_MAX: Final = 10**9
 
 
 class BadPrices(Exception):
-    """The message says what to change."""
+    """The price file is invalid. The message says what to change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Tariff:
-    """Standard or I/O-Optimized."""
+    """The prices of one storage configuration: Standard or I/O-Optimized."""
 
     instance_factor: Decimal
     acu_hour: Decimal
@@ -31,6 +31,8 @@ class Tariff:
 
 @dataclass(frozen=True, slots=True)
 class Prices:
+    """The contents of a price file."""
+
     source: str
     date: str
     currency: str
