@@ -1,1 +1,1 @@
-"""The console in the browser. static/ holds the page, which asks for everything else through actions.py."""
+"""The web console. static/ holds the page, which requests everything else through actions.py."""

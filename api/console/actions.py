@@ -1,4 +1,6 @@
-"""Everything that the page may ask for, in one table. An action's keyword parameters are the fields of its request."""
+"""The table of actions that the console's page may request. An action's keyword parameters are its request
+fields.
+"""
 
 import inspect
 import time
@@ -19,7 +21,7 @@ from volume.rights import Act
 log = events.get_logger("console")
 
 SLOW_S_MAX: Final = 40.0
-"""The longest calls end processes, search for a moment, or wait for a writer's last checkpoint."""
+"""The slowest calls stop processes, search for a restore point, or wait for a writer's final checkpoint."""
 
 _TIME_S_MAX: Final = 2**32
 
@@ -44,7 +46,7 @@ async def _failover(plane: Plane, *, cluster: str, to: str = "") -> Answer:
 
 
 def _moment(time_s: float) -> pb.Moment:
-    """0 stands for the newest moment."""
+    """Convert a point in time, where 0 means the latest."""
     if time_s > time.time():
         raise invalid("That time is in the future.")
     return pb.Moment(time_us=round(time_s * 1e6))
@@ -98,6 +100,8 @@ async def _want(plane: Plane, target: str, wanted: str) -> Answer:
 
 
 class ConsoleAction(NamedTuple):
+    """A console action's handler, and the permission that it requires."""
+
     run: Callable[..., Awaitable[Answer]]
     needs: Act
 
@@ -116,12 +120,13 @@ ACTIONS: Final = {
     "start-cluster": ConsoleAction(_start_cluster, Act.OPERATE),
     "kill": ConsoleAction(_kill, Act.OPERATE),
     "start": ConsoleAction(_start, Act.OPERATE),
-    "sql": ConsoleAction(run_sql, Act.ADMINISTER),  # as a superuser, who can read the machine's keys
+    # SQL runs as a superuser, who can read the machine's keys.
+    "sql": ConsoleAction(run_sql, Act.ADMINISTER),
 }
 
 
 async def perform(plane: Plane, name: str, fields: Mapping[str, Any]) -> Answer:
-    """Raises ApiError and VolumeError."""
+    """Authorize, validate and run an action. Raises ApiError and VolumeError."""
     if name not in ACTIONS:
         raise ApiError("NotFound", f"The console has no action {name!a}.", 404)
     action = ACTIONS[name]

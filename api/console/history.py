@@ -1,4 +1,4 @@
-"""The lines of the page's charts, from the meter's samples."""
+"""The time series of the console's charts, from the usage samples."""
 
 import time
 from collections.abc import Callable, Iterable
@@ -15,7 +15,7 @@ _Line = dict[float, float]
 
 
 async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
-    """For each chart its lines by name. A line has a value or None for each of `time_s`."""
+    """Return each chart's lines by name. A line has a value or None for each entry of `time_s`."""
     request = pb.GetSeriesRequest(cluster=cluster, since_s=time.time() - SPAN_S, fine=True)
     series = sorted(
         (await plane.ask(request, pb.GetSeriesReply, LOOK_S_MAX)).series, key=lambda it: it.instance
@@ -31,7 +31,7 @@ async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
         ),
         "lag_ms": by_instance(lambda it, at: None if it.is_writer[at] else it.lag_ms[at]),
         "connections": by_instance(lambda it, at: it.connections[at]),
-        # A writer that still opens its volume reports no bytes.
+        # A writer that is still opening its volume reports no bytes.
         "bytes": {"used": _line(series, lambda it, at: it.is_writer[at] * it.used_bytes[at] or None)},
         "acus": {
             "capacity": _sum(series, "acus"),
@@ -45,7 +45,7 @@ async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
 
 
 def _sum(series: Iterable[pb.Series], column: str) -> _Line:
-    """Of all instances, at the times when the cluster had a maximum of ACUs."""
+    """Sum a column over all instances, at the times when the cluster had an ACU maximum."""
     line: _Line = {}
     for each in series:
         for time_s, value, most in zip(each.time_s, getattr(each, column), each.max_acus, strict=True):

@@ -1,6 +1,7 @@
-"""The console's HTTP: the page's files, signing in and out, and the way to the table of actions.
+"""The console's HTTP routes: static files, sign-in, sign-out and actions.
 
-The files say nothing about the cluster. Every other request is a POST of JSON, and needs a session or a code.
+The static files reveal nothing about the deployment. Every other request is a JSON POST, and needs a session
+or a one-time code.
 """
 
 import json
@@ -47,6 +48,8 @@ _Handler = Callable[[Request], Awaitable[Response]]
 
 
 class BrowserConsole:
+    """The HTTP handlers of the web console."""
+
     def __init__(self, plane: Plane, read_body: Callable[[Request, int], Awaitable[bytes]]) -> None:
         self._plane = plane
         self._read_body = read_body
@@ -67,7 +70,9 @@ class BrowserConsole:
         ]
 
     async def new_code(self, plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
-        """The signed service `console`: the owner of a key pair gets a code, with the right of that pair."""
+        """Handle the signed service `console`: issue a one-time code with the role of the caller's access
+        key.
+        """
         return JSONResponse({"code": self._sessions.new_code(time.time(), plane.who), "valid_s": CODE_S})
 
     async def _file(self, request: Request) -> Response:
@@ -111,7 +116,7 @@ class BrowserConsole:
         return JSONResponse(await perform(plane, request.path_params["action"], fields))
 
     async def _still_holds(self, who: Who, request: Request) -> bool:
-        """A session ends with its token."""
+        """Return whether the session's access token is still valid, and end the session if it is not."""
         try:
             if who.key_id:
                 await self._plane.people.key_of(who.key_id)
@@ -138,7 +143,9 @@ def host_of(request: Request) -> str:
 
 
 def _guarded(handler: _Handler) -> _Handler:
-    """Refuses requests of other sites, turns errors into answers, and adds the headers."""
+    """Wrap a handler to reject cross-site requests, turn errors into responses, and add the
+    security headers.
+    """
 
     async def answer(request: Request) -> Response:
         try:
@@ -170,7 +177,11 @@ def _explained(error: Exception) -> tuple[int, str]:
 
 
 def _check_site(request: Request) -> None:
-    """Another site can point its own name at our address, so only addresses count as hosts. A tunnel may change the port."""
+    """Reject foreign hosts and origins.
+
+    Another site can point its DNS name at this address (DNS rebinding), so only IP addresses and localhost
+    are accepted. The port is not checked, because a tunnel may change it.
+    """
     host = request.headers.get("host", "").lower()
     found = _HOST.fullmatch(host)
     if found is None or (found["v6"] or found["name"]) not in (*_LOOPBACK, request.scope["server"][0]):
@@ -181,7 +192,9 @@ def _check_site(request: Request) -> None:
 
 
 def _cookie_name(request: Request) -> str:
-    """Cookies ignore ports, and two clusters may share a host."""
+    """Return a cookie name that includes the port, because cookies ignore ports and two deployments may share
+    a host.
+    """
     found = _HOST.fullmatch(request.headers["host"].lower())
     assert found is not None
     return f"sixfold-{found['port'] or 80}"

@@ -1,7 +1,9 @@
-"""Who may use the console: one-time codes, and the sessions that they become. All of it lives in memory.
+"""Console authentication: one-time codes, and the sessions that they are exchanged for. All state is in
+memory.
 
-A session has two secrets, and a request needs both. Scripts cannot read the cookie. But a browser sends the cookie to
-every port of the host, so to other users' servers, too. The proof stays in the page's storage, which only this port has.
+A session has two secrets, and a request needs both. Scripts cannot read the cookie, but a browser sends it to
+every port of the host, including other users' servers. The proof stays in the page's storage, which is
+private to this port.
 """
 
 import hashlib
@@ -13,22 +15,28 @@ from volume.rights import KEY_HOLDER, Who
 CODE_S: Final = 120
 SESSION_S: Final = 12 * 3600
 KEPT_MAX: Final = 100
-"""Of codes, and of sessions. One more ends the oldest."""
+"""The limit for codes, and for sessions. Beyond it, the oldest is evicted."""
 
 
 class ConsoleSession(NamedTuple):
+    """The two secrets of a console session."""
+
     cookie: str
     proof: str
 
 
 class _Pass(NamedTuple):
+    """The user and the expiry time of a code or a session."""
+
     who: Who
     until_s: float
 
 
 class ConsoleSessions:
+    """The in-memory store of one-time codes and sessions."""
+
     def __init__(self) -> None:
-        # By their digests: the time of a look-up then tells nothing about a secret.
+        # The keys are digests, so the timing of a lookup reveals nothing about a secret.
         self._codes: dict[bytes, _Pass] = {}
         self._sessions: dict[bytes, _Pass] = {}
 
@@ -38,7 +46,7 @@ class ConsoleSessions:
         return code
 
     def begin(self, code: str, now_s: float) -> ConsoleSession | None:
-        """None if the code is unknown, used or too old."""
+        """Exchange a code for a session. Return None if the code is unknown, used or expired."""
         found = self._codes.pop(_digest(code), None)
         if found is None or found.until_s <= now_s:
             return None
@@ -47,7 +55,7 @@ class ConsoleSessions:
         return session
 
     def admits(self, session: ConsoleSession, now_s: float) -> Who | None:
-        """The person who has asked for the session's code."""
+        """Return the user who requested the session's code, or None if the session is invalid."""
         found = self._sessions.get(_digest(*session))
         return found.who if found and found.until_s > now_s else None
 

@@ -1,4 +1,4 @@
-"""Runs the statements that the user has typed, on a connection of their own, with bounds on time and rows."""
+"""Runs a console user's SQL on a dedicated connection, with limits on time and rows."""
 
 import asyncio
 import time
@@ -27,7 +27,10 @@ _runs: Final = asyncio.Semaphore(RUNS_MAX)
 async def run_sql(
     plane: Plane, *, cluster: str, sql: str, instance: str = "", database: str = ""
 ) -> dict[str, Any]:
-    """An error of a statement is part of the answer, since statements before it may have results."""
+    """Run a script.
+
+    A statement's error is part of the response, because earlier statements may have results.
+    """
     if _runs.locked():
         raise ApiError(
             "Busy",
@@ -39,7 +42,7 @@ async def run_sql(
         status = (await plane.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply)).status
         chosen = _instance(status, instance)
         login = Login(chosen.report.login.user, database or chosen.report.login.database)
-        # A driver takes long to load, and a cluster needs only one.
+        # A driver is slow to import, and a cluster needs only one.
         run = await asyncio.to_thread(_driver, status.engine)
         await plane.note(f"sql cluster={cluster} instance={chosen.id} database={login.database}")
         output, began_s = SqlOutput(), time.monotonic()
@@ -65,7 +68,7 @@ async def _until_awake(plane: Plane, cluster: str, instance: str) -> None:
     found = await described()
     if found.stopped or not found.capacity.HasField("min_acu") or found.capacity.min_acu:
         return
-    await wake(plane, cluster, "the console")  # it also begins the idle time anew
+    await wake(plane, cluster, "the console")  # this also resets the idle timer
     deadline_s = time.monotonic() + _WAKE_S_MAX
     while found.instance and time.monotonic() < deadline_s:
         if any(it.serves and (it.name == instance if instance else it.writes) for it in found.instance):
@@ -75,7 +78,7 @@ async def _until_awake(plane: Plane, cluster: str, instance: str) -> None:
 
 
 def _password(plane: Plane) -> str:
-    """On loopback there is none."""
+    """Return the superuser's password. A deployment on loopback has none."""
     folder = ClusterFolder(plane.folder.parent)
     return read_password(folder.password_file) if folder.exists() and folder.load().machine else ""
 

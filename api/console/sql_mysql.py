@@ -30,7 +30,7 @@ async def run_on_mysql(address: str, login: Login, password: str, script: str, o
 
 
 async def _connect(address: str, login: Login, password: str) -> Any:
-    """Without conversions, every value arrives as bytes."""
+    """Connect without type conversions, so that every value arrives as bytes."""
     host, port = host_and_port(address)
     return await aiomysql.connect(
         host,
@@ -68,7 +68,7 @@ async def _read(answer: Any, output: SqlOutput) -> None:
 
 
 async def _kill(address: str, login: Login, password: str, thread: int) -> None:
-    """MySQL goes on with a statement whose client has left."""
+    """Kill the session, because MySQL keeps running a statement after its client has disconnected."""
     with suppress(aiomysql.MySQLError, OSError):
         async with asyncio.timeout(_CANCEL_S_MAX):
             other = await _connect(address, login, password)

@@ -6,11 +6,11 @@ from typing import Final
 
 RUN_S_MAX: Final = 30
 ROWS_MAX: Final = 1000
-"""Of one statement."""
+"""The limit for one statement."""
 
 VALUE_CHARACTERS_MAX: Final = 2000
 CHARACTERS_MAX: Final = 1_000_000
-"""Of all results together."""
+"""The limit for all results together."""
 
 RESULTS_MAX: Final = 100
 NOTES_MAX: Final = 20
@@ -20,11 +20,13 @@ ROLLED_BACK: Final = (
 )
 
 _CELL_CHARACTERS: Final = 10
-"""What a value costs besides its text, so that empty values have a bound, too."""
+"""A fixed cost for each value, so that empty values are bounded too."""
 
 
 @dataclass(slots=True)
 class StatementResult:
+    """The result of one statement: the rows that were kept, and the count of all rows."""
+
     columns: list[str] | None
     """None for a statement that returns no rows."""
     tag: str = ""
@@ -33,6 +35,8 @@ class StatementResult:
 
 
 class SqlOutput:
+    """The results, notices and error of one script."""
+
     def __init__(self) -> None:
         self.results: list[StatementResult] = []
         self.notes: list[str] = []

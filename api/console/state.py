@@ -1,4 +1,4 @@
-"""What the page shows. It is gathered when a browser asks, and never otherwise."""
+"""The state that the console shows. It is collected only when a browser requests it."""
 
 import asyncio
 import time
@@ -24,7 +24,9 @@ FAILOVERS_MAX: Final = 5
 
 
 async def state(plane: Plane, *, cluster: str = "") -> dict[str, Any]:
-    """All clusters and snapshots, and the details of one: of the first cluster, if `cluster` does not exist."""
+    """Return all clusters and snapshots, and the details of `cluster`, or of `main` if that does
+    not exist.
+    """
     described, volumes = await asyncio.gather(
         plane.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply, LOOK_S_MAX),
         plane.ask(pb.GetClustersRequest(), pb.GetClustersReply, LOOK_S_MAX),
@@ -53,7 +55,7 @@ def _fields(message: Message, *names: str) -> dict[str, Any]:
 
 
 def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) -> dict[str, Any]:
-    """The volumes that the cluster used before a backtrack belong to its space and its history."""
+    """Describe a cluster. The volumes that it used before a backtrack count towards its size and history."""
     own = [each.volume for each in volumes if cluster.name in (each.volume.name, each.past_of)]
     return {
         **_fields(
@@ -72,7 +74,9 @@ def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) 
 
 
 def _status(status: ClusterStatus) -> dict[str, Any]:
-    """As `sixfold status --json`, but with counts for segments and changes: a large volume has thousands."""
+    """Return `sixfold status --json` with counts instead of segments and changes, of which a large volume has
+    thousands.
+    """
     slots: dict[int, set[int]] = defaultdict(set)
     for each in status.segments:
         slots[each.group] |= {each.slot} if each.state in ("ok", "behind") else set()
@@ -86,6 +90,6 @@ def _status(status: ClusterStatus) -> dict[str, Any]:
 
 
 def _failovers(writers: Sequence[pb.Writer]) -> list[dict[str, Any]]:
-    """The last changes of the writer, the newest first."""
+    """Return the latest writer changes, newest first."""
     pairs = zip(writers[:FAILOVERS_MAX], writers[1:], strict=False)
     return [json_object(writer) | {"before": before.instance} for writer, before in pairs]

@@ -1,6 +1,7 @@
-"""Owns the Data API's connections: how many there are, how long a call may use one, and which ones are transactions.
+"""The Data API's database connections: their number, their timeouts, and the open transactions.
 
-A connection serves one call or one transaction, and is then closed. So nothing of a session reaches another caller.
+A connection serves one call or one transaction and is then closed, so no session state reaches another
+caller.
 """
 
 import asyncio
@@ -22,6 +23,8 @@ _BROKEN_KEPT: Final = 1000
 
 @dataclass(frozen=True)
 class Limits:
+    """The Data API's limits on concurrency and time."""
+
     connections: int = 64
     transactions: int = 48
     """Fewer than `connections`, so that forgotten transactions cannot lock out single statements."""
@@ -34,16 +37,20 @@ class Limits:
 
 @dataclass
 class _Transaction:
+    """An open transaction and its connection."""
+
     id: str
     target: CallTarget
     session: DataSession
     ends_s: float
-    """By the loop's clock."""
+    """The end of its maximum lifetime, on the event loop's clock."""
     expiry: asyncio.TimerHandle | None = None
-    """None while a call uses the transaction."""
+    """The idle timer; None while a call uses the transaction."""
 
 
 class Connections:
+    """Opens connections within the limits, and tracks the open transactions."""
+
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._free = asyncio.Semaphore(limits.connections)
@@ -51,11 +58,15 @@ class Connections:
         self._beginning = 0
         self._transactions: dict[str, _Transaction] = {}
         self._broken: deque[str] = deque(maxlen=_BROKEN_KEPT)
-        """Transactions that an error has ended. Clients roll back after an error, and must not get a second one."""
+        """Transactions that an error has aborted. Clients roll back after an error, and that rollback must
+        succeed.
+        """
         self._tasks: set[asyncio.Future[Any]] = set()
 
     async def run(self, target: CallTarget, transaction_id: str, work: Work[T], *, go_on: bool = False) -> T:
-        """In the transaction, or without one. `go_on`: the work continues after the call has timed out."""
+        """Run `work` in the transaction, if one is given. With `go_on`, it continues after the call times
+        out.
+        """
         if transaction_id:
             return await self._within_time(
                 self._in_transaction(self._take(target, transaction_id), work), go_on
@@ -94,7 +105,7 @@ class Connections:
         try:
             await self._within_time(transaction.session.rollback())
         except ApiError:
-            pass  # the engine rolls back when the connection ends
+            pass  # the engine rolls back when the connection closes
         finally:
             await self._end(transaction)
 
@@ -157,7 +168,7 @@ class Connections:
     def _forget(self, task: "asyncio.Future[T]") -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            task.exception()  # else asyncio would log the engine's words, which may quote a user's data
+            task.exception()  # Otherwise asyncio would log the engine's message, which may quote user data.
 
     async def _open(self, target: CallTarget) -> DataSession:
         await self._wait_for_place()

@@ -1,7 +1,8 @@
-"""A session with MySQL.
+"""The Data API's MySQL session.
 
-The driver pastes parameters into the text. Here the server binds them instead: PREPARE, then EXECUTE ... USING.
-The driver's cursors hide the columns' flags and read further results without a limit, so this module uses its results.
+The driver interpolates parameters into the text, so this module has the server bind them instead: PREPARE,
+then EXECUTE ... USING. The driver's cursors hide the column flags and read further results without a limit,
+so this module reads its result objects directly.
 """
 
 import asyncio
@@ -25,10 +26,10 @@ _ROWS_AT_ONCE: Final = 200
 _CLIENT_ERRORS: Final = range(2000, 3000)
 _SHUTDOWN: Final = 1053
 _NO_PLUGIN: Final = 1524
-"""For an account that does not exist, MySQL pretends a random plugin. That may be one which is not loaded."""
+"""For an account that does not exist, MySQL picks a random authentication plugin, which may not be loaded."""
 
 _REFUSALS: Final = (1044, 1045, 1049, 1102, 1130, 1820, 1862, 3118, 3159, 3955)
-"""Errors of a login that another try would meet again: the password, the account's state, or the database."""
+"""Login errors that a retry would not fix: the password, the account's state, or the database."""
 
 
 class _Connection(aiomysql.Connection):  # type: ignore[misc]
@@ -79,15 +80,17 @@ async def _log_in(account: Account, first_statement: str | None = None) -> _Conn
 
 
 def unverified_tls() -> ssl.SSLContext:
-    """Instances sign their own certificates."""
+    """Return a TLS context that verifies nothing, because an instance's certificate may be self-signed."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
 
 
 class MysqlSession:
+    """A `DataSession` on a MySQL connection."""
+
     def __init__(self, connection: _Connection, account: Account, lock: str) -> None:
-        """`lock`: the name of a lock that only this connection holds."""
+        """`lock` is the name of a lock that only this connection holds."""
         self._lock = lock
         self._connection = connection
         self._account = account
@@ -136,9 +139,10 @@ class MysqlSession:
             self._connection.close()
 
     async def _kill(self) -> None:
-        """MySQL would finish the statement although its client has gone.
+        """Kill the running statement, which MySQL would finish even after a disconnect.
 
-        The endpoint may lead to another server by now, where this connection's id is somebody else's.
+        The connection is found by its lock, because the endpoint may now route to another server, where the
+        same connection ID belongs to another client.
         """
         async with await _log_in(self._account) as other:
             await other.query(f"SELECT IS_USED_LOCK('{self._lock}')")
@@ -150,7 +154,7 @@ class MysqlSession:
         try:
             await self._connection.query(sql.encode(), unbuffered=True)
             result = await self._read(rows)
-            while self._connection._result.has_next:  # CALL: only the first result is answered
+            while self._connection._result.has_next:  # for CALL, only the first result is returned
                 await self._connection._read_query_result(unbuffered=True)
                 await self._read(None)
         except (aiomysql.Error, OSError) as error:
@@ -174,12 +178,12 @@ class MysqlSession:
             if rows:
                 rows.add(row)
                 if rows.refusal and not self._in_transaction:
-                    raise rows.refusal  # a transaction reads to the end instead, and can go on
+                    raise rows.refusal  # a transaction reads to the end instead, so it can continue
             if (count := count + 1) % _ROWS_AT_ONCE == 0:
                 await asyncio.sleep(0)
         return Result([column(field) for field in result.fields], rows.kept if rows else ())
 
 
 def _words(error: Exception) -> str:
-    """As Aurora writes them, which clients parse."""
+    """Format the error as Aurora does, because clients parse it."""
     return f"{error.args[-1]}; Error code: {error.args[0]}; SQLState: {getattr(error, 'sqlstate', None) or 'HY000'}"

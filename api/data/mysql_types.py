@@ -1,4 +1,4 @@
-"""MySQL's types, to and from the Data API's. Pure."""
+"""Converts between MySQL's types and the Data API's. Pure."""
 
 import math
 from collections.abc import Callable
@@ -22,11 +22,13 @@ def _bits(data: bytes) -> int:
 
 
 def _truth(data: bytes) -> bool | int:
-    """BOOLEAN is TINYINT(1), which can hold other numbers, too."""
+    """Read a BOOLEAN, which is TINYINT(1) and can hold other numbers too."""
     return bool(int(data)) if data in (b"0", b"1") else int(data)
 
 
 class _Type(NamedTuple):
+    """A MySQL type's name, JDBC type code and parser."""
+
     name: str
     jdbc: int
     read: Callable[[bytes], Any] = _text
@@ -61,7 +63,9 @@ _SHORT: Final = {1: _Type("BIT", -7, _truth), 16: _Type("BIT", -7, any)}
 
 
 def literal(parameter: Parameter) -> str:
-    """A value for `SET @variable`. Text is written in hex digits, so no sql_mode or character set can misread it."""
+    """Return a literal for `SET @variable`. Text is hex-encoded, so no sql_mode or character set can misread
+    it.
+    """
     match parameter.value:
         case None:
             return "NULL"
@@ -80,7 +84,7 @@ def literal(parameter: Parameter) -> str:
 
 
 def _decimal(text: str) -> str:
-    """With an exponent, MySQL would take the number for a double."""
+    """Format a decimal without an exponent, which would make MySQL read it as a double."""
     digits = format(Decimal(text), "f")
     if sum(map(str.isdigit, digits)) > 65:
         raise ApiError("BadRequestException", "MySQL's DECIMAL has at most 65 digits.")
@@ -88,7 +92,7 @@ def _decimal(text: str) -> str:
 
 
 def column(field: Any) -> Column:
-    """`field`: the driver's description of a column."""
+    """Convert the driver's description of a column."""
     code, unsigned = field.type_code, bool(field.flags & _UNSIGNED)
     is_string, is_binary = code not in _TYPES, field.charsetnr == _NO_CHARSET
     kind = _STRINGS.get(code, _LONG_STRINGS)[is_binary] if is_string else _TYPES[code]

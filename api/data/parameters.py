@@ -1,4 +1,4 @@
-"""The parameters of a request, checked and typed. Pure."""
+"""Validates and converts the SQL parameters of a request. Pure."""
 
 import base64
 import re
@@ -18,10 +18,14 @@ _FORMS: Final = {
     "TIMESTAMP": (f"{_DATE}([ T]{_TIME}{_ZONE})?", datetime.fromisoformat, "YYYY-MM-DD HH:MM:SS[.FFF]"),
     "DECIMAL": (r"[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d{1,3})?", str, "a number such as 12.50"),
 }
-"""For a hint: the form of its text, a check of the ranges, and the form in words. The engine checks JSON and UUID."""
+"""For each type hint: its pattern, a range check, and the format for error messages. The engine checks JSON
+and UUID.
+"""
 
 
 class Parameter(NamedTuple):
+    """The value of a SQL parameter, with its optional type hint."""
+
     value: bool | int | float | str | bytes | None
     hint: str = ""
     """With a hint, the value is a string or None."""
@@ -31,7 +35,7 @@ Parameters = Mapping[str, Parameter]
 
 
 def read_parameters(listed: Iterable[Mapping[str, Any]]) -> Parameters:
-    """`listed` has passed the check against the service's model."""
+    """Convert parameters that have already been validated against the service model."""
     parameters: dict[str, Parameter] = {}
     for each in listed:
         name = each.get("name")

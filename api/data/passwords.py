@@ -1,4 +1,4 @@
-"""Checks a password against what PostgreSQL keeps of it. Pure, and slow on purpose."""
+"""Checks a password against PostgreSQL's stored verifier. Pure, and deliberately slow."""
 
 import base64
 import hashlib
@@ -12,7 +12,7 @@ _SCRAM: Final = re.compile(r"SCRAM-SHA-256\$(\d+):([^$]+)\$([^:]+):.+")
 
 
 def matches(user: str, password: str, stored: str) -> bool:
-    """`stored`: the role's `rolpassword`."""
+    """Return whether the password matches `stored`, the role's `rolpassword`."""
     if not (scram := _SCRAM.fullmatch(stored)):
         return hmac.compare_digest(stored, "md5" + hashlib.md5((password + user).encode()).hexdigest())
     rounds, salt, key = int(scram[1]), base64.b64decode(scram[2]), base64.b64decode(scram[3])

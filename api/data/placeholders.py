@@ -1,6 +1,6 @@
-"""Finds `:name` in a statement, and puts the engine's own placeholders there. Pure.
+"""Replaces `:name` in a statement with the engine's own placeholders. Pure.
 
-Values never enter the text, so a mistake of this lexer cannot turn a value into SQL.
+Values never enter the text, so a bug in this lexer cannot turn a value into SQL.
 """
 
 import re
@@ -20,7 +20,7 @@ _POSTGRES: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 
-# MySQL runs what stands in /*! ... */, so that is no comment.
+# MySQL executes the content of /*! ... */, so that is not a comment.
 _MYSQL: Final = re.compile(
     r"""(?:--(?=\s)|\#)[^\n]* | /\*(?!!) .*? (?:\*/|\Z)
     | '(?:[^'\\]|\\.)*+'? | "(?:[^"\\]|\\.)*+"? | `[^`]*`?
@@ -34,13 +34,17 @@ _END_OF_OPERAND: Final = re.compile(r"""[\w)\]'"`]""")
 
 
 class Statement(NamedTuple):
+    """A statement with the engine's placeholders."""
+
     text: str
     names: list[str]
     """The parameter for each of the engine's placeholders, in their order."""
 
 
 def for_postgres(sql: str, given: Container[str]) -> Statement:
-    """A name that stands twice gets one number: `GROUP BY :a` must be the same expression as `SELECT :a`."""
+    """Number the placeholders. A repeated name keeps its number, because `GROUP BY :a` must be the same
+    expression as `SELECT :a`.
+    """
     numbers: dict[str, int] = {}
     parts = [
         f"${numbers.setdefault(name, len(numbers) + 1)}" if name else text

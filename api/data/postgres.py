@@ -1,7 +1,7 @@
-"""A session with PostgreSQL.
+"""The Data API's PostgreSQL session.
 
-It uses libpq's own calls, because psycopg's cursors either read a whole result at once, or lose the columns
-of an empty result and the count of changed rows.
+It calls libpq directly, because psycopg's cursors either read a whole result at once, or lose the columns of
+an empty result and the count of changed rows.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ WHERE rolname = :name::name AND rolpassword IS NOT NULL"""
 
 
 async def connect(account: Account) -> "PostgresSession":
-    """PostgreSQL asks most roles for no password on loopback. Then the password is checked here."""
+    """Log in. On loopback, PostgreSQL requires no password for most roles, so it is then checked here."""
     connection = await _log_in(account)
     session = PostgresSession(connection)
     try:
@@ -80,7 +80,7 @@ async def _log_in(account: Account) -> psycopg.AsyncConnection:
             options="-c TimeZone=UTC -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on",
         )
     except psycopg.Error as error:
-        # libpq tells no SQLSTATE for a failed login.
+        # libpq reports no SQLSTATE for a failed login.
         reason = str(error).rpartition("FATAL:")[2].strip().partition("\n")[0]
         if re.fullmatch(r'database ".*" does not exist', reason):
             raise ApiError("DatabaseErrorException", f"ERROR: {reason}; SQLState: 3D000") from None
@@ -109,6 +109,8 @@ async def _check_password(account: Account) -> None:
 
 
 class PostgresSession:
+    """A `DataSession` on a PostgreSQL connection."""
+
     def __init__(self, connection: psycopg.AsyncConnection) -> None:
         self._connection = connection
         self._libpq = connection.pgconn
@@ -129,7 +131,7 @@ class PostgresSession:
         text, names = for_postgres(sql, parameters)
         values = [bound(parameters[name]) for name in names]
         if self._in_transaction and self._libpq.transaction_status == TransactionStatus.IDLE:
-            await self.begin()  # the statement before was a COMMIT or ROLLBACK
+            await self.begin()  # the previous statement was a COMMIT or ROLLBACK
         end = await self._execute(without_nul(text), values, rows)
         updated = end.command_tuples or 0 if (end.command_status or b"").startswith(_CHANGES) else 0
         if end.status != ExecStatus.TUPLES_OK:
@@ -214,7 +216,7 @@ class PostgresSession:
             self._message_bytes += await self._tap.receive()
             if self._message_bytes > MAX_MESSAGE_BYTES:
                 raise row_too_large()
-            await asyncio.sleep(0)  # a server that always has more must not keep the loop
+            await asyncio.sleep(0)  # a server that keeps sending must not starve the event loop
             self._libpq.consume_input()
         return self._libpq.get_result()
 
@@ -233,7 +235,7 @@ def _text(data: bytes | None) -> str:
 
 
 def _error(result: PGresult) -> ApiError:
-    """In the words of PostgreSQL's JDBC driver, which clients parse."""
+    """Format the error as PostgreSQL's JDBC driver does, because clients parse it."""
     state = _text(result.error_field(DiagnosticField.SQLSTATE))
     if not state:
         return connection_lost()

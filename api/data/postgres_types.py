@@ -1,4 +1,4 @@
-"""PostgreSQL's types, to and from the Data API's. Pure."""
+"""Converts between PostgreSQL's types and the Data API's. Pure."""
 
 import re
 from collections.abc import Callable
@@ -34,14 +34,16 @@ _ITEM: Final = r'"((?:[^"\\]|\\.)*+)"|([^{}%s]+)|(\{)'
 
 
 class PostgresValue(NamedTuple):
+    """A bind parameter for libpq."""
+
     oid: int
-    """0: PostgreSQL infers the type."""
+    """With 0, PostgreSQL infers the type."""
     data: bytes | None
     binary: bool = False
 
 
 class Source(NamedTuple):
-    """What the catalog says about a column of a result. The name of an array's type is `_` and its items' type."""
+    """The catalog information for a result column. An array type's name is `_` and its element type."""
 
     type_name: str
     item_type: str = ""
@@ -60,7 +62,7 @@ def bound(parameter: Parameter) -> PostgresValue:
 
 
 def without_nul(text: str) -> bytes:
-    """libpq would end the text at a NUL, without a word."""
+    """Encode the text and reject NUL, at which libpq would silently truncate it."""
     if "\0" in text:
         raise ApiError(
             "BadRequestException", "PostgreSQL's text cannot hold U+0000. Send such data as a blobValue."
@@ -102,13 +104,13 @@ def _size(name: str, modifier: int) -> tuple[int, int]:
 
 
 def _in_utc(text: str) -> str:
-    """Aurora sends a timestamptz in UTC, without a zone."""
+    """Format a timestamptz as Aurora does: in UTC, without a zone."""
     if text.endswith("+00"):
         return text.removesuffix("+00")
     try:
         return str(datetime.fromisoformat(text).astimezone(UTC).replace(tzinfo=None))
     except (ValueError, OverflowError):
-        return text  # infinity, or a year that Python does not have
+        return text  # infinity, or a year outside Python's range
 
 
 def _bytes(text: str) -> bytes:
@@ -128,7 +130,7 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
 
 def _array(item_type: str, text: str) -> Array:
     read = str if item_type in ("numeric", "bytea") else _READERS.get(item_type, str)
-    inside = text[text.index("{") + 1 : -1]  # bounds such as [0:1]= may stand before it
+    inside = text[text.index("{") + 1 : -1]  # bounds such as [0:1]= may precede it
     items = []
     for item in re.finditer(_ITEM % (";" if item_type == "box" else ","), inside, re.DOTALL):
         quoted, bare, nested = item.groups()

@@ -1,4 +1,4 @@
-"""What a statement returns: collected within the limits, then written as the Data API's answer. Pure."""
+"""Collects a statement's result within the limits, and encodes it as the Data API's response. Pure."""
 
 import base64
 import json
@@ -14,10 +14,10 @@ MAX_ROW_BYTES: Final = 64 * 1024
 MAX_RESULT_BYTES: Final = 1024 * 1024
 MAX_JSON_BYTES: Final = 10 * 1024 * 1024
 MAX_MESSAGE_BYTES: Final = 16 * 1024 * 1024 - 2
-"""A driver takes each row into memory as a whole. The connection is cut rather than read a longer one."""
+"""A driver holds each row in memory whole, so the connection is closed rather than reading a longer one."""
 
 _LENGTH_BYTES: Final = 4
-"""What each value and each row counts besides its content, so that rows of nulls reach the limit, too."""
+"""A fixed cost for each value and each row, so that rows of nulls reach the limit too."""
 
 _LISTS: Final = {bool: "booleanValues", int: "longValues", float: "doubleValues", str: "stringValues"}
 _FIELDS: Final = {bool: "booleanValue", int: "longValue", float: "doubleValue", str: "stringValue"}
@@ -26,21 +26,25 @@ Row = Sequence[bytes | None]
 
 
 class Column(NamedTuple):
+    """A result column's metadata and parser."""
+
     metadata: dict[str, Any]
     """A ColumnMetadata of the Data API."""
     read: Callable[[bytes], Any]
-    """Makes a bool, int, float, Decimal, str, bytes or Array of the engine's text."""
+    """Parses the engine's text into a bool, int, float, Decimal, str, bytes or Array."""
 
 
 class Array(NamedTuple):
+    """A one-dimensional array value."""
+
     kind: type
-    """bool, int, float or str: an empty array has a kind, too."""
+    """The element type, which an empty array needs too: bool, int, float or str."""
     items: list[Any]
 
 
 @dataclass
 class Rows:
-    """Keeps rows until they pass a limit. From then on it keeps none, and `refusal` says why."""
+    """A bounded row buffer. Once a limit is exceeded, it keeps no rows, and `refusal` holds the error."""
 
     max_bytes: int = MAX_RESULT_BYTES
     kept: list[Row] = field(default_factory=list)
@@ -62,12 +66,14 @@ class Rows:
 
 
 class Result(NamedTuple):
+    """The result of one statement."""
+
     columns: list[Column] | None = None
-    """None if the statement is no query."""
+    """None if the statement is not a query."""
     rows: Sequence[Row] = ()
     updated: int = 0
     generated: int = 0
-    """MySQL's AUTO_INCREMENT value; 0: none."""
+    """MySQL's AUTO_INCREMENT value, or 0 if there is none."""
 
 
 def row_too_large() -> ApiError:
@@ -78,7 +84,7 @@ def row_too_large() -> ApiError:
 
 
 def _result_too_large(max_bytes: int) -> ApiError:
-    """Clients look for one of these two sentences, and then read in pages."""
+    """Build the error. Clients search for one of these two sentences, and then read in pages."""
     return ApiError(
         "BadRequestException",
         "Database response exceeded size limit. Database returned more than the allowed response size limit"
@@ -91,7 +97,7 @@ def generated_fields(result: Result) -> list[dict[str, Any]]:
 
 
 def answer(result: Result, request: Mapping[str, Any]) -> dict[str, Any]:
-    """The answer of ExecuteStatement."""
+    """Build the response of ExecuteStatement."""
     reply: dict[str, Any] = {"numberOfRecordsUpdated": result.updated}
     if result.columns is None:
         return reply | {"generatedFields": generated_fields(result)}
@@ -111,7 +117,7 @@ def answer(result: Result, request: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _chosen(value: Any, options: Mapping[str, str]) -> Any:
-    """The value in the type that `resultSetOptions` asks for. A number that a long cannot hold stays text."""
+    """Convert the value as `resultSetOptions` requests. An integer that does not fit a long becomes text."""
     if isinstance(value, Decimal):
         if options.get("decimalReturnType") != "DOUBLE_OR_LONG":
             return format(value, "f")
@@ -123,7 +129,7 @@ def _chosen(value: Any, options: Mapping[str, str]) -> Any:
 
 
 def _field(value: Any) -> dict[str, Any]:
-    """`isNull` is never false: some clients take any field that has it for null."""
+    """Encode a Field. `isNull` is never false, because some clients treat any field that has it as null."""
     if value is None:
         return {"isNull": True}
     if isinstance(value, Array):
@@ -132,7 +138,7 @@ def _field(value: Any) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    """The value as JSON can hold it."""
+    """Return the value in a form that JSON can hold."""
     if isinstance(value, Array):
         return [_plain(item) for item in value.items]
     if isinstance(value, bytes):

@@ -29,6 +29,8 @@ _STATUS: Final = {
 
 
 class DataApi:
+    """The HTTP handler of the Data API (`rds-data`)."""
+
     def __init__(self, limits: Limits | None = None) -> None:
         self._connections = Connections(limits or Limits())
         self._operations = {
@@ -82,7 +84,7 @@ class DataApi:
         return await asyncio.to_thread(results.answer, result, given)
 
     async def _batch_execute(self, target: CallTarget, given: Fields) -> Fields:
-        """Outside a transaction, the batch is one of its own: all sets take effect, or none."""
+        """Run a batch. Outside a transaction, it runs in one of its own, so it is atomic."""
         sets = await asyncio.to_thread(list, map(read_parameters, given.get("parameterSets", ())))
         transaction_id = given.get("transactionId", "")
 

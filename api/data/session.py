@@ -1,4 +1,4 @@
-"""What the Data API needs of an engine, and the errors that both engines share."""
+"""The Data API's interface to an engine, and the errors that both engines share."""
 
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -11,13 +11,17 @@ from volume.errors import NotAllowed
 
 @dataclass(frozen=True)
 class Account:
+    """The address and credentials for a database login."""
+
     host: str
     port: int
     database: str
     user: str
     password: str = field(repr=False)
     needs_password: bool = False
-    """Refuse an account that has none. Anybody could write a secret for it, and it may be the superuser."""
+    """Whether to refuse an account without a password. Anybody could write a secret for it, and it may be the
+    superuser.
+    """
 
 
 def without_password() -> NotAllowed:
@@ -25,33 +29,37 @@ def without_password() -> NotAllowed:
 
 
 class DataSession(Protocol):
-    """One connection. It serves one call or one transaction, and nobody afterwards. Methods raise ApiError."""
+    """A database connection that serves one call or one transaction, and is never reused. Methods raise
+    ApiError.
+    """
 
     @property
     def usable(self) -> bool:
         """False once the connection is lost, or was left in the middle of a statement."""
 
     async def begin(self) -> None:
-        """From now on, no statement commits by itself, and no refused result ends the connection."""
+        """Start a transaction. Afterwards no statement autocommits, and a rejected result does not close the
+        connection.
+        """
 
     async def run(self, sql: str, parameters: Parameters, rows: Rows, *, describe: bool = False) -> Result:
-        """`describe`: the columns' metadata must be complete."""
+        """Run one statement. With `describe`, the column metadata must be complete."""
 
     async def commit(self) -> None: ...
 
     async def rollback(self) -> None: ...
 
     async def close(self) -> None:
-        """Also ends a statement that still runs. Raises nothing."""
+        """Close the connection, and cancel any running statement. Raises nothing."""
 
 
 def unavailable(reason: str) -> ApiError:
-    """Nothing has run, so SDKs may repeat the call, and they do."""
+    """Return an error that SDKs retry. That is safe, because nothing has run."""
     return ApiError("DatabaseUnavailableException", f"The writer is not available: {reason}. Try again.")
 
 
 def connection_lost() -> ApiError:
-    """SDKs do not repeat a call after this error. They must not: the statement may have been committed."""
+    """Return an error that SDKs do not retry. They must not, because the statement may have committed."""
     return ApiError(
         "DatabaseErrorException",
         "ERROR: The connection to the writer was lost, as in a failover. An open transaction is rolled back."

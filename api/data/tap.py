@@ -1,7 +1,8 @@
-"""Stands between libpq and its server, and lets libpq have the server's bytes in small portions.
+"""Relays the bytes between libpq and its server, so that libpq reads them in small chunks.
 
-On its own socket, libpq reads a long row in one call: up to 1 GB, while the loop waits. So after the login, libpq's
-file number is pointed at one end of a socket pair. TLS passes through unchanged.
+On its own socket, libpq reads a long row of up to 1 GB in one call, which blocks the event loop. After the
+login, libpq's file descriptor is therefore redirected to one end of a socket pair. TLS passes through
+unchanged.
 """
 
 import asyncio
@@ -15,6 +16,8 @@ _PORTION_BYTES: Final = 32 * 1024
 
 
 class Tap:
+    """The relay between one libpq connection and its server socket."""
+
     def __init__(self, file: int) -> None:
         self._server = socket.socket(fileno=os.dup(file))
         self._ours, self._theirs = socket.socketpair()
@@ -23,7 +26,7 @@ class Tap:
         os.dup2(self._theirs.fileno(), file, inheritable=False)
 
     async def send(self) -> None:
-        """Pass on what libpq has written."""
+        """Forward what libpq has written."""
         while data := _waiting(self._ours, _PORTION_BYTES):
             await asyncio.get_running_loop().sock_sendall(self._server, data)
 
@@ -38,7 +41,10 @@ class Tap:
         return len(data)
 
     def close(self) -> None:
-        """Call this after libpq has closed its end: its goodbye is passed on."""
+        """Forward libpq's Terminate message and close the sockets.
+
+        Call this after libpq has closed its end.
+        """
         with suppress(OSError):
             self._server.send(_waiting(self._ours, _PORTION_BYTES))
         for each in (self._server, self._ours, self._theirs):

@@ -1,4 +1,4 @@
-"""Where a call leads: the cluster's writer, and the account in the secret."""
+"""Resolves the target of a call: the cluster's writer, and the account in the secret."""
 
 import json
 import re
@@ -18,6 +18,8 @@ from volume.rights import Act, may
 
 
 class CallTarget(NamedTuple):
+    """The cluster, secret and database that a Data API call names."""
+
     cluster: pb.Cluster
     secret: Kept
     database: str
@@ -26,7 +28,7 @@ class CallTarget(NamedTuple):
 
     @property
     def owner(self) -> tuple[str, int, str]:
-        """Only calls with the same owner may use a transaction."""
+        """The cluster and secret. Only calls with the same owner may use a transaction."""
         return self.cluster.name, self.cluster.number, self.secret.fields["ARN"]
 
     async def connect(self) -> DataSession:
@@ -116,7 +118,7 @@ def _credentials(secret: Kept) -> tuple[str, str]:
         if user and b"\0" not in str.encode(user) + str.encode(password):
             return user, password
     except (ValueError, KeyError, TypeError, RecursionError):
-        pass  # the error's own words could quote the secret
+        pass  # the exception's message could quote the secret
     raise ApiError(
         "InvalidSecretException", 'The secret must be JSON with the strings "username" and "password".'
     )
