@@ -1,1 +1,1 @@
-"""The operations of RDS. Each is an async function in a module of this folder, named like its action (dispatch.py)."""
+"""The RDS operations. Each is an async function in this package, named after its action (dispatch.py)."""

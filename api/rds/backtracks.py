@@ -1,4 +1,6 @@
-"""Takes a cluster back in time. Each backtrack leaves a volume behind, and these volumes are the list of backtracks."""
+"""The backtrack operations. Each backtrack leaves the previous volume behind, and those volumes form the
+backtrack history.
+"""
 
 import time
 from contextlib import suppress
@@ -35,7 +37,7 @@ async def backtrack_db_cluster(plane: Plane, given: Fields) -> Fields:
     listed = {_key(cluster, each["BacktrackedFrom"]) for each in found}
     old = [each for each in (await get_records(plane, _key(cluster))).values() if each.key not in listed]
     new = Kept(_key(cluster, done.left_s), landed, cluster.name)
-    with suppress(RecordChanged):  # otherwise the backtrack would be repeated
+    with suppress(RecordChanged):  # an error here would repeat the backtrack
         await put_records(plane, new.saved(), *(each.removed() for each in old))
     status = found[-1]["Status"] if found else "completed"
     return _fields(cluster, done.left_s, status) | landed
@@ -51,7 +53,7 @@ async def describe_db_cluster_backtracks(plane: Plane, given: Fields) -> Fields:
 
 
 async def _go_back(plane: Plane, cluster: pb.Cluster, times_s: list[float]) -> control_pb2.BacktrackReply:
-    """To the first of these times that the history has."""
+    """Backtrack to the first of these times that lies within the retention window."""
     for time_s in times_s:
         request = control_pb2.BacktrackRequest(cluster=cluster.name, time_us=microseconds(time_s))
         try:
@@ -64,7 +66,7 @@ async def _go_back(plane: Plane, cluster: pb.Cluster, times_s: list[float]) -> c
 
 
 async def _backtracks(plane: Plane, cluster: pb.Cluster) -> list[Fields]:
-    """The oldest first."""
+    """Return the cluster's backtracks, oldest first."""
     volumes = (await plane.ask(control_pb2.GetClustersRequest(), control_pb2.GetClustersReply)).cluster
     request = control_pb2.GetWritersRequest(cluster=cluster.name)
     writers = (await plane.ask(request, control_pb2.GetWritersReply)).writer
@@ -79,7 +81,9 @@ async def _backtracks(plane: Plane, cluster: pb.Cluster) -> list[Fields]:
 
 
 def _key(cluster: pb.Cluster, left_s: int | None = None) -> str:
-    """Of the record that says where a backtrack has led. Without a time, the prefix of all such keys."""
+    """Return the key of the record that holds a backtrack's restore point; without a time, the prefix of all
+    such keys.
+    """
     return f"backtrack:{cluster.name}:{left_s or ''}"
 
 

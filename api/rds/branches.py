@@ -1,6 +1,8 @@
-"""Branches: clones with a writer and an end. The control plane deletes them then, so the api process needs no timer.
+"""Branches: clones with a writer and an expiry time. The control plane deletes them, so the API needs no
+timer.
 
-The branch NAME of the cluster ROOT is the cluster ROOT.NAME. A clone of `sixfold clone --ttl` is a branch, too.
+The branch NAME of the cluster ROOT is the cluster ROOT.NAME. A clone from `sixfold clone --ttl` is a branch
+too.
 """
 
 import hashlib
@@ -38,7 +40,7 @@ async def create_branch(plane: Plane, given: Fields) -> Fields:
     _check_new(estate, root, name)
     source, ttl_s = _source_and_ttl(estate, root, given)
     request = new_cluster(estate, _inherited(estate, source), source, _cluster_name(root.name, name))
-    request.own_options = False  # also settings that belong to no group
+    request.own_options = False  # also inherit settings that belong to no parameter group
     if scaling := given.get("ScalingConfiguration"):
         request.capacity.CopyFrom(capacity_change(scaling | {"MinCapacity": 0}))
     fields = {
@@ -56,7 +58,9 @@ async def create_branch(plane: Plane, given: Fields) -> Fields:
 
 
 async def describe_branches(plane: Plane, given: Fields) -> Fields:
-    """A missing branch gives an empty list: botocore's waiter `branch_deleted` does not know the code BranchNotFound."""
+    """List branches. A missing one yields an empty list, because botocore's waiter `branch_deleted` does not
+    know BranchNotFound.
+    """
     estate, root = await look(plane), name_in(given.get("DBClusterIdentifier", ""))
     if name := given.get("BranchName"):
         if not root and not name.startswith("arn:"):
@@ -124,7 +128,7 @@ def _source_and_ttl(estate: Estate, root: pb.Cluster, given: Fields) -> tuple[pb
 
 
 def _inherited(estate: Estate, source: pb.Cluster) -> Fields:
-    """The parameters of a restore that make a copy with the settings of its source."""
+    """Return the restore parameters that give a clone the settings of its source."""
     found = cluster_fields(estate, source)
     given = {
         "DBClusterParameterGroupName": found.get("DBClusterParameterGroup"),
@@ -136,7 +140,7 @@ def _inherited(estate: Estate, source: pb.Cluster) -> Fields:
 
 
 def _cluster_name(root: str, branch: str) -> str:
-    """A name that is too long for a cluster ends with a hash instead."""
+    """Return the branch's cluster name. A name that is too long is truncated and ends with a hash."""
     name = f"{root}.{branch.lower()}"
     if len(name) <= _NAME_MAX:
         return name
@@ -150,7 +154,9 @@ def _find(estate: Estate, root: str, identifier: str) -> Fields:
 
 
 def _matching(estate: Estate, root: str, identifier: str) -> list[Fields]:
-    """A branch outlives its root, so the root need not exist. An empty `root` stands for any."""
+    """Find branches by name or ARN. An empty `root` matches any. The root need not exist, because a branch
+    outlives it.
+    """
     key = "BranchArn" if identifier.startswith("arn:") else "BranchName"
     return [
         each

@@ -1,4 +1,6 @@
-"""What can be ordered: engines, classes, certificates. Terraform's data sources and modules ask for them."""
+"""The catalog of engines, instance classes and certificates, which Terraform's data sources and modules
+query.
+"""
 
 from typing import Final
 
@@ -89,7 +91,7 @@ async def describe_certificates(plane: Plane, given: Fields) -> Fields:
 
 
 async def describe_engine_default_parameters(plane: Plane, given: Fields) -> Fields:
-    """The engine shows its defaults in SQL."""
+    """Return no parameters, because the engine shows its defaults in SQL."""
     engine_named(given["DBParameterGroupFamily"])
     return {"EngineDefaults": {"DBParameterGroupFamily": given["DBParameterGroupFamily"], "Parameters": []}}
 

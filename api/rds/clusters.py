@@ -31,7 +31,7 @@ _FILTERS: Final = {
 }
 _RANGES: Final = {"BackupRetentionPeriod": (1, 35), "BacktrackWindow": (0, 259_200), "Port": (1150, 65_535)}
 _FIRST_ADMIN: Final = "admin"
-"""The master user that a cluster of the command line gets with its first password."""
+"""The master user that a cluster created on the command line gets with its first password."""
 
 _NOT_OFFERED: Final = {
     "ReplicationSourceIdentifier": HOW_TO_ADD_REGIONS,
@@ -39,7 +39,7 @@ _NOT_OFFERED: Final = {
     "DBClusterInstanceClass": "add instances with CreateDBInstance",
     "WithExpressConfiguration": "add instances with CreateDBInstance",
 }
-"""To remember these, and do nothing, would mislead."""
+"""Parameters that are rejected, because storing them without effect would mislead."""
 
 
 async def create_db_cluster(plane: Plane, given: Fields) -> Fields:
@@ -52,7 +52,9 @@ async def create_db_cluster(plane: Plane, given: Fields) -> Fields:
 def new_cluster(
     estate: Estate, given: Fields, source: pb.Cluster | None, name: str = ""
 ) -> pb.MakeClusterRequest:
-    """The request for an empty cluster, or for a copy of a cluster or snapshot. A copy keeps its master user."""
+    """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
+    master user.
+    """
     name = name or new_name(given["DBClusterIdentifier"])
     estate.check_free(name)
     engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
@@ -101,7 +103,7 @@ def _admin(given: Fields) -> pb.Admin:
 
 
 def _changed(estate: Estate, record: Kept, given: Fields) -> Kept:
-    """The cluster's record with the request's parameters, which are checked first."""
+    """Validate the request's parameters, and return the cluster's record with them applied."""
     for name, (least, most) in _RANGES.items():
         if not least <= given.get(name, least) <= most:
             raise invalid(f"{name} must be from {least} to {most}")
@@ -116,7 +118,7 @@ def _changed(estate: Estate, record: Kept, given: Fields) -> Kept:
     if "DBClusterParameterGroupName" in given:
         fields["DBClusterParameterGroup"] = name_in(given["DBClusterParameterGroupName"])
     if fields.get("StorageType") == "aurora":
-        fields["StorageType"] = None  # RDS names only the other type
+        fields["StorageType"] = None  # RDS reports only the other storage type
     return record.with_fields(fields)
 
 
@@ -138,7 +140,7 @@ async def describe_db_clusters(plane: Plane, given: Fields) -> Fields:
 
 
 async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
-    """Every change applies at once: there is no maintenance window."""
+    """Apply every change immediately, because there is no maintenance window."""
     estate = await look(plane)
     cluster = estate.cluster(given["DBClusterIdentifier"])
     if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:

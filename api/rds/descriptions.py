@@ -1,4 +1,6 @@
-"""What RDS says about a cluster or an instance: defaults, over them its record, and over both what is real."""
+"""The RDS descriptions of clusters and instances: defaults, overridden by the API record, overridden by
+observed state.
+"""
 
 import hashlib
 import math
@@ -20,7 +22,7 @@ from volume.database import Login
 DAY_S: Final = 86_400
 ZONES: Final = ("az1", "az2", "az3")
 CERTIFICATE: Final = {"CAIdentifier": "rds-ca-rsa2048-g1", "ValidTill": 2_884_000_000}
-"""Only a name: Terraform needs one. The engines use the cluster's own certificate."""
+"""A placeholder, because Terraform needs one. The engines use the deployment's own certificate."""
 
 _DEFAULTS: Final[Fields] = {
     "AllocatedStorage": 1,
@@ -101,7 +103,11 @@ def cluster_fields(estate: Estate, cluster: pb.Cluster) -> Fields:
 
 
 def encryption_of(cluster: pb.Cluster) -> Fields:
-    """A plain cluster repeats what was asked for: otherwise Terraform would replace it at every run."""
+    """Override StorageEncrypted only if the cluster is encrypted.
+
+    An unencrypted cluster echoes the requested value, because Terraform would otherwise replace it on every
+    run.
+    """
     return {"StorageEncrypted": True} if cluster.encrypted else {}
 
 
@@ -138,7 +144,9 @@ def instance_fields(estate: Estate, cluster: pb.Cluster, instance: pb.Instance) 
 
 
 def cluster_status(cluster: pb.Cluster) -> str:
-    """A failover does not show here: Terraform ends with an error at a status that it does not expect."""
+    """Return the RDS status. A failover is not shown, because Terraform fails on a status that it does not
+    expect.
+    """
     if cluster.deleting:
         return "deleting"
     if not cluster.ready:
@@ -172,7 +180,7 @@ def default_group(engine: str) -> str:
 
 
 def window_s_of(fields: Fields) -> int:
-    """One history serves both restores and backtracks."""
+    """Return the retention window, which serves both restores and backtracks."""
     return int(max(fields.get("BackupRetentionPeriod", 1) * DAY_S, fields.get("BacktrackWindow", 0)))
 
 
@@ -191,7 +199,7 @@ def _member(instance: pb.Instance) -> Fields:
 
 
 def _clone_group(estate: Estate, cluster: pb.Cluster) -> str:
-    """The same for all clusters that descend from one cluster."""
+    """Return an ID that is the same for all clusters that descend from one cluster."""
     volumes = estate.clusters | estate.snapshots
     while (source := volumes.pop(cluster.source, None)) is not None:
         cluster = source

@@ -1,4 +1,6 @@
-"""Finds the function of an action: `create_db_cluster` for CreateDBCluster, in any module of this folder."""
+"""Dispatches an action to its function in any module of this package: CreateDBCluster to
+`create_db_cluster`.
+"""
 
 import importlib
 import inspect
@@ -72,6 +74,6 @@ async def _carry_out(plane: Plane, action: str, given: Fields, call: str) -> Fie
     if may_repeat and (made := await made_before(plane, call, OPERATIONS)):
         return made
     for _ in range(_CONFLICTS_MAX):
-        with suppress(RecordChanged):  # by another request, since this one has read it
+        with suppress(RecordChanged):  # another request changed a record after this one read it
             return await OPERATIONS[action](plane, given)
     return await OPERATIONS[action](plane, given)

@@ -1,4 +1,4 @@
-"""The endpoints of clusters. A custom one has a host of its own, and the port of its cluster."""
+"""The cluster endpoint operations. A custom endpoint has its own host, and the port of its cluster."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -58,7 +58,7 @@ async def delete_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
 
 
 async def describe_db_cluster_endpoints(plane: Plane, given: Fields) -> Fields:
-    """As in AWS, a name without a match gives an empty list."""
+    """List endpoints. As in AWS, a name without a match yields an empty list."""
     estate = await look(plane)
     found = [
         *(fields for each in estate.clusters.values() for fields in _built_in(each)),
@@ -71,7 +71,9 @@ async def describe_db_cluster_endpoints(plane: Plane, given: Fields) -> Fields:
 
 
 def _changed(estate: Estate, cluster: pb.Cluster, old: pb.CustomEndpoint, given: Fields) -> pb.CustomEndpoint:
-    """A list of members replaces both old lists, because an endpoint has only one of them."""
+    """Apply the request to an endpoint. A member list replaces both old lists, because an endpoint has only
+    one of them.
+    """
     if (kind := given.get("EndpointType", "").upper()) not in _SPREADS and "EndpointType" in given:
         raise invalid("EndpointType must be READER or ANY")
     new = pb.CustomEndpoint(name=old.name, spread=_SPREADS.get(kind, old.spread))

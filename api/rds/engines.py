@@ -1,4 +1,4 @@
-"""The engines by their names in RDS, and their programs on this machine."""
+"""The engines' RDS names, and their binaries on this machine."""
 
 import asyncio
 import sys
@@ -20,7 +20,7 @@ _few_at_once: Final = asyncio.Semaphore(2)
 
 
 def engine_named(name: str) -> EngineName:
-    """`name`: that of an engine in RDS, or of a family of parameter groups."""
+    """Return the engine for an RDS engine name or a parameter group family."""
     for engine, known in ENGINES.items():
         if name.lower().rstrip("0123456789.") == known:
             return EngineName(engine)
@@ -36,7 +36,9 @@ def family_of(engine: str) -> str:
 
 
 async def fetch_programs(plane: Plane, engine: EngineName) -> None:
-    """Fetch the engine at its first use. If that takes long, it goes on, and the client is told to ask again."""
+    """Download the engine on first use. A slow download continues in the background, and the client is told
+    to retry.
+    """
     package = PACKAGES[engine]
     if _bindir(plane, engine) or package.is_in(package.installed):
         return
@@ -53,7 +55,7 @@ async def fetch_programs(plane: Plane, engine: EngineName) -> None:
 
 
 async def check_parameters(plane: Plane, engine: EngineName, parameters: dict[str, str]) -> None:
-    """Raise an error if Sixfold or the engine refuses one of them."""
+    """Raise an error if Sixfold or the engine rejects one of the parameters."""
     words = [f"{name}={value}" for name, value in checked_settings(engine, parameters)]
     await fetch_programs(plane, engine)
     try:
@@ -70,7 +72,7 @@ async def check_parameters(plane: Plane, engine: EngineName, parameters: dict[st
 
 
 def _bindir(plane: Plane, engine: EngineName) -> str:
-    """What `up --postgres` or `up --mysql` has named."""
+    """Return the directory given with `up --postgres` or `up --mysql`, if any."""
     folder = ClusterFolder(plane.folder.parent)
     if not folder.exists():
         return ""
@@ -78,7 +80,7 @@ def _bindir(plane: Plane, engine: EngineName) -> str:
 
 
 async def _complaint_of(module: str, *words: str) -> str:
-    """Run one of our programs. Returns what it has printed if it fails, else nothing."""
+    """Run a Sixfold module as a subprocess. Return its stderr if it fails, and otherwise an empty string."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-P", "-m", module_name(module), *words, stderr=asyncio.subprocess.PIPE
     )

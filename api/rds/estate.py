@@ -1,4 +1,6 @@
-"""All clusters, snapshots, instances and records at one moment. Most operations begin with `look`."""
+"""The inventory of all clusters, snapshots, instances and API records. Most operations start by reading it
+with `look`.
+"""
 
 from dataclasses import dataclass
 
@@ -11,7 +13,9 @@ from proto import clusters_pb2 as pb
 
 @dataclass(frozen=True, slots=True)
 class Estate:
-    """Its methods take a name or an ARN, and raise the error that RDS has for a missing thing."""
+    """The inventory as of one read. Methods take a name or an ARN, and raise RDS's error for a missing
+    resource.
+    """
 
     clusters: dict[str, pb.Cluster]
     snapshots: dict[str, pb.Cluster]
@@ -37,7 +41,9 @@ class Estate:
         return self.instances[name]
 
     def record(self, kind: str, name: str) -> Kept:
-        """An empty record if there is none: the command line makes none. `kind` is that of the ARN."""
+        """Return the record, or an empty one, because the command line creates none. `kind` is the ARN's
+        resource type.
+        """
         key = arn(kind, name)
         if key in self.records:
             return self.records[key]
@@ -46,14 +52,14 @@ class Estate:
         return Kept(key, cluster=name if kind in ("cluster", "cluster-snapshot") else "")
 
     def records_of(self, kind: str) -> dict[str, Kept]:
-        """By name."""
+        """Return the records of one resource type, by name."""
         prefix = arn(kind, "")
         return {
             key.removeprefix(prefix): each for key, each in self.records.items() if key.startswith(prefix)
         }
 
     def check_free(self, name: str, code: str = "DBClusterAlreadyExistsFault") -> None:
-        """Clusters and snapshots share their names."""
+        """Raise ApiError if the name is taken. Clusters and snapshots share one namespace."""
         if name in self.clusters or name in self.snapshots:
             raise ApiError(
                 code, f"a {'cluster' if name in self.clusters else 'snapshot'} named {name} already exists"

@@ -1,4 +1,4 @@
-"""What has happened to clusters, instances and snapshots. The control plane keeps the events."""
+"""DescribeEvents for clusters, instances and snapshots. The control plane stores the events."""
 
 import math
 import time
@@ -18,7 +18,7 @@ _SOURCES: Final = {
     "instance": ("db-instance", "db"),
     "snapshot": ("db-cluster-snapshot", "cluster-snapshot"),
 }
-"""For each kind of subject: its SourceType, and the kind of its ARN."""
+"""For each kind of subject: its SourceType, and its ARN's resource type."""
 
 
 async def describe_events(plane: Plane, given: Fields) -> Fields:

@@ -16,7 +16,7 @@ from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 
 _STATE: Final = "InvalidDBClusterStateFault"
 _SERVES_S_MAX: Final = 20.0
-"""With the time for the request itself, this stays below the 60 s after which AWS's clients send a request again."""
+"""Together with the request itself, this stays below the 60 s after which AWS's clients retry."""
 
 _STOP_S_MAX: Final = 55.0
 _LOOK_S: Final = 0.1
@@ -77,7 +77,7 @@ def check_runs(cluster: pb.Cluster) -> None:
 
 
 async def wait_for_writer(plane: Plane, cluster: str, term: int) -> None:
-    """Wait for the writer of this term, or a later one, to answer clients."""
+    """Wait until the writer of this term, or of a later one, serves clients."""
 
     async def has_served() -> bool:
         reply = await plane.ask(control_pb2.GetWritersRequest(cluster=cluster), control_pb2.GetWritersReply)
@@ -87,9 +87,9 @@ async def wait_for_writer(plane: Plane, cluster: str, term: int) -> None:
 
 
 async def _wait_until(is_done: Callable[[], Awaitable[bool]]) -> None:
-    """Gives up without an error, because the change is made and a client must not repeat it.
+    """Poll until done, and time out silently, because the change is applied and a client must not retry it.
 
-    No status can tell a client to wait instead: Terraform ends at a cluster that says "failing-over".
+    No status can make the client wait instead: Terraform fails on a cluster that reports "failing-over".
     """
     with suppress(TimeoutError, VolumeError):
         async with asyncio.timeout(_SERVES_S_MAX):

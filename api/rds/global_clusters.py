@@ -1,4 +1,4 @@
-"""The regions of the first cluster, as a global cluster. The regions are real; the name is a record of this region."""
+"""The regions of `main`, presented as a global cluster. Its name is only an API record in this region."""
 
 from dataclasses import dataclass, replace
 from typing import Final
@@ -51,19 +51,21 @@ class _Global:
 
     @property
     def members(self) -> dict[str, pb.RegionStatus]:
-        """By ARN. Without other regions, the first cluster is a member until it is removed."""
+        """The members by ARN. Without other regions, `main` is a member until it is removed."""
         if not self.regions.members and self.record.fields.get("HasSource"):
             return {arn("cluster", MAIN_VOLUME): pb.RegionStatus(role="primary", state="ok")}
         return {self._arn_of(each.name): each for each in self.regions.members}
 
     def _arn_of(self, region: str) -> str:
-        """This region's ARNs always name REGION, so another region of that name needs another cluster name."""
+        """Return a member's ARN. This region's ARNs always contain REGION, so another region of that name
+        needs another cluster name.
+        """
         if region == self.regions.own:
             return arn("cluster", MAIN_VOLUME)
         return f"arn:aws:rds:{region}:{ACCOUNT}:cluster:{MAIN_VOLUME}{'-peer' if region == REGION else ''}"
 
     def member(self, identifier: str) -> pb.RegionStatus:
-        """By its ARN or the name of its region. The name of the first cluster stands for this region."""
+        """Find a member by its ARN or its region's name. The name `main` means this region."""
         for key, each in self.members.items():
             if identifier.lower() in (key, each.name) or arn("cluster", identifier.lower()) == key:
                 return each
@@ -93,7 +95,7 @@ async def create_global_cluster(plane: Plane, given: Fields) -> Fields:
 
 
 async def describe_global_clusters(plane: Plane, given: Fields) -> Fields:
-    """Filters are ignored, as AWS does: Terraform sends one that AWS does not have."""
+    """List the global cluster. As in AWS, filters are ignored: Terraform sends one that AWS does not have."""
     found = await (_named(plane, given) if given.get("GlobalClusterIdentifier") else _look(plane))
     return paged(given, "GlobalClusters", [_fields(found)] if found.exists else [], "GlobalClusterIdentifier")
 
@@ -132,7 +134,7 @@ async def remove_from_global_cluster(plane: Plane, given: Fields) -> Fields:
     if found.regions.members:
         if (
             not found.record.version
-        ):  # without a record, the global cluster would vanish with its last follower
+        ):  # without a record, the global cluster would vanish with its last secondary
             await _save(plane, found, found.record)
         await remove_follower(plane, found.regions, member)
         found = await _look(plane)
@@ -144,7 +146,7 @@ async def switchover_global_cluster(plane: Plane, given: Fields) -> Fields:
 
 
 async def failover_global_cluster(plane: Plane, given: Fields) -> Fields:
-    """A request for the primary changes nothing, so a client may repeat its request."""
+    """Make the target the primary. If it already is, nothing changes, so a client may retry."""
     if given.get("AllowDataLoss") and given.get("Switchover"):
         raise ApiError("InvalidParameterCombination", "give either AllowDataLoss or Switchover")
     found = await _named(plane, given)
@@ -160,7 +162,7 @@ async def failover_global_cluster(plane: Plane, given: Fields) -> Fields:
 
 
 async def _look(plane: Plane) -> _Global:
-    """Regions that only the command line has made have the name of the first cluster."""
+    """Read the global cluster. If only the command line has set up its regions, it is named `main`."""
     estate = await look(plane)
     unnamed = Kept(arn(_KIND, MAIN_VOLUME), {"HasSource": True})
     return _Global(estate, next(iter(estate.records_of(_KIND).values()), unnamed), await regions_of(plane))
@@ -175,7 +177,9 @@ async def _named(plane: Plane, given: Fields) -> _Global:
 
 
 async def _save(plane: Plane, old: _Global, record: Kept) -> Fields:
-    """The first cluster's record changes in the same step, so two requests cannot make two global clusters."""
+    """Store the record atomically with that of `main`, so that two requests cannot create two global
+    clusters.
+    """
     new = replace(old, record=record)
     source = old.estate.record("cluster", MAIN_VOLUME)
     source = source.with_fields({"GlobalClusterIdentifier": new.name if new.members else None})

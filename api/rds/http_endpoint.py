@@ -1,4 +1,4 @@
-"""The switch of the Data API."""
+"""Enables and disables the Data API for a cluster."""
 
 from api.arns import arn, kind_and_name
 from api.errors import ApiError

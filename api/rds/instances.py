@@ -39,7 +39,7 @@ _OF_THE_CLUSTER: Final = (
 
 
 async def create_db_instance(plane: Plane, given: Fields) -> Fields:
-    """The first instance of a cluster becomes its writer."""
+    """Create an instance. The first instance of a cluster becomes its writer."""
     estate, name = await look(plane), new_name(given["DBInstanceIdentifier"])
     if not given.get("DBClusterIdentifier"):
         raise invalid(
@@ -72,13 +72,13 @@ async def create_db_instance(plane: Plane, given: Fields) -> Fields:
 
 
 def _zone(name: str) -> str:
-    """A zone of AWS stands for one of ours: us-west-2b for az2."""
+    """Map an AWS availability zone to one of Sixfold's, such as us-west-2b to az2."""
     found = re.fullmatch(r"[a-z-]+-\d([a-z])", name)
     return ZONES[(ord(found[1]) - ord("a")) % len(ZONES)] if found else name
 
 
 def _changed(estate: Estate, record: Kept, given: Fields, engine: str) -> Kept:
-    """The instance's record with the request's parameters, which are checked first."""
+    """Validate the request's parameters, and return the instance's record with them applied."""
     for name in _OF_THE_CLUSTER:
         if given.get(name):
             raise ApiError(
@@ -130,7 +130,10 @@ async def reboot_db_instance(plane: Plane, given: Fields) -> Fields:
 
 
 async def delete_db_instance(plane: Plane, given: Fields) -> Fields:
-    """If the instance writes, another one takes over first. The data stays with the cluster."""
+    """Delete an instance.
+
+    If it is the writer, another instance takes over first. The cluster keeps the data.
+    """
     estate = await look(plane)
     cluster, instance = estate.instance(given["DBInstanceIdentifier"])
     if given.get("FinalDBSnapshotIdentifier"):

@@ -1,4 +1,4 @@
-"""Filters and pages of the operations that describe things. Pure."""
+"""Filtering and pagination for the Describe operations. Pure."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
@@ -12,7 +12,9 @@ RECORDS_MAX: Final = 100
 
 
 def filtered(given: Fields, items: Iterable[Fields], fields: Mapping[str, str]) -> list[Fields]:
-    """The items that pass all `Filters`. `fields`: the field that each filter compares. A value may be an ARN."""
+    """Return the items that pass all `Filters`. `fields` maps each filter to its field. A value may be an
+    ARN.
+    """
     found = list(items)
     for each in given.get("Filters", []):
         if each["Name"] not in fields:
@@ -23,10 +25,10 @@ def filtered(given: Fields, items: Iterable[Fields], fields: Mapping[str, str]) 
 
 
 def paged(given: Fields, name: str, items: Iterable[Fields], order: str | Callable[[Fields], str]) -> Fields:
-    """The answer with one page of the items in its field `name`.
+    """Return a response with one page of the items in its field `name`.
 
-    `order` is a field, or a function, that gives each item a text of its own. The marker is the last item's text. So no item
-    is skipped if another one is deleted between two pages.
+    `order` is a field or a function that gives each item a unique sort key. The marker is the last item's
+    key, so no item is skipped if another is deleted between two pages.
     """
     size = given.get("MaxRecords", RECORDS_MAX)
     if not RECORDS_MIN <= size <= RECORDS_MAX:

@@ -1,4 +1,6 @@
-"""ManageMasterUserPassword: the master user's password is random, and stands in a secret that goes with the cluster."""
+"""ManageMasterUserPassword: the master password is random, and is stored in a secret that is deleted with the
+cluster.
+"""
 
 import json
 import secrets
@@ -16,12 +18,14 @@ _FIELD: Final = "MasterUserSecret"
 
 
 class PasswordChange(NamedTuple):
-    """Its parts go into one request, so the secret and the cluster change together."""
+    """A change of the master password. It goes into one request, so the secret and the cluster change
+    together.
+    """
 
     password: str | None
-    """None: it stays."""
+    """None if the password is unchanged."""
     records: list[pb.Record]
-    """The cluster's, and the secret's if that changes."""
+    """The cluster's record, and the secret's if that changes."""
 
 
 async def secret_of(plane: Plane, cluster: Kept) -> Kept | None:
@@ -30,7 +34,9 @@ async def secret_of(plane: Plane, cluster: Kept) -> Kept | None:
 
 
 def password_change(cluster: Kept, secret: Kept | None, user: str, given: Fields) -> PasswordChange:
-    """`cluster`: its record, with the request's other changes. `secret`: the managed one that it has so far."""
+    """Plan the change. `cluster` is the record with the request's other changes, and `secret` the current
+    managed secret.
+    """
     managed = given.get("ManageMasterUserPassword", secret is not None)
     password, rotate = given.get("MasterUserPassword"), given.get("RotateMasterUserPassword")
     if managed and password:

@@ -19,7 +19,9 @@ _FIELD_OF: Final = {
 
 
 def to_remember(given: Fields, shape: str, before: Fields) -> Fields:
-    """The parameters that the shape has a field for, by that field's name. No shape has a field for a password."""
+    """Return the parameters that the shape has a field for, by field name. No shape has a field for a
+    password.
+    """
     members = CODEC.model.shape_for(shape).members
     fields = {_FIELD_OF.get(name, name): value for name, value in given.items()}
     if "VpcSecurityGroupIds" in given:

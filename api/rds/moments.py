@@ -1,4 +1,4 @@
-"""Times in the past of a cluster, for restores and backtracks. Pure."""
+"""Points in time for restores and backtracks. Pure."""
 
 from datetime import UTC, datetime
 
@@ -7,7 +7,7 @@ from proto import clusters_pb2 as pb
 
 
 def microseconds(time_s: float) -> int:
-    """Never 0, which the control plane takes for the present."""
+    """Convert a time to microseconds, but never to 0, which means the present to the control plane."""
     return max(1, round(1e6 * time_s))
 
 

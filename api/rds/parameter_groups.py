@@ -1,4 +1,4 @@
-"""Parameter groups. Those of clusters become the settings of their engines. Those of instances are only remembered."""
+"""Parameter groups. A cluster's group becomes its engine's settings. An instance's group is only stored."""
 
 import re
 from dataclasses import dataclass
@@ -22,16 +22,18 @@ def settings_in(group: Fields) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class _Groups:
-    """The groups of one kind. RDS has the same operations for both kinds."""
+    """The operations on one kind of parameter group. RDS has the same ones for both kinds."""
 
     kind: str
     shape: str
     user_kind: str
     user_field: str
-    """Where the record of a cluster or instance names its group."""
+    """The field in which a cluster's or an instance's record names its group."""
 
     def find(self, estate: Estate, identifier: str) -> Kept:
-        """A default group has no parameters and no stored record. There is one for each family."""
+        """Return the group's record. Each family has a default group, with no parameters and no stored
+        record.
+        """
         name = name_in(identifier)
         record = estate.record(self.kind, name)
         if re.fullmatch(rf"default\.({'|'.join(ENGINES.values())})[\d.]+", name):
@@ -81,7 +83,7 @@ class _Groups:
         )
 
     async def parameters(self, plane: Plane, given: Fields) -> Fields:
-        """Only those that a user has set. The engine shows the others in SQL."""
+        """List only the parameters that a user has set. The engine shows the others in SQL."""
         group = self.find(await look(plane), given[f"{self.shape}Name"])
         found = group.fields.get("Parameters", {}).values() if given.get("Source", "user") == "user" else ()
         return paged(given, "Parameters", found, "ParameterName")
@@ -116,7 +118,9 @@ class _Groups:
         return {}
 
     async def _save(self, plane: Plane, estate: Estate, group: Kept) -> Fields:
-        """The record comes last. So if the request is cut off, the group does not look changed, and clients repeat it."""
+        """Apply the group, then store its record. If the request is interrupted, the group looks unchanged
+        and clients retry.
+        """
         settings = pb.ChangeClusterRequest.Settings(all=settings_in(group.fields))
         for cluster in self._users(estate, group) if self is CLUSTER_GROUPS else ():
             await plane.ask(pb.ChangeClusterRequest(name=cluster, settings=settings), pb.ChangeReply)

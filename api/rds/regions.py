@@ -12,14 +12,14 @@ from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeBusy
 
 _CHANGE_S_MAX: Final = 40.0
 _BEGUN_S_MAX: Final = 15.0
-"""Together they stay below the 60 s after which AWS's clients send a request again."""
+"""Together, these timeouts stay below the 60 s after which AWS's clients retry."""
 
 _REACH_S: Final = 3.0
 _LOOK_S: Final = 0.2
 
 
 async def regions_of(plane: Plane) -> pb.GlobalStatus:
-    """Empty if the cluster has no other regions."""
+    """Return the global status, which is empty if there are no other regions."""
     return (await plane.ask(control_pb2.StatusRequest(), control_pb2.StatusReply)).status.regions
 
 
@@ -29,7 +29,7 @@ async def switch_over(plane: Plane, target: pb.RegionStatus) -> None:
 
 
 async def fail_over(plane: Plane, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
-    """Promote the target, even if the primary answers."""
+    """Promote the target, even if the primary is reachable."""
     there = await _plane_of(plane, regions, target)
     if there is None:
         raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
@@ -38,23 +38,28 @@ async def fail_over(plane: Plane, regions: pb.GlobalStatus, target: pb.RegionSta
 
 
 async def remove_follower(plane: Plane, regions: pb.GlobalStatus, follower: pb.RegionStatus) -> None:
-    """The follower goes on as a cluster of its own. If it does not answer, only the primary forgets it."""
+    """Detach a secondary region as a standalone cluster.
+
+    If it is unreachable, only the primary forgets it.
+    """
     there = await _plane_of(plane, regions, follower)
     await _note_if_abroad(plane, there or plane, f"Regions/Leave region={follower.name}")
     await (there or plane).ask(pb.LeaveRequest(region=follower.name), pb.Standing, _CHANGE_S_MAX)
 
 
 async def _note_if_abroad(plane: Plane, there: Plane, what: str) -> None:
-    """The other region's audit log cannot name the person."""
+    """Audit a call to another region locally, because that region's audit log cannot name the user."""
     if there is not plane:
         await plane.note(what)
 
 
 async def _plane_of(plane: Plane, regions: pb.GlobalStatus, region: pb.RegionStatus) -> Plane | None:
-    """The control plane of a region. None if nothing answers at its address, or another cluster does."""
+    """Return a client for a region's control plane, or None if it is unreachable or another deployment has
+    its address.
+    """
     if region.name == regions.own:
         return plane
-    # The other region does not know this region's tokens.
+    # The other region does not know this region's access tokens.
     there = replace(plane, transport=plane.abroad or plane.transport, address=region.control, visitor=None)
     try:
         found = (
@@ -67,7 +72,7 @@ async def _plane_of(plane: Plane, regions: pb.GlobalStatus, region: pb.RegionSta
 
 
 async def _wait_until_begun(plane: Plane, standing: pb.Standing) -> None:
-    """Return once this region has heard that the new primary answers clients, or after a while."""
+    """Wait until this region learns that the new primary serves clients. Time out silently."""
     id = standing.charter.reigns[-1].id
     with suppress(TimeoutError):
         async with asyncio.timeout(_BEGUN_S_MAX):

@@ -1,7 +1,7 @@
-"""Answers a call that a client repeats because the first answer was lost.
+"""Idempotency for calls that a client retries because the first response was lost.
 
-Otherwise a repeated Create would fail with "already exists", and Terraform would never learn of what it has made. AWS's
-clients give all tries of a call the same id. A new record keeps that id (records.py).
+Otherwise a retried Create would fail with "already exists", and Terraform would never learn of the resource.
+AWS's clients give all attempts of a call the same invocation ID, which a new record stores (records.py).
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -23,11 +23,11 @@ _SHAPES: Final = {
     "pg": ("DBParameterGroup", "Name"),
     "subgrp": ("DBSubnetGroup", "Name"),
 }
-"""By the kind of an ARN: its shape, and how the parameter ends that names it."""
+"""For each resource type: its shape, and the suffix of the parameter that names it."""
 
 
 async def made_before(plane: Plane, call: str, operations: Mapping[str, Operation]) -> Fields:
-    """The descriptions of what an earlier try of this call has made; empty if it has made nothing."""
+    """Return the descriptions of what an earlier attempt of this call created, if anything."""
     answer: Fields = {}
     for key, record in (await get_records(plane, "arn:aws:rds:")).items():
         if record.fields.get(MADE_BY) != call:

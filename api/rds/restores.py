@@ -1,4 +1,4 @@
-"""New clusters from a snapshot, from the past of a cluster, or from its present: all three are forks of a volume."""
+"""Snapshot restores, point-in-time restores and clones. All three fork a volume."""
 
 import time
 
@@ -53,7 +53,7 @@ def _source(estate: Estate, given: Fields) -> pb.Cluster:
 
 
 def _time_s(given: Fields) -> float | None:
-    """None: the present."""
+    """Return the requested point in time, or None for the latest."""
     kind, time_s = given.get("RestoreType", "full-copy"), given.get("RestoreToTime")
     if kind not in ("full-copy", "copy-on-write"):
         raise invalid("RestoreType must be full-copy or copy-on-write")

@@ -1,4 +1,4 @@
-"""Aurora Serverless's scaling configuration is the cluster's capacity (volume/capacity.py). Pure."""
+"""Maps Aurora Serverless's scaling configuration to a cluster's capacity (volume/capacity.py). Pure."""
 
 from typing import Final
 
@@ -18,7 +18,9 @@ _RANGES: Final = {
 
 
 def capacity_change(scaling: Fields) -> pb.Capacity:
-    """What the request leaves out stays as it is. The control plane checks that the values fit together."""
+    """Build a capacity change. Omitted values stay as they are, and the control plane checks that all are
+    consistent.
+    """
     for name, (least, most) in _RANGES.items():
         if not least <= scaling.get(name, least) <= most:
             raise invalid(f"{name} must be from {least:g} to {most:g}")
@@ -30,7 +32,9 @@ def capacity_change(scaling: Fields) -> pb.Capacity:
 
 
 def scaling_of(capacity: pb.Capacity, record: Fields) -> Fields | None:
-    """The time until a pause also shows if it has no effect but was asked for: tools compare it with what they sent."""
+    """Describe the scaling configuration. A requested auto-pause delay is shown even if it has no effect,
+    because tools compare it with what they sent.
+    """
     pauses = capacity.HasField("min_acu") and capacity.min_acu == 0
     if not (pauses or capacity.max_acu):
         return None

@@ -22,7 +22,7 @@ _OF_THE_CLUSTER: Final = (
     *("StorageEncrypted", "KmsKeyId", "StorageType", "AllocatedStorage"),
     *("BackupRetentionPeriod", "PreferredBackupWindow"),
 )
-"""The fields that a snapshot remembers, because it may outlive its cluster."""
+"""The cluster's fields that a snapshot stores, because it may outlive the cluster."""
 
 _TYPES: Final = ("manual", "automated", "shared", "public", "awsbackup")
 _FILTERS: Final = {
@@ -43,7 +43,9 @@ async def create_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
 
 
 async def make_final_snapshot(plane: Plane, estate: Estate, cluster: pb.Cluster, identifier: str) -> None:
-    """If an interrupted deletion has left this snapshot, it is made anew: the cluster may have changed since."""
+    """Create the final snapshot. One left by an interrupted deletion is recreated, because the cluster may
+    have changed since.
+    """
     name = new_name(identifier)
     if estate.record(_KIND, name).fields.get("FinalOf") == cluster.number:
         await _delete(plane, name)
@@ -94,7 +96,7 @@ async def describe_db_cluster_snapshot_attributes(plane: Plane, given: Fields) -
 
 
 async def modify_db_cluster_snapshot_attribute(plane: Plane, given: Fields) -> Fields:
-    """The list is only kept: there are no other accounts."""
+    """Only store the list of accounts, because there are no other accounts."""
     estate = await look(plane)
     record = estate.record(_KIND, estate.snapshot(given["DBClusterSnapshotIdentifier"]).name)
     if given["AttributeName"] != "restore":
@@ -140,7 +142,7 @@ def _fields(estate: Estate, snapshot: pb.Cluster) -> Fields:
         "TagList": [],
     }
     record = estate.record(_KIND, snapshot.name).fields
-    if source and "DBClusterIdentifier" not in record:  # the command line has made it
+    if source and "DBClusterIdentifier" not in record:  # created on the command line
         usual |= _remembered(estate, source, []) | {"TagList": []}
     return (
         usual

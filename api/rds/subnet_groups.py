@@ -1,4 +1,4 @@
-"""Subnet groups. They are only remembered: Sixfold has no networks."""
+"""Subnet groups. They are only stored, because Sixfold has no VPCs."""
 
 import re
 from typing import Final
@@ -17,7 +17,7 @@ _DEFAULT: Final = "default"
 
 
 def subnet_group(estate: Estate, identifier: str) -> Fields:
-    """Raises ApiError if there is none."""
+    """Describe a subnet group. Raises ApiError if it does not exist."""
     name = name_in(identifier)
     if name != _DEFAULT and not estate.record(_KIND, name).version:
         raise ApiError("DBSubnetGroupNotFoundFault", f"DBSubnetGroup {name} not found.")
@@ -88,7 +88,7 @@ async def delete_db_subnet_group(plane: Plane, given: Fields) -> Fields:
 
 
 def _own(estate: Estate, given: Fields) -> str:
-    """The name of a group that a user has made."""
+    """Return the name of a user-created group, and reject the default group."""
     name: str = subnet_group(estate, given["DBSubnetGroupName"])["DBSubnetGroupName"]
     if name == _DEFAULT:
         raise invalid("the default subnet group cannot be modified: create your own")

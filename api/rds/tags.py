@@ -1,4 +1,4 @@
-"""The tags of any ARN. They are the field TagList of its record."""
+"""The tags of any resource, stored in the field TagList of its API record."""
 
 from typing import Final
 
@@ -19,7 +19,7 @@ _NOT_FOUND: Final = {
 
 
 def with_tags(before: list[Fields], added: list[Fields]) -> list[Fields]:
-    """A key that is there already gets the new value. Raises ApiError."""
+    """Merge the tags, overwriting existing keys. Raises ApiError."""
     tags = {each.get("Key", ""): each.get("Value", "") for each in (*before, *added)}
     if len(tags) > TAGS_MAX:
         raise invalid(f"a resource has at most {TAGS_MAX} tags")
@@ -59,7 +59,9 @@ async def _save(plane: Plane, record: Kept, tags: list[Fields]) -> None:
 
 
 async def _record(plane: Plane, given: Fields) -> Kept:
-    """What the command line has made has no record yet, and a default group never has one."""
+    """Return the resource's record. Resources from the command line have no stored one yet, and default
+    groups never do.
+    """
     kind, name = kind_and_name(given["ResourceName"])
     estate = await look(plane)
     record = estate.record(kind, name)
