@@ -68,9 +68,8 @@ class Segment:
                 self.log.truncate(flushed - self.dice.randint(1, 4))
                 flushed = self.log.end
             last_flushed, self.memory = self.memory, {}
-        has_long_chain = max(map(len, last_flushed.values())) >= delta_writing._LONG_CHAIN
-        if self.log.end == self.log.lsn and not has_long_chain and self.dice.random() < 0.5:
-            self.memory = last_flushed  # for a moment, records are in memory and in a new layer
+        if self.log.end == self.log.lsn and self.dice.random() < 0.5:
+            self.memory = last_flushed  # records can be in memory and in a layer that a peer has sent
         self._write()
 
     def _write(self) -> None:
@@ -167,6 +166,21 @@ def test_both_searches_and_both_unpackers_give_the_pages_of_the_log(seed: int) -
             assert native.reply_id(reply) == 7
             assert unpacked_natively(reply, read.pages) == unpacked_by_twin(reply, read.pages) == expected
     assert segment.left_to_twin < asked / 3
+
+
+@pytest.mark.parametrize("in_memory_from", [1, 4])
+@pytest.mark.parametrize("only_in_memory", [0, 2])
+def test_a_long_chain_may_be_in_memory_and_in_a_layer(in_memory_from: int, only_in_memory: int) -> None:
+    """The layer has the chain's last record as a whole page, so the search stops there and finds no older state."""
+    segment, page = Segment(1), 100
+    log, flushed = segment.log, segment.layers.complete_lsn
+    records = [encode_record(log.write(page, cpl=True)) for _ in range(5)]
+    run(segment.layers.write_delta({page: records}, flushed, log.lsn, log.timeline))
+    records += [encode_record(log.write(page, cpl=True)) for _ in range(only_in_memory)]
+    segment.memory = {page: records[in_memory_from:]}
+    read = Read(segment, [page], log.lsn)
+    for reply in read.natively(), read.by_twin():
+        assert unpacked_by_twin(reply, [page]) == read.expected()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
