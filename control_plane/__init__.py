@@ -1,1 +1,4 @@
-"""Decides what the cluster should look like and asks the others to make it so; holds no user data."""
+"""The control plane: it stores the desired state and reconciles the deployment with it.
+
+It holds no user data.
+"""

@@ -8,7 +8,8 @@ from launcher.nursery import Nursery
 
 def main() -> int:
     config = parse()
-    # The nursery imports the modules of all services while this process imports those of the control plane.
+    # The fork server imports the modules of all services while this process imports those of the control
+    # plane.
     nursery = Nursery() if config.local_cluster else None
     from control_plane.service import run
 

@@ -1,4 +1,4 @@
-"""Which addresses lead to which instances: what the endpoints' process (endpoints/) and `sixfold endpoints` ask for."""
+"""The routing table from endpoints to instances, for the endpoints process and `sixfold endpoints`."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -29,13 +29,15 @@ from volume.regions import Charter
 
 
 class AddressBook:
+    """The versioned routing table. Callers can wait for its next change."""
+
     def __init__(self, metadata: Metadata, base_port: Callable[[], int] = int) -> None:
         self.version = 1
-        """Grows with every change."""
+        """Increases with every change."""
         self._targets: dict[str, tuple[Target, ...]] = {}
         """By cluster."""
         self._primary = ""
-        """The region that this one follows."""
+        """The name of the primary region, if this region is a secondary."""
         self.gateways: Final = GatewayWatch(RealClock(), self.note_change)
         self._base_port = base_port
         self._metadata = metadata
@@ -50,9 +52,9 @@ class AddressBook:
             self.note_change()
 
     def lead_to_primary(self, charter: Charter | None) -> None:
-        """Let the first cluster's endpoint lead to another region; with None, leave it to the own writer.
+        """Route the cluster endpoint of `main` to the primary region or, with None, to the local writer.
 
-        Clients wait until the primary has begun. Before that, its endpoint may still lead back here.
+        Clients wait until the primary serves. Before that, its endpoint may still route back here.
         """
         self._primary = charter.primary.name if charter else ""
         addresses = [charter.primary.sql] if charter and charter.reign.begun else []
@@ -80,10 +82,12 @@ class AddressBook:
         ]
 
     def _to_writer(self, state: State, endpoint: Endpoint) -> list[Endpoint]:
-        """The cluster endpoint unless the writer listens there, and the gateway's own port."""
+        """Return the cluster endpoint, unless the writer itself listens there, and the gateway's own
+        endpoint.
+        """
         has_gateway = state.profile(endpoint.cluster).capacity.has_gateway
         found = [replace(endpoint, gateway=has_gateway)] if has_gateway or state.machines else []
-        # On several machines all clusters share their hosts.
+        # On several machines, all clusters share the same hosts.
         base_port = state.shared.base_port if state.machines else self._base_port()
         if base_port and (endpoint.cluster == MAIN_VOLUME or not state.machines):
             address = address_at(host_and_port(endpoint.address)[0], base_port + GATEWAY_PORT)
@@ -107,14 +111,16 @@ class AddressBook:
         ]
 
     async def writer_address(self, cluster: str) -> str:
-        """The cluster endpoint. Without one, the present writer's own address; empty if there is no writer."""
+        """Return the cluster endpoint or, without one, the writer's own address; empty if there is no
+        writer.
+        """
         for each in await self._metadata.endpoints():
             if (each.cluster, each.name) == (cluster, WRITER_ENDPOINT):
                 return each.address
         return next((each.sql for each in self._targets.get(cluster, ()) if each.writes), "")
 
     async def put(self, endpoint: Endpoint) -> None:
-        """On several machines, only the port of its address counts."""
+        """Add or replace an endpoint. On several machines, only the port of its address is used."""
 
         def rule(state: State) -> State:
             row = endpoint_at(state, endpoint, port_of(endpoint.address)) if state.machines else endpoint

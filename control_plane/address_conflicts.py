@@ -1,9 +1,9 @@
-"""Detects a second deployment at the address of a machine, as `up --listen` creates one after the loss of a disk.
+"""Detects a second deployment at a machine's address, which `up --listen` creates after the loss of a disk.
 
-The leader of the original deployment probes its unreachable machines, and claims an address at which another certificate
-authority answers. The second deployment knows nothing of the first, so it cannot authenticate a claim. Therefore a claim
-stops only a provisional deployment: one that began in an empty directory, that no machine has joined, and that has not yet
-run for an hour without a restart. Any other deployment only shows a warning.
+The leader of the original deployment probes its unreachable machines, and claims an address at which a server
+with another CA responds. The second deployment knows nothing of the first, so it cannot authenticate a claim.
+Therefore a claim stops only a provisional deployment: one that started in an empty directory, that no machine
+has joined, and that has not yet run for an hour without a restart. Any other deployment only shows a warning.
 """
 
 import asyncio
@@ -33,9 +33,11 @@ class AddressConflicts:
     def __init__(
         self, metadata: Metadata, heard: Callable[[], set[str]], files: ConflictFiles, tls: Tls, clock: Clock
     ) -> None:
-        """`heard`: the names of the machines that report."""
+        """`heard` returns the names of the machines that are reporting."""
         self.foreign_hosts: set[str] = set()
-        """A host stays here until its machine reports or is removed: the other deployment may have stopped at once."""
+        """A host is listed until its machine reports or is removed: the other deployment may have stopped at
+        once.
+        """
         self._metadata = metadata
         self._heard = heard
         self._files = files
@@ -44,7 +46,7 @@ class AddressConflicts:
         self._claimed_s: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Probe the unreachable machines until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._establish())
             while True:
@@ -66,7 +68,10 @@ class AddressConflicts:
             self.foreign_hosts |= found
 
     def note_claim(self) -> None:
-        """Take the claim of the present caller. The machine's process stops everything once it finds the conflict."""
+        """Record the current caller's claim.
+
+        The machine's agent stops everything once it finds the conflict file.
+        """
         host = caller().host
         if self._files.is_provisional() and len(self._metadata.known.machines) == 1:
             self._files.record_conflict(host)

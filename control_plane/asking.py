@@ -1,4 +1,4 @@
-"""Asks many processes at once, and does not wait long for silent ones."""
+"""Sends requests to many processes concurrently, without waiting long for stragglers."""
 
 import asyncio
 from collections.abc import Coroutine, Iterable
@@ -10,16 +10,16 @@ from volume.quorum import COPIES, WRITE_QUORUM
 T = TypeVar("T")
 
 _PATIENCE_S: Final = 0.2
-"""How long to wait for another answer once four of six have come."""
+"""How long to wait for another response once four of six have arrived."""
 
 
 async def answers_of(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T | None]:
-    """The answers, in the order of the questions; None where an error came, or nothing in time."""
+    """Return the responses in the order of the requests, with None for each error or straggler."""
     asked = [asyncio.create_task(question) for question in questions]
     waiting = set(asked)
     try:
         while waiting:
-            # An error is no answer: with a zone lost, all four other answers are needed.
+            # An error does not count as a response: with a zone lost, all four other responses are needed.
             enough = (
                 sum(task.done() and task.exception() is None for task in asked) * COPIES
                 >= len(asked) * WRITE_QUORUM

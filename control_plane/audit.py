@@ -1,7 +1,8 @@
-"""Keeps the audit log in the metadata, so that the next leading control plane has it.
+"""Stores the audit log in the metadata, so that the next leader has it.
 
-A change is stored before it begins, and again with its result. Refusals cost at most one write a second. While the
-metadata cannot be written, lines wait in memory and requests go on. Each line is also an event in the process's log.
+A change is logged before it starts, and again with its result. Refusals cause at most one write a second.
+While the metadata cannot be written, entries are buffered in memory and requests continue. Each entry is also
+an event in the process's log.
 """
 
 import asyncio
@@ -23,13 +24,15 @@ events = get_logger("control")
 
 _PAUSE_S: Final = 1.0
 _SAME_S: Final = 60.0
-"""For this long, the repetitions of a refusal are counted in its line."""
+"""For this long, repetitions of a refusal are counted in one entry."""
 
 _KINDS_MAX: Final = 100
-"""More different refusals of one room within _SAME_S share a single line."""
+"""Beyond this many distinct refusals of one category within _SAME_S, the rest share a single entry."""
 
 
 class Attempt(NamedTuple):
+    """A request to audit: who sent it, from where, through which service, and what it asks for."""
+
     who: Who
     address: str
     via: str
@@ -37,6 +40,8 @@ class Attempt(NamedTuple):
 
 
 class Audit:
+    """The writer of the audit log, and the collector of its metric."""
+
     def __init__(self, metadata: Metadata, clock: Clock, registry: CollectorRegistry) -> None:
         self._metadata = metadata
         self._clock = clock
@@ -44,7 +49,7 @@ class Audit:
         self._waiting: dict[int, AuditLine] = {}
         self._has_waiting = asyncio.Event()
         self._recent: dict[AuditLine, tuple[int, AuditLine]] = {}
-        """The refusals since `_recent_since_s`, by their line without its time."""
+        """The refusals since `_recent_since_s`, keyed by their entry without its time."""
         self._recent_since_s = 0.0
         self._refusals = {"stranger": 0, "person": 0}
         registry.register(self)
@@ -72,7 +77,7 @@ class Audit:
         self._count(_line(attempt, room, "refused", reason))
 
     async def repeated_change(self, attempt: Attempt, result: str, reason: str = "") -> None:
-        """For a request that its caller repeats until the change is complete."""
+        """Log a request that its caller repeats until the change is complete."""
         if self._count(_line(attempt, Room.CHANGES, result, reason)) == 1:
             await self.store()
 
@@ -89,7 +94,7 @@ class Audit:
         return self._recent[kind][1].count
 
     def _new(self, line: AuditLine) -> tuple[int, AuditLine]:
-        """A line's number is its time in microseconds, so the next control plane needs no counter."""
+        """Add an entry. Its number is its time in microseconds, so the next leader needs no counter."""
         now_s = self._clock.now()
         self._number = max(self._number + 1, round(now_s * 1e6))
         _log(line)
@@ -103,7 +108,7 @@ class Audit:
         return number, line
 
     async def lines(self) -> list[AuditLine]:
-        """The oldest first."""
+        """Return all entries, oldest first."""
         return list(with_lines((await self._metadata.state()).audit, self._waiting).values())
 
     async def store(self) -> None:

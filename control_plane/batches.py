@@ -1,7 +1,7 @@
-"""Stores changes of the metadata that come at the same time with one write.
+"""Group commit for the metadata: stores concurrent changes with one write.
 
-A write encodes all groups of a volume. When a node is lost, many groups change at once, and a write for each of them
-would cost the square of their number.
+A write encodes all protection groups of a volume. When a node is lost, many groups change at once, and a
+write for each of them would have quadratic cost.
 """
 
 import asyncio
@@ -14,22 +14,29 @@ from volume.errors import VolumeError
 
 @dataclass(eq=False, slots=True)
 class _Wish:
+    """A queued change, with its outcome."""
+
     rule: Rule
     refusal: VolumeError | None = None
     stored: State | None = None
 
 
 class Batches:
+    """A queue of metadata changes that are stored together."""
+
     def __init__(self, metadata: Metadata) -> None:
         self._metadata = metadata
         self._waiting: list[_Wish] = []
         self._turn = asyncio.Lock()
 
     async def change(self, rule: Rule) -> State:
-        """As Metadata.change. The rule must be safe to repeat: it is, after the write of another caller has failed."""
+        """Like `Metadata.change`.
+
+        The rule must be safe to retry: it runs again if another caller's write fails.
+        """
         self._waiting.append(wish := _Wish(rule))
         try:
-            await asyncio.sleep(0)  # so that the other tasks of this moment add theirs
+            await asyncio.sleep(0)  # lets other ready tasks queue their changes
             async with self._turn:
                 if wish.stored is None:
                     await self._store([each for each in self._waiting if each.stored is None])

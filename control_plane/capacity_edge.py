@@ -1,4 +1,4 @@
-"""The gRPC edge of proto/capacity.proto, and what status and metrics say about gateways and pauses."""
+"""The RPC handlers of proto/capacity.proto, and the status and metrics of gateways and auto-pause."""
 
 from collections.abc import Iterator
 
@@ -22,6 +22,8 @@ from volume.ids import MAIN_VOLUME
 
 
 class CapacityEdge:
+    """The RPC handlers for capacity, autoscaling, resume and gateway reports."""
+
     def __init__(
         self, metadata: Metadata, upkeep: Upkeep, pauses: Pauses, gateways: GatewayWatch, clock: Clock
     ) -> None:
@@ -89,7 +91,7 @@ class CapacityEdge:
             each.ClearField("report")
 
     def collect(self) -> Iterator[Metric]:
-        """For Prometheus."""
+        """Yield the Prometheus metrics."""
         by = ["cluster"]
         families: tuple[GaugeMetricFamily | CounterMetricFamily, ...] = (
             GaugeMetricFamily("sixfold_cluster_paused", "1 while the cluster is auto-paused", labels=by),

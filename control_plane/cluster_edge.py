@@ -1,4 +1,4 @@
-"""The gRPC edge of proto/clusters.proto: what operators choose. A change runs to its end even if its caller goes away."""
+"""The RPC handlers of proto/clusters.proto. A change runs to completion even if its caller disconnects."""
 
 import os
 from collections.abc import Iterable
@@ -31,6 +31,8 @@ from volume.verifiers import SALT_BYTES
 
 
 class ClusterEdge:
+    """The RPC handlers for clusters, snapshots, instances, API records and events."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -128,7 +130,7 @@ class ClusterEdge:
         present = present or [each.sql for each in state.instances_of(name)]
         if not wanted or any(host_and_port(each)[1] == wanted for each in present):
             return state
-        self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port cannot be had
+        self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port is unavailable
         return profiles.set_port(state, name, port, self._machines.first_port)
 
     async def make_instance(self, request: pb.MakeInstanceRequest) -> None:
@@ -196,7 +198,7 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
 
 
 def _first_options(engine: EngineName, inherited: Options, wish: pb.Options) -> Options:
-    """What the request leaves empty is inherited."""
+    """Return a new cluster's parameters. Those that the request leaves empty are inherited."""
     admin, told = inherited.admin, wish.admin
     if told.user or told.password or told.database:
         admin = new_admin(engine, told.user, told.database, told.password, os.urandom(SALT_BYTES))

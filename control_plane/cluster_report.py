@@ -1,4 +1,4 @@
-"""The answer to Describe of proto/clusters.proto: the metadata, with the last reports laid over it."""
+"""Builds the response to `Describe` (proto/clusters.proto) from the metadata and the latest reports."""
 
 from collections import defaultdict
 from collections.abc import Iterable

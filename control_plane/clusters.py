@@ -1,6 +1,7 @@
-"""The clusters: volumes that instances serve. Each one has its own failover; storage nodes and control plane serve all.
+"""The lifecycle of clusters: create, snapshot, backtrack and delete, and one failover controller for each.
 
-A cluster has the name of its volume. After a backtrack that name belongs to a fork, and the old volume gets another one.
+All clusters share the storage nodes and the control plane. A cluster has the name of its volume. After a
+backtrack that name belongs to a fork, and the old volume is renamed.
 """
 
 import asyncio
@@ -44,6 +45,8 @@ _SEVERAL: Final = (
 
 
 class Clusters:
+    """The operations on clusters, and the owner of their controllers."""
+
     def __init__(
         self,
         agents: Agents,
@@ -56,7 +59,9 @@ class Clusters:
         self.forks: Final = forks
         self.directory: Final = AddressBook(metadata, lambda: machines.first_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
-        """Wakes a paused cluster in somebody's name, and keeps it awake within the block (pauses.py)."""
+        """Resumes an auto-paused cluster for a named caller, and prevents auto-pause within the block
+        (pauses.py).
+        """
         self._agents = agents
         self._metadata = metadata
         self._observer = observer
@@ -67,7 +72,7 @@ class Clusters:
         self._news = asyncio.Event()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Start and stop the clusters' controllers, and delete expired earlier volumes, until cancelled."""
         await self._delete_unfinished()
         try:
             while True:
@@ -84,23 +89,26 @@ class Clusters:
                 await self.end(name)
 
     def wake(self) -> None:
-        """Look again at once: an instance was added, and may belong to a new cluster."""
+        """Reconcile at once: an instance was added, and may belong to a new cluster."""
         self._news.set()
         for failover, _ in self._running.values():
             failover.wake()
 
     def turn(self, name: str) -> asyncio.Lock:
-        """Held while a cluster is made, changed or deleted."""
+        """Return the lock that is held while the cluster is created, changed or deleted."""
         return self._turns.setdefault(name, asyncio.Lock())
 
     def failover_of(self, name: str) -> Failover:
-        """Raises InvalidRequest when no cluster of that name runs, or when it has several writers."""
+        """Return the cluster's failover controller.
+
+        Raises InvalidRequest if it has none, or is multi-writer.
+        """
         if isinstance(found := self._keeper_of(name), GroupKeeper):
             raise InvalidRequest(_SEVERAL)
         return found
 
     def holding(self, name: str) -> AbstractAsyncContextManager[None]:
-        """For a block that makes the cluster's writer start again."""
+        """Make the gateways hold their clients during a block that restarts the cluster's writer."""
         keeper, _ = self._running.get(name, (None, None))
         return keeper.holding() if isinstance(keeper, Failover) else nullcontext()
 
@@ -109,7 +117,9 @@ class Clusters:
             raise InvalidRequest(_SEVERAL)
 
     def absence_of(self, volume: str) -> Appointment | None:
-        """Set while the member of a writer group that has this volume answers no clients."""
+        """Return the pending writer term of the multi-writer member with this volume, while it serves no
+        clients.
+        """
         keeper, _ = self._running.get(MAIN_VOLUME, (None, None))
         return keeper.absent.get(volume) if isinstance(keeper, GroupKeeper) else None
 
@@ -124,7 +134,7 @@ class Clusters:
         return self._running[name][0].trouble if name in self._running else ""
 
     async def follow(self) -> None:
-        """Run a Failover or a GroupKeeper for every cluster whose instances should run, and for no others."""
+        """Run a controller for every cluster whose instances should run, and for no others."""
         for name in self._running.keys() - _to_keep(await self._metadata.state()):
             await self.end(name)
         state = await self._metadata.state()
@@ -134,10 +144,10 @@ class Clusters:
             self._running[name] = keeper, asyncio.create_task(keeper.run())
         for _, task in self._running.values():
             if task.done():
-                task.result()  # only a bug ends it: raise its error
+                task.result()  # only a bug ends the task, so raise its error
 
     async def end(self, name: str) -> None:
-        """End the cluster's Failover or GroupKeeper."""
+        """Stop the cluster's controller."""
         if name in self._running:
             _, task = self._running.pop(name)
             task.cancel()
@@ -147,19 +157,25 @@ class Clusters:
     async def create(
         self, source: str, name: str, bound: Bound | None, start: Beginning = WITH_WRITER
     ) -> tuple[Landing, str]:
-        """Make a cluster that begins as the source is, or was. Also returns the name of its instance."""
+        """Clone the source, as it is or as it was at the bound.
+
+        Returns the restore point and the instance's name.
+        """
         async with self._making(name, f"cannot copy {source}") as fork:
             landing = await self.forks.fork(source, fork, bound)
             return landing, await start_cluster(self._metadata, self._machines, name, fork, start)
 
     async def create_empty(self, name: str, engine: EngineName, start: Beginning = WITH_WRITER) -> str:
-        """Make a cluster whose first writer makes a new database. Returns the name of its instance."""
+        """Create a cluster whose first writer initializes a new database.
+
+        Returns the name of its instance.
+        """
         async with self._making(name, "create") as fork:
             await self.forks.make_empty(fork, engine)
             return await start_cluster(self._metadata, self._machines, name, fork, start)
 
     async def snapshot(self, source: str, name: str, finish: Rule) -> Landing:
-        """`finish` is applied in the step in which the snapshot gets its name."""
+        """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
         async with self._making(name, f"cannot copy {source}") as fork:
             landing = await self.forks.fork(source, fork)
             await self._metadata.change(lambda state: finish(rename(state, fork, name)))
@@ -167,25 +183,28 @@ class Clusters:
 
     @asynccontextmanager
     async def _making(self, name: str, action: str) -> AsyncIterator[str]:
-        """Yields the name that a new volume has until it is finished. After an error, the volume is deleted."""
+        """Yield the temporary name of a volume that is being created.
+
+        After an error, the volume is deleted.
+        """
         async with self.turn(name):
             for taken in (name, name + UNFINISHED):
                 check_free(await self._metadata.state(), taken, action)
             try:
                 yield name + UNFINISHED
             except VolumeError:
-                with suppress(InvalidRequest):  # it was not made, or has its final name already
+                with suppress(InvalidRequest):  # it was not created, or already has its final name
                     await self._metadata.delete_volume(name + UNFINISHED)
                 raise
         self.directory.note_change()
         self.wake()
 
     async def adopt_restored(self, name: str) -> None:
-        """Make a cluster of the volume that a restore has prepared. The first cluster has its instances already."""
+        """Turn the volume that a restore has prepared into a cluster. `main` already has its instances."""
 
         def finish(state: State) -> State:
             if why_no_gateway(state, name):
-                return state  # MySQL's accounts that take tokens then admit nobody
+                return state  # MySQL accounts that use IAM tokens then reject every login
             return with_gateway_for_tokens(state, name, self._clock.now())
 
         if name == MAIN_VOLUME:
@@ -197,7 +216,7 @@ class Clusters:
         self.wake()
 
     async def delete(self, name: str) -> None:
-        """End the cluster's instances and delete its volumes, or delete a snapshot. Safe to repeat."""
+        """Remove the cluster's instances and delete its volumes, or delete a snapshot. Safe to retry."""
         if (await self._metadata.state()).has_volume(name + RESTORING):
             await self._metadata.delete_volume(name + RESTORING)
             return
@@ -207,17 +226,20 @@ class Clusters:
             await self.delete_in_turn(name)
 
     async def delete_in_turn(self, name: str) -> None:
-        """As `delete`, for a caller that holds the cluster's turn."""
+        """Like `delete`, for a caller that holds the cluster's lock."""
         if not (await self._metadata.state()).has_volume(name):
             raise InvalidRequest(f"no cluster or snapshot is named {name!r}; `sixfold clusters` lists them")
         await self._refuse_if_being_copied(name)
-        # From here on it gets no Failover, which would replace each instance that is removed.
+        # From here on the cluster gets no failover controller, which would replace each removed instance.
         await self._metadata.change(lambda state: begin_deletion(state, name))
         await self.end(name)
         await self._delete(name)
 
     async def _refuse_if_being_copied(self, name: str) -> None:
-        """Storage nodes still need a volume that is being copied. This is checked before any instance is removed."""
+        """Raise InvalidRequest while a fork still needs the volume.
+
+        This is checked before any instance is removed.
+        """
         past = [each.volume for each in await self._metadata.past() if each.cluster == name]
         volumes = await self._metadata.volumes()
         sources = [volume for volume in volumes if volume.name in (*past, name)]
@@ -237,9 +259,10 @@ class Clusters:
         events.info("cluster.deleted", cluster=name, instances=" ".join(instances))
 
     async def backtrack(self, name: str, time_us: int) -> tuple[Landing, Appointment, int]:
-        """Let the cluster go on with a fork of its volume as it was then.
+        """Switch the cluster to a fork of its volume as of that time.
 
-        Returns where it landed, the writer's appointment, and when the cluster left the old volume (seconds since 1970).
+        Returns the restore point, the new writer term, and the Unix time at which the cluster left the old
+        volume.
         """
         keeper = self._keeper_of(name)
         history = await self._metadata.appointments(name)
@@ -267,13 +290,15 @@ class Clusters:
         return landing, appointment, until_s
 
     async def _delete_unfinished(self) -> None:
-        """Delete the forks of clones and backtracks that were interrupted by the end of a control plane."""
+        """Delete the forks of clones and backtracks that were interrupted when a control plane stopped."""
         for volume in await self._metadata.volumes():
             if UNFINISHED in volume.name:
                 await self._metadata.delete_volume(volume.name)
 
     async def _forget_past(self) -> None:
-        """Delete the volumes that clusters have left by a backtrack, once the window is over and their backup has them."""
+        """Delete the volumes left by backtracks, once their retention window has passed and they are backed
+        up.
+        """
         needed = needed_by_backups(await self._metadata.state())
         for past in await self._metadata.past():
             try:

@@ -18,27 +18,29 @@ from volume.limits import SEGMENT_SIZE_BYTES
 
 @dataclass(frozen=True, slots=True)
 class Config:
+    """The control plane's configuration, from its command line."""
+
     id: str
     dir: Path
     listen: str
     metrics: str
     local_cluster: Path | None
-    """The folder of the local cluster whose processes the control plane runs, if any."""
+    """The data directory of the loopback deployment whose processes this control plane runs, if any."""
     nodes: Sequence[Node]
     instances: Sequence[Instance]
     segment_size: int
     replace_after_s: float
     reader_endpoint: str | None
-    """Where the endpoints' process listens for clients that read, if there is one."""
+    """The listen address of the reader endpoint, if there is one."""
     awaits_restore: bool = False
     engine: EngineName = EngineName.POSTGRES
-    """Of the first cluster. A local cluster has it in cluster.json."""
+    """The engine of `main`. A loopback deployment has it in cluster.json."""
     encryption: Path | None = None
     tls: Tls | None = None
     machine: Path | None = None
-    """The folder of the machine that runs this control plane, in a cluster that listens beyond loopback."""
+    """The data directory of this control plane's machine, in a deployment that listens beyond loopback."""
     first_machine: Sequence[str] = ()
-    """That machine's name and zone, if the cluster has begun there."""
+    """That machine's name and zone, if it is the deployment's first machine."""
     deployment: str = ""
     """The deployment ID on loopback."""
 
@@ -112,7 +114,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
 
 
 def instance_of(process: ProcessSpec) -> Instance:
-    """A db instance of the local cluster, as the metadata store keeps it."""
+    """Convert an instance process of cluster.json to its record in the metadata."""
     assert process.role == "instance"
     return Instance(
         process.id,

@@ -1,4 +1,4 @@
-"""Records in the metadata what the control plane finds at its start: on its command line, and in cluster.json."""
+"""Bootstraps the metadata from the control plane's command line and from cluster.json."""
 
 from dataclasses import replace
 from typing import NamedTuple
@@ -23,6 +23,8 @@ from volume.ids import MAIN_VOLUME
 
 
 class FirstCluster(NamedTuple):
+    """The deployment's name, and the segment size and engine of `main`."""
+
     name: str
     segment_size: int
     engine: EngineName
@@ -39,7 +41,7 @@ async def record_processes(config: Config, metadata: Metadata) -> FirstCluster:
 
 
 async def _record_first_machine(config: Config, folder: ClusterFolder, metadata: Metadata) -> None:
-    """cluster.json still has the processes as on loopback. From now on it only repeats the metadata."""
+    """Record the first machine. cluster.json still has loopback addresses; from now on it is only a copy."""
     if not config.first_machine:
         raise InvalidRequest("the metadata lists no machine, and this is not the deployment's first machine")
     (name, az), spec = config.first_machine, folder.load()
@@ -76,8 +78,11 @@ async def _record_processes(config: Config, folder: ClusterFolder | None, metada
 
 
 def _with_endpoints(state: State, spec: ClusterSpec) -> State:
-    """The base port may have changed, also for clusters without instances, which cluster.json does not know."""
-    if spec.machine:  # it is being founded: these are still the addresses of loopback
+    """Update the endpoints, since the base port may have changed.
+
+    That includes clusters without instances, which cluster.json does not list.
+    """
+    if spec.machine:  # the first machine is being recorded, and the addresses are still those of loopback
         spec = replace(spec, endpoint=f"127.0.0.1:{spec.base_port}")
     clusters = sorted({MAIN_VOLUME, *(each.cluster for each in spec.instances)})
     state = put_endpoints(state, [each for it in clusters for each in endpoints_at(spec.endpoint_of(it), it)])
@@ -92,6 +97,6 @@ async def _record_group(folder: ClusterFolder, metadata: Metadata) -> None:
             lambda state: put_members(state, folder.load().group_addresses, RealClock().now())
         )
     except InvalidRequest:
-        # Without the group the next start succeeds, with one writer.
+        # Without the multi-writer flag the next start succeeds, with one writer.
         folder.change(lambda spec: replace(spec, is_group=False))
         raise

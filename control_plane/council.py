@@ -1,4 +1,4 @@
-"""Keeps three machines supplied with etcd and a control plane. decisions/council.py chooses the steps."""
+"""Keeps etcd and a control plane running on three machines. decisions/council.py plans the steps."""
 
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
@@ -20,15 +20,20 @@ if TYPE_CHECKING:
 events = get_logger("control.council")
 
 _FIRST_REPORTS_S: Final = 3.0
-"""A new leader has not heard the machines yet, and a failover may be under way."""
+"""The initial delay: a new leader has no reports from the machines yet, and a failover may be in progress."""
 
 _BUSY_S: Final = 0.25
 _QUIET_S: Final = 2.0
 _CERTIFICATE_S: Final = 30 * 365 * 86_400
-"""As long as the authority. Only a leader could renew a certificate, and none leads while etcd's certificates are too old."""
+"""As long as the CA's lifetime.
+
+Only a leader could renew a certificate, and expired ones prevent an election.
+"""
 
 
 class CouncilKeeper:
+    """The controller of etcd's membership. It also issues the members' certificates."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -37,7 +42,10 @@ class CouncilKeeper:
         on_change: Callable[[], None],
         clock: Clock,
     ) -> None:
-        """`answering`: the machines that report. `on_change`: they should run other processes."""
+        """`answering` returns the reporting machines.
+
+        `on_change` is called when their desired processes change.
+        """
         self._metadata = metadata
         self._leadership = leadership
         self._answering = answering
@@ -45,7 +53,7 @@ class CouncilKeeper:
         self._clock = clock
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reconcile etcd's membership until cancelled."""
         complaint = ""
         await self._clock.sleep(_FIRST_REPORTS_S)
         while True:
@@ -56,7 +64,7 @@ class CouncilKeeper:
             except (
                 VolumeError,
                 OSError,
-            ) as error:  # etcd refuses a change for five seconds after the last one
+            ) as error:  # etcd rejects a membership change for five seconds after the last one
                 if complaint != (complaint := f"{type(error).__name__}: {error}"):
                     events.info("council.waits", reason=complaint)
             state = await self._metadata.state()
@@ -72,7 +80,7 @@ class CouncilKeeper:
         elif state.council.seats:
             await self._leadership.move_to_etcd(self._metadata)
         elif rules.is_due(state):
-            from runtime import certificates  # large, and most clusters never need it here
+            from runtime import certificates  # a large import that most deployments never need here
 
             made = certificates.make_authority("etcd", self._clock.now())
             await self._metadata.change(lambda state: rules.founded(state, made.certificate, made.key))
@@ -80,7 +88,8 @@ class CouncilKeeper:
     async def _tend(self, etcd: "EtcdClient") -> None:
         members = await etcd.members()
         state = await self._metadata.change(lambda state: rules.as_in_etcd(state, members))
-        # When the machine of etcd's leader is lost, all leases begin anew. Ours should not be one of them.
+        # The loss of etcd's leader restarts all leases. Keep it on another machine, so that our lease can
+        # expire if ours is lost.
         heirs = rules.heirs(state, members, self._answering(), self._leadership.address)
         if heirs and await etcd.is_raft_leader():
             await etcd.make_raft_leader(heirs[0])
@@ -109,7 +118,7 @@ class CouncilKeeper:
             if own is not None and own.has_started and not has_data:
                 await etcd.client.remove(
                     own.id
-                )  # it has forgotten its votes, so it must join as a new member
+                )  # the member has forgotten its votes, so it must join as a new member
                 raise VolumeBusy(
                     f"cannot join etcd: {name} has lost its etcd data, and is being added as a new member"
                 )
