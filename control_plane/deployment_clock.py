@@ -1,4 +1,4 @@
-"""The clock of the leading control plane. Writers stamp their commits by it, and everything expires by it."""
+"""The deployment's wall clock, kept by the leader. Commit stamps and all expiry times are based on it."""
 
 from collections.abc import Iterator
 from statistics import median_low
@@ -17,14 +17,17 @@ from volume.quorum import READ_QUORUM
 events = get_logger("control.clock")
 
 _FRESH_S: Final = 10.0
-"""An older reading of a storage node's clock does not count."""
+"""An older reading of a storage node's clock is ignored."""
 
 _SAVE_S: Final = 600.0
 """After a crash, the running time since the last save counts as a forward jump."""
 
 
 class DeploymentClock:
-    """A Clock that shows the median of the machines' wall clocks, so one wrong machine is outvoted, and records its jumps."""
+    """A `Clock` that follows the median of the machines' wall clocks, and records its jumps.
+
+    The median outvotes one machine with a wrong clock.
+    """
 
     def __init__(self, own: Clock, metadata: Metadata) -> None:
         self._own = own
@@ -45,7 +48,7 @@ class DeploymentClock:
         await self._own.sleep(seconds)
 
     def note_node(self, node: NodeId, clock_s: float, asked_s: float) -> None:
-        """Take the time in a storage node's answer. `asked_s`: when it was asked, by the monotonic clock."""
+        """Record the time in a storage node's response. `asked_s` is the monotonic time of the request."""
         took_s = self.monotonic() - asked_s
         if not clock_s or took_s > SKEW_S / 2:
             return
@@ -60,7 +63,10 @@ class DeploymentClock:
         return {node: offset_s for node, (offset_s, _) in self._readings.items()}
 
     def history(self) -> ClockHistory:
-        """The history up to this moment. A decision takes its time from the same value, so no jump can come between."""
+        """Return the current history.
+
+        A decision takes its time from the same value, so no jump can intervene.
+        """
         monotonic_s = self.monotonic()
         if self._history is None:
             self._history = stored_history(self._metadata.known).advanced(self.now(), 0, while_stopped=True)
@@ -90,7 +96,10 @@ class DeploymentClock:
             events.warning("clock.not_saved", reason=str(error))
 
     def skews(self) -> dict[str, float]:
-        """How far each wrong clock is ahead: by machine, by storage node if it has none, and "control" for this process."""
+        """Return how far each wrong clock is ahead.
+
+        The key is the machine, or the storage node if it has no machine, or "control" for this process.
+        """
         names = {each.id: each.machine or each.id for each in self._metadata.known.nodes}
         offsets = {names.get(node, node): offset_s for node, offset_s in sorted(self._offsets().items())}
         found = {name: each - self._correction_s for name, each in {**offsets, "control": 0.0}.items()}

@@ -1,4 +1,4 @@
-"""The gRPC edge for the custom endpoints of any cluster (proto/clusters.proto)."""
+"""The RPC handlers for the custom endpoints of any cluster (proto/clusters.proto)."""
 
 from control_plane.cluster_edge import with_records
 from control_plane.decisions import rules
@@ -11,6 +11,8 @@ from volume.endpoint import Endpoint, spread_called
 
 
 class EndpointEdge:
+    """The RPC handlers that add, change and remove custom endpoints."""
+
     def __init__(self, upkeep: Upkeep) -> None:
         self._upkeep = upkeep
 

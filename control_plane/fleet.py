@@ -1,7 +1,8 @@
-"""The `Machines` of a cluster that listens beyond loopback.
+"""The machine registry: the `Machines` of a deployment that listens beyond loopback.
 
-What each machine should run follows from the metadata alone. A machine reports every second, and the answer tells it. Only
-the last reports are in memory. The processes of a silent machine may still run.
+Each machine's desired processes are derived from the metadata alone. A machine reports every second, and the
+response carries its assignment. Only the latest reports are kept in memory. The processes of an unreachable
+machine may still be running.
 """
 
 import asyncio
@@ -28,18 +29,25 @@ from volume.ids import MAIN_VOLUME
 
 _SILENT_S: Final = 3.0
 _GONE_S: Final = 10.0
-"""After so long a silence, a cluster without another instance gets a new one, and the endpoints name another host."""
+"""After a machine is unreachable for this long, the endpoints advertise another host.
+
+A cluster without another instance then gets a new one.
+"""
 
 _LOOK_S: Final = 0.02
 
 
 class _Heard(NamedTuple):
+    """A machine's latest report, with the time of its arrival."""
+
     running: dict[str, pb.Running]
     at_s: float
     master_key: str = ""
 
 
 class Fleet:
+    """The machine registry. It controls processes through the machines' assignments and reports."""
+
     first_port = 0
 
     def __init__(self, metadata: Metadata, clock: Clock, own_address: str) -> None:
@@ -51,7 +59,10 @@ class Fleet:
         self._started_s = clock.monotonic()
         self._reports: dict[str, _Heard] = {}
         self._told_to_end: set[str] | None = None
-        """Set once the instances of a cluster that is being stopped have ended."""
+        """The machines that were told to exit.
+
+        None until the instances of a stopping deployment have stopped.
+        """
         self._changed = asyncio.Event()
 
     # Reports
@@ -75,7 +86,10 @@ class Fleet:
         return {name for name in names if self._reports.get(name, never).at_s < since_s}
 
     async def proves_gone(self, name: str) -> bool:
-        """Wait until the machine reports again, or has been silent for _GONE_S while this control plane listened."""
+        """Wait until the machine reports again, or this leader has had no report for _GONE_S.
+
+        True in that case.
+        """
         last = self._reports.get(name)
         while name not in self.gone() and self._reports.get(name) is last:
             await self._clock.sleep(_LOOK_S)
@@ -85,7 +99,7 @@ class Fleet:
         return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
 
     def facts(self) -> list[ProcessFacts]:
-        """Without this control plane itself."""
+        """Return the observed state of the processes on reporting machines, except this control plane."""
         state = self._metadata.known
         return [
             self._facts_of(each, name)
@@ -109,7 +123,7 @@ class Fleet:
         return {each.id: each.crashes for each in self.facts()}
 
     def engine_lives(self, id: str) -> bool:
-        return True  # a report may be out of date, so a new writer waits for the old one's answer or lease
+        return True  # a report may be stale, so a new writer waits for the old one's response or lease
 
     def has(self, role: str, id: str) -> bool:
         state = self._metadata.known
@@ -122,7 +136,7 @@ class Fleet:
     ) -> control_pb2.ReportMachineReply:
         raise InvalidRequest("add machines to this deployment with `sixfold join`")
 
-    # Answers
+    # Assignments
 
     def wanted_on(self, machine: str) -> list[ProcessSpec]:
         return [
@@ -131,7 +145,10 @@ class Fleet:
         ]
 
     def must_end(self, machine: str) -> bool:
-        """Asked for an answer to the machine. Ours is told last: then nobody is left to tell the others."""
+        """Should the response tell this machine to exit?
+
+        The leader's own machine is last, since it tells the others.
+        """
         if self._told_to_end is None:
             return False
         is_ours = any(each.address == self._own_address for each in self.wanted_on(machine))
@@ -150,9 +167,9 @@ class Fleet:
         await self._changed.wait()
 
     async def run(self) -> None:
-        """The machines restart their processes themselves."""
+        """Do nothing: the machines restart their processes themselves."""
 
-    # Wishes
+    # Requests
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
         if cluster == MAIN_VOLUME:
@@ -167,7 +184,7 @@ class Fleet:
             places.check_zone(state, wish.az)
         check_room(len(state.instances_of(wish.cluster)))
         wish = replace(wish, id=wish.id or next_name(wish.cluster, {each.id for each in instances}))
-        # A control plane that has just begun has not heard all machines yet.
+        # A control plane that has just started has no reports from some machines yet.
         is_new = self._clock.monotonic() - self._started_s < _SILENT_S
         able = self.heard() or {each.name for each in state.machines if is_new}
         return places.instance_on(state, wish, places.machine_for(state, wish, able))
@@ -176,12 +193,18 @@ class Fleet:
         self.wake()
 
     async def stop(self, ids: Sequence[str]) -> None:
-        """The metadata says so already. A silent machine ends the processes when it is back."""
+        """Wait for processes that the metadata already marks as stopped.
+
+        An unreachable machine stops them later.
+        """
         if not await self._until(lambda: not self._running(ids), END_S_MAX + SETTLE_S_MAX):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
 
     async def remove(self, id: str) -> None:
-        """The machine deletes the folder once the metadata has the process no more."""
+        """Stop the process.
+
+        Its machine deletes the directory once the process is removed from the metadata.
+        """
         await self.stop([id])
 
     async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
@@ -198,7 +221,7 @@ class Fleet:
         return sorted(ids)
 
     async def end_all(self) -> None:
-        """Instances end first, because they need the others."""
+        """Stop the whole deployment. Instances stop first, because they need the other processes."""
         self.ending = True
         with suppress(VolumeBusy):
             await self.stop([each.id for each in self._metadata.known.instances])
@@ -210,7 +233,7 @@ class Fleet:
         return [id for running in reports for id in ids if id in running and running[id].pid]
 
     async def _until(self, done: Callable[[], bool], deadline_s: float) -> bool:
-        """Let the machines hear what is wanted, and wait until they have done it."""
+        """Send the machines their assignments, and wait until `done`. Returns False on a timeout."""
         self.wake()
         give_up_s = self._clock.monotonic() + deadline_s
         while not done():

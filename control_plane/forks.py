@@ -1,8 +1,8 @@
-"""Makes a volume that begins as another one is, or was; or one that begins empty.
+"""Creates volumes: forks of another volume at its current or an earlier state, and empty ones.
 
-First the source's segments pin the moment. Then the fork is recorded in the metadata. From then on its segments are made
-like those of any volume (volumes.py), and each step may be repeated. The fork can be opened once four of six segments of
-every group exist.
+First the source's segments pin the read point. Then the fork is recorded in the metadata. From then on its
+segments are created like those of any volume (volumes.py), and each step is idempotent. The fork can be
+opened once four of six segments of every group exist.
 """
 
 import asyncio
@@ -39,13 +39,15 @@ from volume.quorum import WRITE_QUORUM
 events = get_logger("control.forks")
 
 _MAKING_S: Final = 20.0
-"""A fork is deleted if its segments are not made in this time."""
+"""A fork is deleted if its segments are not created in this time."""
 
 _TRY_AGAIN_S: Final = 0.1
 _CATCH_UP_S: Final = 10.0
 
 
 class Forks:
+    """The operations that create forks and empty volumes."""
+
     def __init__(self, metadata: Metadata, agents: Agents, volumes: Volumes) -> None:
         self._metadata = metadata
         self._agents = agents
@@ -53,14 +55,16 @@ class Forks:
         self._points = Points(metadata, agents)
 
     async def find(self, source: str, bound: Bound | None) -> Landing:
-        """The commit that a fork would begin after: the last one within the bound, or the newest. Changes nothing."""
+        """Return the restore point that a fork would use: the last commit within the bound, or the newest
+        one.
+        """
         _, landing, _ = await self._locate(source, bound)
         return landing
 
     async def fork(self, source: str, name: str, bound: Bound | None = None) -> Landing:
-        """Make a volume that begins as the source was at the bound, or else with all that is acknowledged now.
+        """Fork the source at the bound or, without one, with everything that is acknowledged now.
 
-        Raises LsnCollected, QuorumLost, VolumeBusy, InvalidRequest.
+        Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
         """
         volume, landing, end = await self._locate(source, bound)
         origin = origin_of(volume, landing.point, end)
@@ -76,7 +80,7 @@ class Forks:
         return landing
 
     async def make_empty(self, name: str, engine: EngineName) -> None:
-        """Make a volume without data, with the segment size of the oldest one. Raises QuorumLost."""
+        """Create an empty volume, with the segment size of the oldest volume. Raises QuorumLost."""
         size = next((each.segment_size for each in await self._metadata.volumes()), SEGMENT_SIZE_BYTES)
         volume = await self._metadata.create_volume(name, size, engine)
         try:
@@ -86,7 +90,9 @@ class Forks:
             raise
 
     async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, Landing, LogEnd]:
-        """The volume that the cluster `source` used at the time of the bound, the commit there, and the end of its log."""
+        """Return the volume that `source` used at the time of the bound, the restore point, and the log's
+        end.
+        """
         state = await self._metadata.state()
         if bound is None or bound.time_us == ANY_TIME:
             is_group = bound is None and state.has_group(source)
@@ -96,7 +102,8 @@ class Forks:
         source = volume_in_use(state, time_s) if state.has_group(source) else source
         used = state.record(volume_at(source, time_s, state.past()))
         if used.left and time_s < used.left[1] - JUMP_S:
-            # A clock that was ahead may have dated the backtrack. Then a later volume has own commits by that time.
+            # The backtrack may have been dated by a clock that was ahead. Then a later volume has its own
+            # commits by that time.
             names = [source, *(each.volume for each in reversed(state.past()) if each.cluster == source)]
             for later in (state.record(name) for name in names[: names.index(used.volume.name)]):
                 with suppress(LsnCollected, InvalidRequest):
@@ -114,7 +121,10 @@ class Forks:
         return record.volume, *await self._points.find(record.volume, bound, round(1e6 * until_s))
 
     async def caught_up_volume(self) -> PlacedVolume:
-        """A volume of the writer group with all that any member has acknowledged so far. Raises VolumeBusy."""
+        """Return a multi-writer member's volume with everything that any member has acknowledged.
+
+        Raises VolumeBusy.
+        """
         state = await self._metadata.state()
         addresses = {each.id: each.address for each in state.instances}
         best = volume_in_use(state, math.inf)
@@ -129,7 +139,9 @@ class Forks:
         )
 
     async def _pin(self, volume: PlacedVolume, holder: str, landing: Landing) -> None:
-        """Keep the moment readable at four of six segments of each group, until the fork is recorded in the metadata."""
+        """Pin the restore point at four of six segments of each group, until the fork is recorded in the
+        metadata.
+        """
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
         nodes = sorted({voter.node for group in volume.groups for voter in group.voters})
         lsn = landing.point.lsn
@@ -147,7 +159,7 @@ class Forks:
                 )
 
     async def _make(self, forked: PlacedVolume) -> None:
-        """Make the fork's segments, and return once it can be opened. Delete it if that takes too long."""
+        """Create the fork's segments, and return once it can be opened. On a timeout, delete the fork."""
         reason = QuorumLost(f"cannot create {forked.name}: creating its segments timed out")
         try:
             async with asyncio.timeout(_MAKING_S):

@@ -1,4 +1,4 @@
-"""The gateways of all machines: what they have reported, and the holds that they are asked for. Only in memory."""
+"""Tracks the gateways of all machines in memory: their reports, and the client holds requested of them."""
 
 import asyncio
 from collections import Counter
@@ -10,31 +10,38 @@ from runtime.clock import Clock
 from volume.capacity import GatewayCounts
 
 _SILENT_S: Final = 3.0
-"""A gateway asks again as soon as it has its routes. If it has not asked for so long, nobody waits for it."""
+"""A gateway polls again as soon as it has its routes.
+
+One that has not polled for this long is not waited for.
+"""
 
 HOLD_S_MAX: Final = 30.0
 
 
 class ClientHold(NamedTuple):
+    """A numbered request to the gateways to hold a cluster's clients; 0 means none."""
+
     number: int = 0
     pausing: bool = False
 
 
 class GatewayWatch:
+    """The registry of gateways, with their session counts and client holds."""
+
     def __init__(self, clock: Clock, on_change: Callable[[], None]) -> None:
-        """`on_change`: the gateways need new routes."""
+        """`on_change` is called when the gateways need new routes."""
         self._clock = clock
         self._on_change = on_change
         self._asking: Counter[str] = Counter()
         self._answered_s: dict[str, float] = {}
         self._reports: dict[str, dict[str, GatewayCounts]] = {}
         self._holds: dict[str, ClientHold] = {}
-        self._last_hold = round(1000 * clock.now())  # above those of earlier control planes
+        self._last_hold = round(1000 * clock.now())  # above the numbers of earlier leaders
         self._news = asyncio.Event()
 
     @contextmanager
     def asking(self, gateway: str) -> Iterator[None]:
-        """While a gateway waits for its routes. Other callers have no name."""
+        """Mark a gateway as live while it waits for its routes. Other callers pass an empty name."""
         self._asking[gateway] += 1
         try:
             yield
@@ -54,7 +61,7 @@ class GatewayWatch:
         self._news.set()
 
     def reports_on(self, cluster: str) -> list[GatewayCounts]:
-        """One for each gateway that is heard."""
+        """Return the cluster's counts at each live gateway."""
         return [self._reports.get(id, {}).get(cluster, GatewayCounts()) for id in self.heard()]
 
     def sum_of(self, cluster: str) -> GatewayCounts:
@@ -67,7 +74,10 @@ class GatewayWatch:
         return self._holds.get(cluster, ClientHold())
 
     async def hold(self, cluster: str, within_s: float, *, pausing: bool = False) -> bool:
-        """Let the cluster's sessions leave their writer, and wait until `release`. False if some have not left in time."""
+        """Make the cluster's sessions detach from their writer, and wait there until `release` is called.
+
+        Returns False if some have not detached in time.
+        """
         self._last_hold += 1
         self._holds[cluster] = hold = ClientHold(self._last_hold, pausing)
         self._on_change()

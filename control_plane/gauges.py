@@ -1,4 +1,7 @@
-"""The metrics of the control plane for Prometheus. Each round only notes the values, because most are never asked for."""
+"""The control plane's Prometheus gauges.
+
+Each round only records the values, because most are never scraped.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -25,10 +28,12 @@ _GAUGES: Final = {
     "process_crashes": ("Consecutive crashes of a local process", "process"),
     "etcd_running": ("1 while the machine runs its member of etcd", "machine"),
 }
-"""Each with its meaning and its label."""
+"""Each gauge's help text and label."""
 
 
 class Gauges:
+    """The collector of the gauges for volumes, nodes, machines and processes."""
+
     def __init__(
         self, registry: CollectorRegistry, metadata: Metadata, conflicts: AddressConflicts | None = None
     ) -> None:

@@ -1,7 +1,7 @@
-"""Keeps the writer group together. It takes the place of the first cluster's Failover.
+"""Reconciles a multi-writer cluster. Its controller replaces the failover controller of `main`.
 
-One loop gives the members their orders and tells the endpoints who answers. The other one takes the steps of
-decisions/writer_group.py, which may last seconds.
+One loop sends the members their assignments, and tells the endpoints which members serve clients. The other
+loop executes the steps of decisions/writer_group.py, which may take seconds.
 """
 
 import asyncio
@@ -37,6 +37,8 @@ events = get_logger("control.writers")
 
 
 class GroupKeeper:
+    """The controller of a multi-writer cluster."""
+
     def __init__(
         self,
         agents: Agents,
@@ -48,23 +50,23 @@ class GroupKeeper:
         forks: Forks,
     ) -> None:
         self.trouble = ""
-        """Why no member answers clients, while nothing can be done about it."""
+        """Why no member serves clients, while nothing can be done about it."""
         self.absent: dict[str, Appointment] = {}
-        """By volume: since when its member does not answer clients."""
+        """By volume: the pending writer term of a member that does not serve clients."""
         self._metadata = metadata
         self._machines = machines
         self._clock = clock
         self._directory = directory
         self._forks = forks
         self._joins: dict[int, str] = {}
-        """The run that may join, by the only generation for which that holds."""
+        """The engine run that may join, keyed by the only generation for which that holds."""
         self._to_tell, self._to_steer = asyncio.Event(), asyncio.Event()
         self._turn = asyncio.Lock()
         self._attendance = Attendance(agents, observer, clock, self.wake)
         self._lookout = Lookout(self._attendance, machines, clock)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run both loops until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._repeat(self._tell, self._to_tell))
@@ -77,7 +79,7 @@ class GroupKeeper:
         self._to_steer.set()
 
     async def backtrack(self, bound: Bound) -> tuple[Landing, Appointment, int]:
-        """As Clusters.backtrack. The appointment is that of the last member to come back."""
+        """Backtrack all members, like `Clusters.backtrack`. The term is that of the last member to rejoin."""
         async with self._turn:
             state = await self._metadata.state()
             if away := [each.member.id for each in self._heard(state) if each.state is MemberState.UNKNOWN]:
@@ -127,7 +129,7 @@ class GroupKeeper:
         orders = GroupOrders(
             str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
         )
-        # It is alone: no other instance ever opens its volume.
+        # `alone` is True because no other instance ever opens this member's volume.
         return ClusterOrders(
             group.generation,
             instance,
@@ -139,7 +141,7 @@ class GroupKeeper:
         )
 
     async def _note_service(self, member: GroupMember) -> None:
-        """Record when the member begins and ceases to answer clients."""
+        """Record when the member starts and stops serving clients."""
         state, now_s = await self._metadata.state(), self._clock.now()
         history, seen = state.appointments(member.volume), self._candidate(state, member)
         serves = self._lookout.writes(member.id, group_rules.group_in(state).generation)

@@ -1,4 +1,6 @@
-"""Stands before every handler of the control port: asks `may`, and writes changes and refusals into the audit log."""
+"""Authorizes every request to the control port with `may`, and writes changes and refusals to the
+audit log.
+"""
 
 from functools import partial
 from typing import Final
@@ -21,14 +23,16 @@ from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Who, may, why_not
 
 _REFUSALS: Final = (NotAllowed, NotTrusted)
 _SHUTDOWN: Final = "Control/Shutdown"
-"""Its answer must leave before the port closes. Its result is stored afterwards, if etcd still runs."""
+"""Its response must be sent before the port closes. Its result is stored afterwards, if etcd still runs."""
 
 
 class Guard(Doorkeeper):
+    """The auth interceptor of the control port."""
+
     admits_strangers = True
 
     def __init__(self, metadata: Metadata, audit: Audit, owners: frozenset[int] | None, clock: Clock) -> None:
-        """`owners`: from `local_owners`."""
+        """`owners` is the result of `local_owners`."""
         self._metadata = metadata
         self._audit = audit
         self._owners = owners
@@ -36,7 +40,7 @@ class Guard(Doorkeeper):
         self._handlers: dict[str, Unary] = {}
 
     def before(self, handlers: Handlers) -> Handlers:
-        """These handlers and those of proto/rights.proto, all guarded."""
+        """Return these handlers and those of proto/rights.proto, each wrapped in the interceptor."""
         assert not handlers.stream, "a stream would pass the guard"
         own = RIGHTS.answered_by(self, RightsEdge(self._metadata, self._audit, self._clock))
         self._handlers = {**handlers.unary, **own.unary}
@@ -83,14 +87,14 @@ class Guard(Doorkeeper):
             return await self._carry_out(Attempt(who, calling.host, "", ""), method, request)
         except NotAllowed:
             if calling.name and not calling.token and who.right is None:
-                raise MachineRemoved(who.problem) from None  # so the machine ends its processes
+                raise MachineRemoved(who.problem) from None  # this error makes the machine stop its processes
             raise
 
     async def _carry_out(self, attempt: Attempt, method: str, request: bytes) -> bytes:
         action, name = action_of(method, request), short_name(method)
         if not may(attempt.who, action):
             reason = why_not(attempt.who, action, name)
-            # Only the method: a stranger does not choose the words of the log.
+            # An unauthenticated client must not choose the log's text, so only its method is logged.
             what = in_words(method, request) if attempt.who.right else name
             self._audit.refuse(attempt._replace(what=what), reason)
             raise NotAllowed(reason)
@@ -104,12 +108,15 @@ class Guard(Doorkeeper):
         try:
             return await handler(request)
         except _REFUSALS as error:
-            if name != "Rights/ActFor":  # the inner request has its line
+            if name != "Rights/ActFor":  # the inner request has its own entry
                 self._audit.refuse(attempt._replace(what=name), str(error))
             raise
 
     async def _change(self, attempt: Attempt, handler: Unary, request: bytes) -> bytes:
-        """Of an error, the log gets only the class: its message may quote the request."""
+        """Run and audit a change.
+
+        Only an error's class is logged, because its message may quote the request.
+        """
         begun = await self._audit.begin(attempt)
         try:
             reply = await handler(request)

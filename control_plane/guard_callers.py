@@ -1,4 +1,4 @@
-"""Finds out who calls the control port: by token, else by certificate, else by the user id on loopback."""
+"""Authenticates callers of the control port: by token, else by certificate, else by user id on loopback."""
 
 import ipaddress
 import os
@@ -19,7 +19,10 @@ _SHOW_TOKEN: Final = (
 
 
 def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
-    """The users who administer a cluster on loopback. None if other hosts reach the port: user ids prove nothing then."""
+    """Return the user ids that administer a loopback deployment.
+
+    Returns None if other hosts can reach the port, because user ids prove nothing then.
+    """
     host = host_and_port(listen)[0]
     try:
         is_loopback = ipaddress.ip_address(host).is_loopback

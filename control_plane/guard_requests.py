@@ -1,4 +1,4 @@
-"""What a request to the control port asks for: its action, and words for the audit log that contain no secret."""
+"""Classifies a request to the control port by action, and describes it for the audit log without secrets."""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -12,7 +12,7 @@ from proto.control_pb2 import ScrubRequest
 from volume.rights import METHODS, TOKEN, Act
 
 _SECRETS: Final = "arn:aws:secretsmanager:"
-"""The keys of the records of Secrets Manager begin like this."""
+"""The key prefix of the API records of Secrets Manager."""
 
 _SHOWN: Final = {
     *(
@@ -30,18 +30,21 @@ _SHOWN: Final = {
     ),
     *("target", "wanted", "to", "engine", "key", "prefix", "right", "snapshot", "user"),
 }
-"""The fields whose text the audit log shows. Of all other texts, it says only that they were given."""
+"""The fields whose text the audit log shows. For other text fields, it shows only the name."""
 
 _ITEMS_MAX: Final = 5
 
 
 def short_name(method: str) -> str:
-    """As in "Control/Status"."""
+    """Return the method's name without its package, as in "Control/Status"."""
     return method.rpartition(".")[2]
 
 
 def action_of(method: str, request: bytes) -> Act:
-    """A method that METHODS lacks is for administrators."""
+    """Return the action that a request needs permission for.
+
+    An unlisted method is for administrators only.
+    """
     name = short_name(method)
     if name == "Clusters/GetRecords":
         prefix = GetRecordsRequest.FromString(request).prefix
@@ -52,7 +55,7 @@ def action_of(method: str, request: bytes) -> Act:
 
 
 def in_words(method: str, request: bytes) -> str:
-    """As in "Control/Failover to=db2 cluster=main"."""
+    """Describe a request, as in "Control/Failover to=db2 cluster=main"."""
     try:
         found = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))
         message = GetMessageClass(found.input_type).FromString(request)
