@@ -1,4 +1,7 @@
-"""The `Machines` of a cluster in containers: each one runs `python -m launcher`, and reports every second. There may be none."""
+"""The `Machines` of a deployment in containers.
+
+Each machine runs `python -m launcher`, and reports every second. There may be no machine at all.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -20,7 +23,7 @@ from volume.ids import MAIN_VOLUME
 _WAIT_S: Final = 1.0
 _SILENT_S: Final = 3.0
 _FIRST_PORT: Final = 5500
-"""Of a machine's instances. Each takes three ports: for SQL, for the cluster and for metrics."""
+"""The first port for a machine's instances. Each takes three ports: for SQL, for RPCs and for metrics."""
 
 _NOT_LOCAL: Final = (
     "the processes of this deployment are managed externally: stop and start its containers or"
@@ -29,6 +32,8 @@ _NOT_LOCAL: Final = (
 
 
 class JoinedMachines:
+    """The in-memory registry of externally started machines, on which the control plane places instances."""
+
     first_port = 0
 
     def __init__(self, clock: Clock) -> None:
@@ -68,7 +73,7 @@ class JoinedMachines:
             self.wake()
 
     async def stop(self, ids: Sequence[str]) -> None:
-        """A silent machine ends the processes when it is back."""
+        """Stop the instances. An unreachable machine stops them when it reconnects."""
         for id in ids:
             self._wanted.pop(id, None)
         self.wake()
@@ -118,7 +123,7 @@ class JoinedMachines:
         ]
 
     def engine_lives(self, id: str) -> bool:
-        return True  # a report may be out of date, so a new writer waits for the old one's answer or lease
+        return True  # a report may be stale, so a new writer waits for the old one's response or lease
 
     def is_gone(self, id: str) -> bool:
         return False
@@ -139,7 +144,7 @@ class JoinedMachines:
         self._changed.set()
 
     async def run(self) -> None:
-        """The machines restart their processes themselves."""
+        """Do nothing: the machines restart their processes themselves."""
 
     async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
         raise InvalidRequest(_NOT_LOCAL)
@@ -148,7 +153,7 @@ class JoinedMachines:
         raise InvalidRequest(_NOT_LOCAL)
 
     def _heard(self) -> list[tuple[pb.ReportMachineRequest, float]]:
-        """The last report of each machine that is not silent, and its age."""
+        """Return the last report of each reachable machine, with its age."""
         now_s = self._clock.monotonic()
         return [(report, now_s - at_s) for report, at_s in self._reports.values() if now_s - at_s < _SILENT_S]
 

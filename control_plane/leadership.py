@@ -1,7 +1,8 @@
-"""Which store is in charge, and this control plane's right to use it.
+"""Selects the authoritative metadata store, and acquires the leadership that is needed to use it.
 
-One file decides (launcher/etcd_folder.py): with it etcd is in charge, without it SQLite. The first control plane makes the
-file when etcd has a whole copy, and no other control plane exists before that. So a crash leaves exactly one in charge.
+One marker file decides (launcher/etcd_folder.py): with it etcd is authoritative, and without it SQLite. The
+first control plane creates the file when etcd has a complete copy, and no other control plane exists before
+that. So exactly one store is authoritative after a crash.
 """
 
 import asyncio
@@ -33,11 +34,16 @@ _LOOK_S: Final = 0.2
 
 
 def _end_process() -> None:
-    """Nothing here may act or answer any more. The machine starts the process again, and it stands by."""
+    """Exit at once, because a deposed leader must not act or respond.
+
+    The machine restarts it as a standby.
+    """
     os._exit(1)
 
 
 class Leadership:
+    """This control plane's part in leader election, and the migration from SQLite to etcd."""
+
     def __init__(
         self,
         folder: Path,
@@ -47,7 +53,9 @@ class Leadership:
         on_deposed: Callable[[], None] = _end_process,
         tls: Tls | None = None,
     ) -> None:
-        """`folder`: the control plane's own. `machine`: the machine's, in a cluster of several."""
+        """`folder` is the control plane's directory, and `machine` the data directory of its machine,
+        if any.
+        """
         self.address: Final = address
         self.etcd: EtcdStore | None = None
         self.files: Final = CarriedFiles(folder)
@@ -58,7 +66,10 @@ class Leadership:
         self._standby = Standby(address, lambda: self.etcd.leader if self.etcd else "", tls)
 
     async def open(self, stop: asyncio.Event) -> Store | None:
-        """Stand by until this control plane leads. None if it must stop before that."""
+        """Wait as a standby until this control plane leads, and return the store.
+
+        Returns None if stopped first.
+        """
         if self._etcd_folder is None or not self._etcd_folder.is_in_charge():
             return SqliteStore(self._sqlite)
         self._sqlite.unlink(missing_ok=True)
@@ -86,7 +97,7 @@ class Leadership:
         return self.etcd
 
     def _connect(self, seat: OwnSeat) -> "EtcdStore":
-        # gRPC takes long to load, and a cluster on SQLite does not need it.
+        # gRPC is slow to import, and a deployment on SQLite does not need it.
         from control_plane.metadata.etcd_client import EtcdClient
         from control_plane.metadata.etcd_store import EtcdStore
 
@@ -101,7 +112,7 @@ class Leadership:
         leading.add_done_callback(deposed)
 
     async def move_to_etcd(self, metadata: Metadata) -> None:
-        """Does nothing before this machine's etcd has started. Raises VolumeError, OSError; then ask again."""
+        """Migrate the metadata, once this machine's etcd has started. Retry after VolumeError or OSError."""
         folder = self._etcd_folder
         if folder is None or not folder.has_data() or (seat := folder.seat()) is None:
             return
@@ -110,7 +121,7 @@ class Leadership:
         def commit() -> None:
             try:
                 folder.put_in_charge()
-            except OSError as error:  # the file may exist all the same; the next start will see
+            except OSError as error:  # the file may exist anyway; the next start finds out
                 events.error("metadata.move_in_doubt", reason=str(error))
                 self._on_deposed()
                 raise
@@ -130,7 +141,7 @@ class Leadership:
         events.info("metadata.moved", to="etcd")
 
     def free_address(self) -> None:
-        """The leader's own server is about to listen."""
+        """Close the standby's listener, so that the leader's server can use the address."""
         self._standby.stop_listening()
 
     async def close(self) -> None:

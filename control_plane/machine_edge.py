@@ -1,4 +1,4 @@
-"""The gRPC edge of proto/machines.proto."""
+"""The RPC handlers of proto/machines.proto."""
 
 import asyncio
 import secrets
@@ -36,6 +36,8 @@ _ALONE: Final = (
 
 
 class MachineEdge:
+    """The RPC handlers with which machines join, report and leave."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -44,7 +46,10 @@ class MachineEdge:
         clock: Clock,
         conflicts: AddressConflicts | None = None,
     ) -> None:
-        """`folder`: that of this control plane's machine. Without it and a fleet, every request is refused."""
+        """`folder` is the data directory of this machine.
+
+        Without it and `fleet`, every request is rejected.
+        """
         self._metadata = metadata
         self._parts = (fleet, folder) if fleet and folder else None
         self._clock = clock
@@ -72,7 +77,7 @@ class MachineEdge:
         reply = pb.JoinReply()
 
         def admit(state: State) -> State:
-            """Whatever can fail comes before the change is stored."""
+            """Do everything that can fail before the change is stored."""
             state = joining.join(state, self._token(state, request), request.name, request.az, request.host)
             machine, asked = state.machines[-1], request.certificate_request.decode(errors="replace")
             reply.name = machine.name
@@ -117,7 +122,7 @@ class MachineEdge:
                 while reply.version == request.known_version:
                     await fleet.until_woken()
                     reply = _orders(self._metadata.known, fleet, name)
-        self._metadata.check_leading()  # old orders would make the machine delete what is newer
+        self._metadata.check_leading()  # a stale assignment would make the machine delete newer processes
         return reply
 
     async def leave(self, request: pb.LeaveRequest) -> pb.LeaveReply:
@@ -159,7 +164,10 @@ class MachineEdge:
 
 
 def _orders(state: State, fleet: Fleet, name: str) -> pb.ReportReply:
-    """The version is a checksum, so it means the same to every control plane."""
+    """Build a machine's assignment.
+
+    Its version is a checksum, so every control plane computes the same one.
+    """
     policy = policy_of(state)
     reply = pb.ReportReply(
         settings=_settings(state),
@@ -181,12 +189,15 @@ def _settings(state: State) -> pb.Settings:
 
 
 def _authority(state: State) -> str:
-    assert state.trust is not None  # a machine's control plane does not start without it
+    assert state.trust is not None  # a machine's control plane does not start without a CA
     return state.trust.authority
 
 
 def _wrapped_key(key: ClusterKey | None, master_id: str, *other_ids: str) -> bytes:
-    """For a machine with the master key of one of these ids. Raises InvalidRequest if that key could not open it."""
+    """Return the wrapped data key for a machine that has these master keys.
+
+    Raises InvalidRequest if none of them can unwrap it.
+    """
     if key is None:
         if master_id:
             raise InvalidRequest("this deployment is not encrypted: join without a master key")
@@ -201,7 +212,7 @@ def _wrapped_key(key: ClusterKey | None, master_id: str, *other_ids: str) -> byt
 
 
 def _secrets_in(folder: Path) -> tuple[str, bytes]:
-    """The engines' password and the API's key pair. Every machine has them."""
+    """Read the engines' password and the API's access key, which every machine has."""
     try:
         return read_password(folder / "password"), (folder / "api" / KEY_FILE).read_bytes()
     except OSError as error:

@@ -1,4 +1,4 @@
-"""What the control plane asks of the machines that run processes: own_machine.py, fleet.py or joined_machines.py."""
+"""The control plane's interface for running processes, and the operations that place and start them."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -21,40 +21,45 @@ from volume.limits import TIER_USUAL
 
 
 class Machines(Protocol):
+    """A way to run processes. own_machine.py, fleet.py and joined_machines.py implement it."""
+
     ending: bool
-    """An operator stops the cluster."""
+    """True while an operator is stopping the deployment."""
     placing: asyncio.Lock
 
     @property
     def first_port(self) -> int:
-        """The port of clusters that have none of their own; 0 if no cluster can have one."""
+        """The port of clusters that have none of their own; 0 if there is no such shared port."""
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
-        """A cluster's endpoints beside those that exist. Raises InvalidRequest if it cannot have the port. Changes nothing."""
+        """Plan a cluster's endpoints beside the existing ones.
+
+        Raises InvalidRequest if the port is unavailable.
+        """
 
     def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
-        """Give an instance its machine and addresses beside those that exist, and a name if it has none. Changes nothing."""
+        """Plan an instance's machine and addresses, and its name if it has none. Changes nothing."""
 
     def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
-        """Keep a placed instance running from now on, while its cluster's profile says so. Safe to repeat."""
+        """Keep a placed instance running from now on, while its cluster's spec says so. Idempotent."""
 
     async def stop(self, ids: Sequence[str]) -> None:
-        """End these instances cleanly, until `start`. Raises VolumeBusy if one does not end."""
+        """Shut these instances down cleanly, until `start`. Raises VolumeBusy if one does not exit."""
 
     async def remove(self, id: str) -> None:
-        """End a process and delete its folder, if it is one of these machines' processes."""
+        """Stop a process and delete its directory, if these machines run it."""
 
     def facts(self) -> list[ProcessFacts]:
-        """Of the processes whose state is known. All others are judged by their answers."""
+        """Return the processes whose state is known. All others are judged by their responses."""
 
     def engine_lives(self, id: str) -> bool:
-        """True unless every process of the instance's engine has certainly ended."""
+        """Return True unless every process of the instance's engine has certainly exited."""
 
     def is_gone(self, id: str) -> bool:
-        """Has the instance's machine been silent for so long that nobody should wait for it?"""
+        """Has the instance's machine been unreachable for so long that nothing should wait for it?"""
 
     def heard(self) -> set[str]:
-        """Those of the metadata's machines that answer."""
+        """Return the machines in the metadata that are reporting."""
 
     def master_key_of(self, name: str) -> str:
         """The id of the master key that this machine has reported; empty if there is none."""
@@ -69,12 +74,12 @@ class Machines(Protocol):
 
 
 class Beginning(NamedTuple):
-    """How a new cluster begins."""
+    """The options for starting a new cluster."""
 
     with_writer: bool = True
     port: int = 0
     finish: Rule = unchanged
-    """Applied in the step in which the cluster gets its name."""
+    """Applied in the transaction in which the cluster gets its name."""
 
 
 WITH_WRITER: Final = Beginning()
@@ -115,7 +120,10 @@ async def start_instance(
 async def start_cluster(
     metadata: Metadata, machines: Machines, name: str, fork: str, start: Beginning = WITH_WRITER
 ) -> str:
-    """Make a cluster of the volume `fork`, in one step. Returns the name of its instance, if it has one."""
+    """Turn the volume `fork` into a cluster, in one transaction.
+
+    Returns its instance's name, if it has one.
+    """
     async with machines.placing:
         state, placed = await metadata.state(), None
         with _as_refusal():
@@ -135,7 +143,7 @@ async def start_cluster(
 
 
 async def start_node(metadata: Metadata, machines: Machines, az: str) -> Node:
-    """Record one more storage node on one of the metadata's machines. That machine starts it."""
+    """Record a new storage node on one of the metadata's machines, which then starts it."""
     async with machines.placing:
         added = next_node(await metadata.state(), az)
         await metadata.put_nodes([added], [])

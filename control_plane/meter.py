@@ -1,7 +1,7 @@
-"""Meters what clusters use, from the reports that the control plane gets anyway. decisions/metering.py has the rules.
+"""Meters the usage of clusters, from the reports that the control plane receives anyway.
 
-The usage is saved rarely. Instances count from their own start, so a new control plane finds what its predecessor has not
-saved.
+decisions/metering.py has the rules. The usage is saved rarely: instances count from their own start, so a new
+leader recovers what its predecessor has not saved.
 """
 
 import asyncio
@@ -34,12 +34,12 @@ events = get_logger("control.meter")
 _SAVE_S: Final = 3600.0
 _BUSY_SAVE_S: Final = 60.0
 _BUSY_REQUESTS: Final = 10_000
-"""With this many I/O requests that are not saved, the meter saves sooner."""
+"""With this many unsaved I/O requests, the meter saves sooner."""
 
 _FIRST_REPORTS_S: Final = 3.0
 _LOOK_S: Final = 0.2
 _SAMPLE_S_MAX: Final = 60.0
-"""Counts of a longer time, as after a restart, are no sample."""
+"""Counters that span a longer time, as after a restart, do not produce a sample."""
 
 _SIZE_FIELD: Final = "DBInstanceClass"
 _SIZE_LENGTH_MAX: Final = 64
@@ -47,18 +47,23 @@ _PAGES_PER_READ: Final = {EngineName.POSTGRES: 2, EngineName.MYSQL: 4}
 
 
 class UsageMeter:
+    """The loop that accumulates and saves the usage, and samples each instance's metrics."""
+
     def __init__(self, metadata: Metadata, observer: Observer, clock: Clock) -> None:
         self.metering = Metering(MeterState())
         self.history: Final = MeterHistory()
         self.ready: Final = asyncio.Event()
-        """Set once the usage has caught up with the instances. Before, it may be lower than the last control plane's."""
+        """Set once the usage has caught up with the instances.
+
+        Until then it may be lower than the last leader's.
+        """
         self._metadata = metadata
         self._observer = observer
         self._clock = clock
         self._unsaved_requests = 0
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Meter until cancelled, and then save the usage."""
         await self._until_reported()
         self.metering = Metering((await self._metadata.state()).meter)
         try:
@@ -80,7 +85,7 @@ class UsageMeter:
             await self._clock.sleep(_LOOK_S)
 
     async def look(self) -> None:
-        """Bring the usage up to now."""
+        """Bring the usage up to date."""
         state, metering = await self._metadata.state(), self.metering
         seen = {id: each for id, each in self._observer.instance_reports().items() if each.ago_s < RESTART_S}
         reports = {each: seen[each.id].report for each in state.instances if each.id in seen}
@@ -106,7 +111,9 @@ class UsageMeter:
                 self._sample_paused(instance, state.record(instance.cluster), passed_s)
 
     def _sample_paused(self, instance: Instance, record: VolumeRecord, seconds: float) -> None:
-        """A paused instance reports nothing, but charts must show its capacity of 0."""
+        """Add a sample for an auto-paused instance, which reports nothing, so that charts show a capacity of
+        0.
+        """
         sample = Figures(
             self.metering.at_s,
             seconds,
@@ -188,7 +195,10 @@ class UsageMeter:
 
 
 def _sizes(state: State) -> dict[str, str]:
-    """By instance. The meter notes them because an instance's record goes with the instance, and its bill stays."""
+    """Return each instance's class.
+
+    The meter stores it, because the bill outlives the instance's API record.
+    """
     found = ((each.instance, _size_in(each.json)) for each in state.memos.values() if each.instance)
     return {id: size for id, size in found if size}
 

@@ -1,4 +1,4 @@
-"""The recent samples of each instance, in memory. proto/meter.proto explains the figures."""
+"""The recent metric samples of each instance, in memory. proto/meter.proto explains the fields."""
 
 from array import array
 from collections import deque
@@ -9,10 +9,12 @@ STEP_S: Final = 5
 _FINE_MAX: Final = 15 * 60 // STEP_S
 _MINUTES_MAX: Final = 24 * 60
 _SERIES_MAX: Final = 200
-"""About 55 MB when all are full. The one that has been silent for the longest time makes room."""
+"""About 55 MB when all series are full. The least recently updated one is evicted."""
 
 
 class Figures(NamedTuple):
+    """One sample of an instance's metrics."""
+
     time_s: float
     seconds: float
     is_writer: float
@@ -36,6 +38,8 @@ _COUNTS: Final = Figures._fields.index("transactions")
 
 
 class SeriesName(NamedTuple):
+    """The key of an instance's time series."""
+
     cluster: str
     instance: str
     engine: str
@@ -45,6 +49,8 @@ _Rows = deque[Sequence[float]]
 
 
 class MeterHistory:
+    """The time series of all instances, at resolutions of five seconds and one minute."""
+
     def __init__(self) -> None:
         self._series: dict[SeriesName, tuple[_Rows, _Rows]] = {}
 

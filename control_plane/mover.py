@@ -1,4 +1,7 @@
-"""Carries out what follows when machines join and leave (decisions/growth.py). The next control plane can go on at any step."""
+"""Moves instances and storage nodes when machines join and leave (decisions/growth.py).
+
+The next leader can continue from any step.
+"""
 
 import asyncio
 from typing import Final
@@ -20,10 +23,12 @@ events = get_logger("control.machines")
 
 _LOOK_S: Final = 1.0
 _START_S: Final = 30.0
-"""How long the next move in a cluster waits for the instance that has moved before."""
+"""How long the next move in a cluster waits for the previously moved instance to serve."""
 
 
 class Mover:
+    """The controller that rebalances processes across machines."""
+
     def __init__(self, metadata: Metadata, fleet: Fleet, clusters: Clusters, clock: Clock) -> None:
         self._metadata = metadata
         self._fleet = fleet
@@ -35,7 +40,7 @@ class Mover:
         self._complaints: dict[str, str] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Rebalance until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_tidy())
             tasks.create_task(self._keep_moving())
@@ -79,7 +84,7 @@ class Mover:
         state = await self._metadata.state()
         if self._fleet.ending or instance not in instances_to_move(state):
             return
-        machine_for(state, instance, self._fleet.heard())  # raises if it could start nowhere
+        machine_for(state, instance, self._fleet.heard())  # raises if no machine could start the instance
         if not state.machine(instance.machine).removed:
             if not await self._is_dispensable(state, instance):
                 return
@@ -94,7 +99,7 @@ class Mover:
         events.info("instance.moved", id=instance.id, to=state.instance(instance.id).machine)
 
     async def _is_dispensable(self, state: State, instance: Instance) -> bool:
-        """May the instance end now? A writer first hands over, if another instance answers clients."""
+        """May the instance stop now? A writer first switches over, if another instance serves clients."""
         cluster = instance.cluster
         if not (state.profile(cluster).runs and state.has_volume(cluster) and state.appointments(cluster)):
             return True
@@ -105,7 +110,8 @@ class Mover:
         if self._clock.monotonic() - moved_s < _START_S and not (is_calm and last in {"", *serving}):
             return False
         if appointed.writer != instance.id:
-            # During a failover it must stay: without its answer, the new writer would wait for a whole lease.
+            # A reader must stay during a failover: without its response, the new writer would wait for a
+            # whole lease.
             return (
                 appointed.served_at_s is not None or abs(self._clock.now() - appointed.lost_at_s) > _START_S
             )
@@ -118,7 +124,10 @@ class Mover:
         return False
 
     async def _end(self, instance: Instance) -> None:
-        """Two processes of one name must never run at once."""
+        """Stop the instance on a reachable machine.
+
+        Two processes with the same name must never run at once.
+        """
         self._check_heard(instance.machine)
         await self._metadata.change(lambda state: hold(state, [instance.id], Wanted.STOPPED))
         await self._fleet.stop([instance.id])

@@ -1,7 +1,7 @@
-"""Asks every storage node how it is, and remembers the last answer of each node and instance.
+"""Polls the status of every storage node, and keeps the latest report of each node and instance.
 
-All nodes are asked at once, with the same short deadline, so a dead node delays nothing. A node that has not answered yet
-is not asked a second time.
+All nodes are polled concurrently, with the same short deadline, so a dead node delays nothing. Each node has
+at most one request in flight.
 """
 
 import asyncio
@@ -20,33 +20,38 @@ from volume.errors import VolumeError
 from volume.segment_state import SegmentState
 
 ANSWER_S_MAX: Final = 1.0
-"""A storage node that needs longer for its answer counts as silent. A healthy one needs a millisecond."""
+"""The timeout of a storage node's status request. A healthy node needs a millisecond."""
 
 _REMOVED_INSTANCE_S: Final = RESTART_S
-"""The last answer of a removed instance stays for as long as the meter may count it."""
+"""The last report of a removed instance is kept for as long as the meter may count it."""
 
 
 class Observer:
+    """The poller of storage nodes, and the cache of all reports."""
+
     def __init__(
         self, agents: Agents, metadata: Metadata, clock: Clock, gone_after_s: float = GONE_AFTER_S
     ) -> None:
         self.gone_after_s = gone_after_s
-        """A storage node that is silent for this long counts as gone."""
+        """A storage node that is unreachable for this long counts as gone."""
         self._agents = agents
         self._metadata = metadata
         self._clock = clock
         self.deployment_clock: Final = DeploymentClock(clock, metadata)
         self._nodes: dict[NodeId, NodeReport] = {}
-        """The last answer of each storage node."""
+        """The last report of each storage node."""
         self._answered_s: dict[NodeId, float] = {}
-        """When each storage node answered last, or was asked first."""
+        """When each storage node last responded, or was first polled."""
         self._instances: dict[str, tuple[InstanceReport, float]] = {}
         self._refusals = Refusals()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
-        """By storage node: the last question. There is no second one before it ends."""
+        """By storage node: the latest request. No other is sent until it completes."""
 
     async def look(self, wait_s: float) -> None:
-        """Ask all storage nodes. Returns when all have answered, or after `wait_s`: later answers still count."""
+        """Poll all storage nodes.
+
+        Returns when all have responded, or after `wait_s`; later responses still count.
+        """
         nodes, now = await self._metadata.nodes(), self._clock.monotonic()
         self._answered_s = {node.id: self._answered_s.get(node.id, now) for node in nodes}
         self._nodes = {id: report for id, report in self._nodes.items() if id in self._answered_s}
@@ -70,17 +75,17 @@ class Observer:
         try:
             report = await self._agents.node_status(node.address, ANSWER_S_MAX)
         except VolumeError:
-            return  # the last answer stays, and its age tells for how long the node has been silent
+            return  # the last report is kept, and its age shows how long the node has been unreachable
         self._nodes[node.id], self._answered_s[node.id] = report, self._clock.monotonic()
         self.deployment_clock.note_node(node.id, report.clock_s, asked_s)
         self._refusals.note_report(node.id, report, self._clock.monotonic())
 
     def note_instance(self, id: str, report: InstanceReport) -> None:
-        """Remember the answer of an instance (attendance.py)."""
+        """Store the report of an instance (attendance.py)."""
         self._instances[id] = (report, self._clock.monotonic())
 
     def forget_instance(self, id: str) -> None:
-        """Its last answer must not count for a later instance of the same name."""
+        """Drop an instance's report, which must not be attributed to a later instance of the same name."""
         self._instances.pop(id, None)
 
     def node_reports(self) -> dict[NodeId, Seen[NodeReport]]:
@@ -92,7 +97,7 @@ class Observer:
         return {id: Seen(report, now - when) for id, (report, when) in self._instances.items()}
 
     def silent_s(self) -> dict[NodeId, float]:
-        """For how long each storage node has been silent: since its last answer, or since it was asked first."""
+        """Return for each storage node the time since its last response, or since it was first polled."""
         now = self._clock.monotonic()
         return {id: now - answered_s for id, answered_s in self._answered_s.items()}
 
@@ -106,7 +111,7 @@ class Observer:
         return frozenset(id for id, seen in self.node_reports().items() if answers(seen.ago_s))
 
     def fit(self) -> frozenset[NodeId]:
-        """Storage nodes that answer and whose disk has not failed."""
+        """Return the reachable storage nodes whose disk has not failed."""
         failed = {
             id
             for id, report in self._nodes.items()
@@ -115,14 +120,14 @@ class Observer:
         return self.answering() - failed
 
     def note_refusal(self, node: NodeId) -> None:
-        """Note that the node has failed to make a segment."""
+        """Record that the node has failed to create a segment."""
         self._refusals.note(node, self._clock.monotonic())
 
     def forget_refusal(self, node: NodeId) -> None:
         self._refusals.forget(node)
 
     def refusing(self) -> frozenset[NodeId]:
-        """Nodes that get no placements, because they lately had no room for a segment."""
+        """Return the nodes that get no placements, because they recently lacked disk space for a segment."""
         return self._refusals.current(self._clock.monotonic())
 
     async def close(self) -> None:

@@ -1,4 +1,4 @@
-"""The `Machines` of a local cluster: the control plane runs all processes itself."""
+"""The `Machines` of a loopback deployment, in which the control plane runs all processes itself."""
 
 import asyncio
 import socket
@@ -27,6 +27,8 @@ from volume.ids import MAIN_VOLUME
 
 
 class OwnMachine(LocalProcesses):
+    """The local process supervisor, extended by the placement of instances and endpoints."""
+
     placing = asyncio.Lock()
 
     @property
@@ -87,7 +89,7 @@ class OwnMachine(LocalProcesses):
 
 
 def _with_instance(spec: ClusterSpec, instance: Instance, profile: Profile) -> ClusterSpec:
-    """The same, with the instance as the metadata has it. A process that an operator has killed or paused stays so."""
+    """Return the spec with the instance as the metadata has it. A killed or frozen process stays so."""
     port = profile.port or spec.base_port
     if not spec.matching(instance.id):
         host = host_and_port(instance.sql)[0]

@@ -1,6 +1,6 @@
-"""The parts of a control plane that leads, and how they are connected. service.py runs them.
+"""Wires together the components of the leading control plane. service.py runs them.
 
-A capability has one `_add_` method here, which names its handlers, its loops and its metrics.
+Each feature has one `_add_` method here, which registers its handlers, its loops and its metrics.
 """
 
 import random
@@ -68,10 +68,12 @@ from volume.errors import VolumeError
 
 
 class Parts:
+    """The leader's components, with their RPC handlers, control loops and metrics."""
+
     def __init__(
         self, config: Config, first: FirstCluster, metadata: Metadata, machines: Machines, clock: Clock
     ) -> None:
-        """Makes the parts that several capabilities share. `assemble` adds the capabilities."""
+        """Create the components that several features share. `assemble` adds the features."""
         self.handlers = Handlers()
         self.loops: Final[list[Callable[[], Awaitable[None]]]] = []
         """Each one runs until it is cancelled."""
@@ -97,7 +99,7 @@ class Parts:
         self.regions: Final = Regions(metadata, self._clusters, self.transport, clock, self._abroad)
 
     async def assemble(self, leadership: Leadership, end: Callable[[], None]) -> None:
-        """`end`: ends the control plane."""
+        """Add all features. `end` stops the control plane."""
         state = await self._metadata.state()
         self._volumes.leases.inherit(state)
         regions = await self._add_regions()
@@ -165,7 +167,7 @@ class Parts:
         return edge
 
     def _add_restores(self) -> None:
-        # Keys that may only read must not replace those of a backup to the same place.
+        # Read-only access keys must not replace those of a backup to the same location.
         keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
         adopt = self._clusters.adopt_restored
         restores = Restores(
@@ -187,7 +189,10 @@ class Parts:
         return edge
 
     def _facts(self) -> Facts:
-        """What a backup keeps of `sixfold up`'s options. Instances in containers get theirs on their command lines."""
+        """Return the options of `sixfold up` that a backup keeps.
+
+        Containers pass them on the command line instead.
+        """
         state, folder = self._metadata.known, self._config.local_cluster
         if state.machines:
             shared = state.shared
@@ -224,7 +229,7 @@ class Parts:
         self.handlers |= TRUST.answered_by(edge)
 
     async def stop_asking(self) -> None:
-        """End the requests to storage nodes that are under way. Call this after the loops have ended."""
+        """Cancel the pending requests to storage nodes. Call this after the loops have stopped."""
         await self._volumes.close()
         await self._observer.close()
 

@@ -1,6 +1,6 @@
-"""Pauses clusters that nobody uses, and wakes them (decisions/pausing.py).
+"""Auto-pauses idle clusters, and resumes them (decisions/pausing.py).
 
-A pause is recorded before any process ends. So upkeep.py finishes one that an earlier control plane has begun.
+A pause is stored before any process stops, so upkeep.py completes one that an earlier leader has started.
 """
 
 import asyncio
@@ -30,15 +30,20 @@ events = get_logger("control.pauses")
 _LOOK_S: Final = 1.0
 _HOLD_S: Final = 5.0
 _ENDING_S: Final = (0.02, 0.1, 0.3)
-"""The pauses before the last looks at the engines. Sessions that a gateway has closed need a moment to end."""
+"""The delays before the final checks of the engines.
+
+Sessions that a gateway has closed need a moment to exit.
+"""
 
 _HEAD_START_S: Final = 3.0
-"""How long readers wait for their writer. They would only take its processor time."""
+"""How long readers wait for their writer on a resume, because they would compete with it for CPU."""
 
 _READERS_S: Final = 10.0
 
 
 class Pauses:
+    """The auto-pause controller."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -50,7 +55,7 @@ class Pauses:
         clock: Clock,
     ) -> None:
         self.awake_because: Final[dict[str, str]] = {}
-        """By cluster: what has last put off its pause."""
+        """By cluster: what last postponed its auto-pause."""
         self.wakes: Final[Counter[str]] = Counter()
         self._metadata = metadata
         self._agents = agents
@@ -65,7 +70,7 @@ class Pauses:
         self._woken = asyncio.Event()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Pause idle clusters until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             while True:
                 state = await self._metadata.state()
@@ -88,7 +93,7 @@ class Pauses:
                         await self._woken.wait()
 
     def note_use(self, name: str, how: str) -> None:
-        """The cluster's idle time begins anew."""
+        """Reset the cluster's idle timer."""
         self._used_s[name], self.awake_because[name] = self._clock.monotonic(), how
 
     def _is_due(self, state: State, name: str) -> bool:
@@ -125,7 +130,7 @@ class Pauses:
                 events.info("pause.called_off", cluster=name, reason=why)
 
     async def _pause(self, name: str) -> str:
-        """Returns why it was called off."""
+        """Pause the cluster. Returns why the pause was aborted, or ""."""
         used_s = self._used_s[name]
         events.info("pause.begun", cluster=name)
         is_held = await self._gateways.hold(name, _HOLD_S, pausing=True)
@@ -151,7 +156,10 @@ class Pauses:
         return {each.id: report for each, report in zip(instances, reports, strict=True)}
 
     async def wake(self, name: str, who: str) -> None:
-        """Return once the writer serves, or has had some time for that. Calls off a pause that is not recorded yet."""
+        """Resume the cluster, and wait a limited time for its writer.
+
+        Aborts a pause that is not stored yet.
+        """
         if (await self._metadata.state()).profile(name).capacity.pauses:
             self.note_use(name, "clients are using it")
             await uninterrupted(self._resume(name, who))
@@ -188,15 +196,15 @@ class Pauses:
 
     @asynccontextmanager
     async def awake(self, name: str, who: str) -> AsyncIterator[None]:
-        """For what needs running instances."""
+        """Resume the cluster, and prevent auto-pause during a block that needs running instances."""
         self._operations[name] += 1
         try:
             asked_s = self._clock.now()
             await self.wake(name, who)
-            # A client may have woken the cluster just before, and then its readers are still starting.
+            # A client may have just resumed the cluster, and then its readers are still starting.
             if (await self._metadata.state()).profile(name).woken_s > asked_s - _READERS_S:
                 await self._until_serving(name, all, _READERS_S)
             yield
         finally:
             self._operations[name] -= 1
-            self._operations += Counter()  # forgets zeros
+            self._operations += Counter()  # drops zero counts
