@@ -80,7 +80,7 @@ class MeterEdge:
         }
         metering = self._meter.metering
         for usage in metering.usage.values():
-            if usage.month == month_of(metering.at_s):
+            if usage.month == month_of(metering.at_s) and usage.cluster in metering.stocks:
                 instances.add_metric([usage.cluster], sum(each.seconds for each in usage.instances))
                 acus.add_metric([usage.cluster], sum(each.acu_s for each in usage.instances))
                 for name, metric in sums.items():
