@@ -195,35 +195,43 @@ class Agents:
         return await INSTANCE.ask(self._transport, address, request, InstanceReport)
 
     async def attend(
-        self, instance: Instance, orders: ClusterOrders, known_version: int, wait_s: float, timeout_s: float
+        self,
+        address: str,
+        request: instance_pb2.AttendRequest,
+        known_version: int,
+        wait_s: float,
+        timeout_s: float,
     ) -> InstanceReport:
         """Give an instance its orders. It answers once its version is not `known_version`, or after `wait_s`."""
-        request = instance_pb2.AttendRequest(
-            instance=instance.id,
-            term=orders.term,
-            writer=orders.writer.id,
-            writer_address=orders.writer.address,
-            writer_sql=orders.writer.sql,
-            alone=orders.alone,
-            renews=orders.renews,
-            writer_serves=orders.writer_serves,
-            group=group_message(orders.group) if orders.group else None,
-            options=options_message(orders.setup.options),
-            restarts=instance.restarts,
-            sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in orders.setup.siblings],
-            reached_at=orders.setup.reached_at,
-            capacity=capacity_message(orders.setup.capacity),
-            known_version=known_version,
-            wait_ms=round(1000 * wait_s),
-            database=instance_pb2.Database(
-                volume=orders.database.volume,
-                owner=orders.database.owner,
-                timelines_used=orders.database.histories_used,
-                before=orders.database.before,
-                standing=standing_message(orders.database.standing),
-            ),
-        )
-        return await INSTANCE.ask(self._transport, instance.address, request, InstanceReport, timeout_s)
+        request.known_version, request.wait_ms = known_version, round(1000 * wait_s)
+        return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
+
+
+def attend_request(instance: Instance, orders: ClusterOrders) -> instance_pb2.AttendRequest:
+    """The orders as a request, which `Agents.attend` can send many times."""
+    return instance_pb2.AttendRequest(
+        instance=instance.id,
+        term=orders.term,
+        writer=orders.writer.id,
+        writer_address=orders.writer.address,
+        writer_sql=orders.writer.sql,
+        alone=orders.alone,
+        renews=orders.renews,
+        writer_serves=orders.writer_serves,
+        group=group_message(orders.group) if orders.group else None,
+        options=options_message(orders.setup.options),
+        restarts=instance.restarts,
+        sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in orders.setup.siblings],
+        reached_at=orders.setup.reached_at,
+        capacity=capacity_message(orders.setup.capacity),
+        database=instance_pb2.Database(
+            volume=orders.database.volume,
+            owner=orders.database.owner,
+            timelines_used=orders.database.histories_used,
+            before=orders.database.before,
+            standing=standing_message(orders.database.standing),
+        ),
+    )
 
 
 def member_messages(group: Group, nodes: Mapping[NodeId, Node]) -> list[pb.Member]:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from control_plane.agents import Agents
+from control_plane.agents import Agents, attend_request
 from control_plane.decisions.model import ClusterOrders, Instance, InstanceReport
 from control_plane.observer import Observer
 from runtime.clock import Clock, until_tick
@@ -77,6 +77,10 @@ class Attendance:
         """How soon the next answer is due."""
         return min((IDLE_WAIT_S if each.is_idle else WAIT_S for each in self.seen.values()), default=WAIT_S)
 
+    @property
+    def tells_that_writer_serves(self) -> bool:
+        return all(orders.writer_serves for _, orders, _ in self._tasks.values())
+
     async def close(self) -> None:
         tasks = [task for _, _, task in self._tasks.values()]
         for task in tasks:
@@ -84,6 +88,7 @@ class Attendance:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _attend(self, instance: Instance, orders: ClusterOrders) -> None:
+        request = attend_request(instance, orders)
         known = 0  # so that the first question is answered at once
         wait_s = WAIT_S
         if instance.is_new and instance.id not in self.seen:
@@ -92,7 +97,7 @@ class Attendance:
             seen = self.seen.setdefault(instance.id, Attended(None, self._clock.monotonic()))
             try:
                 report = await self._agents.attend(
-                    instance, orders, known, until_tick(wait_s), timeout_s=wait_s + SILENCE_S_MAX
+                    instance.address, request, known, until_tick(wait_s), timeout_s=wait_s + SILENCE_S_MAX
                 )
             except VolumeError as error:
                 why = "no answer" if isinstance(error, DeadlineExceeded) else "it cannot be reached"
@@ -123,6 +128,7 @@ def _says_the_same(report: InstanceReport, before: InstanceReport | None) -> boo
     return updated == report
 
 
-def _essence(seen: Attended) -> tuple[str, int, bool]:
-    report = seen.report
-    return (seen.failure, report.version, report.serves) if report is not None else (seen.failure, 0, False)
+def _essence(seen: Attended) -> tuple[str, int, bool, bool]:
+    if (report := seen.report) is None:
+        return seen.failure, 0, False, False
+    return seen.failure, report.version, report.serves, seen.is_idle

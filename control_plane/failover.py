@@ -6,7 +6,7 @@ its orders.
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, TypeVar
 
@@ -73,6 +73,9 @@ class Failover:
         self._news = asyncio.Event()
         self._in_doubt = False
         """Does the new writer wait because an older one may still answer clients?"""
+        self._timer: asyncio.TimerHandle | None = None
+        self._settled_in: State | None = None
+        """The metadata of the last round, if that round has found a healthy, idle cluster and left nothing to do."""
         self._noted_history = VolumeId(0), 0
         self._alone_in = 0
         """The newest term in which no instance but the writer can answer as a writer any more."""
@@ -85,25 +88,41 @@ class Failover:
         try:
             while True:
                 self._news.clear()
+                self._settled_in = None
                 try:
                     await self.act()
                 except (VolumeError, OSError, LocalClusterError) as error:
                     reason = f"{type(error).__name__}: {error}"
                     events.warning("failover.round_failed", cluster=self._cluster, reason=reason)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(
-                        _LOOK_SOON_S if self._in_doubt else until_tick(self.attendance.wait_s)
-                    ):
-                        await self._news.wait()
+                self._set_timer()
+                await self._news.wait()
+                self._cancel_timer()
         finally:
+            self._cancel_timer()
             self._gap.end()
             await self.attendance.close()
+
+    def _set_timer(self) -> None:
+        wait_s = _LOOK_SOON_S if self._in_doubt else until_tick(self.attendance.wait_s)
+        self._timer = asyncio.get_running_loop().call_later(wait_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        """A settled cluster needs no round while its metadata stay the same, and each instance repeats its answer in time."""
+        if self._settled_in is self._metadata.known and self._lookout.are_all_idle():
+            self._set_timer()
+        else:
+            self._news.set()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
 
     async def act(self) -> None:
         if self._machines.ending:
             return
         if not any(volume.name == self._cluster for volume in await self._metadata.volumes()):
             return
+        state, was_idle = self._metadata.known, self._lookout.are_all_idle()
         instances = await self._instances()
         history = await self._metadata.appointments(self._cluster)
         candidates = await self._candidates(instances, history[0].writer if history else "")
@@ -126,6 +145,12 @@ class Failover:
             )
             self._gap.note_writer(serves=self._writer_serves())
             await self._note_first_service(instances)
+            if was_idle and self._has_nothing_to_do(history[0].term):
+                self._settled_in = state
+
+    def _has_nothing_to_do(self, term: int) -> bool:
+        has_told_all = self._alone_in == term and self.attendance.tells_that_writer_serves
+        return has_told_all and not self.trouble and self._writer_serves()
 
     def _writer_serves(self) -> bool:
         """By the newest metadata, which may have changed during this round."""

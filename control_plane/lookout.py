@@ -43,6 +43,11 @@ class Lookout:
         if not (all_answer and all_ran and self._facts):
             self._facts = {facts.id: facts for facts in self._machines.facts()}
 
+    def are_all_idle(self) -> bool:
+        """Has every instance just repeated its previous answer, as one without clients does?"""
+        lately_s, seen = self._clock.monotonic() - _ANSWERED_S, self._attendance.seen
+        return bool(seen) and all(each.is_idle and each.answered_s > lately_s for each in seen.values())
+
     def candidates(self, instances: Sequence[Instance]) -> list[Candidate]:
         return [self._candidate(instance) for instance in instances]
 
