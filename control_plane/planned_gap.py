@@ -1,4 +1,4 @@
-"""The time in which a cluster has no writer on purpose. Gateways hold its clients meanwhile."""
+"""Makes the gateways hold a cluster's clients during a switchover or a planned restart of the writer."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -12,21 +12,23 @@ from runtime.events import get_logger
 events = get_logger("control.failover")
 
 _TRANSACTIONS_S: Final = 5.0
-"""How long open transactions may go on. All other clients wait meanwhile."""
+"""How long open transactions may continue. All other clients wait in the meantime."""
 
 
 class PlannedGap:
+    """The client hold of one cluster during planned downtime of its writer."""
+
     def __init__(self, gateways: GatewayWatch, clock: Clock, cluster: str) -> None:
         self._gateways = gateways
         self._clock = clock
         self._cluster = cluster
         self._turn = asyncio.Lock()
         self._ends_s: float | None = None
-        """Set while the hold only waits for the next writer."""
+        """The hold's deadline. Set only while the hold waits for the next writer."""
 
     @asynccontextmanager
     async def holding(self, *, wanted: bool) -> AsyncIterator[None]:
-        """End the writer within the block. The hold lasts until `note_writer` says that one serves."""
+        """Hold clients while the block stops the writer, and until `note_writer` reports that one serves."""
         if not wanted:
             yield
             return

@@ -1,7 +1,9 @@
-"""Finds a moment of a volume by asking its segments: the newest durable one, or the last commit before a time.
+"""Finds a volume's restore point by querying its segments: the newest durable commit, or the last before a
+time.
 
-The writer goes on meanwhile, so the answers of the segments are not from the same moment. That is why they are asked twice:
-first how far the log goes, and then, until four of six have all of that log, what they have up to its end.
+The writer continues in the meantime, so the segments' responses are not from the same instant. That is why
+they are queried twice: first for the end of the log, and then, until four of six have all of that log, for
+what they have up to that end.
 """
 
 import asyncio
@@ -34,15 +36,17 @@ from volume.recovery import SegmentTail
 T = TypeVar("T")
 
 _POINT_S: Final = 5.0
-"""How long the newest commit may take to be durable."""
+"""How long the newest commit may take to become durable."""
 
 _SEARCH_S: Final = 20.0
-"""Each step back of the clock adds lookups, for which nodes read whole layers. Together they may take this long."""
+"""The limit for a whole search. Each backward clock jump adds lookups, for which nodes read whole layers."""
 
 _LOOK_AGAIN_S: Final = 0.02
 
 
 class Points:
+    """The search for restore points in a volume's log."""
+
     def __init__(self, metadata: Metadata, agents: Agents) -> None:
         self._metadata = metadata
         self._agents = agents
@@ -50,9 +54,9 @@ class Points:
     async def find(
         self, volume: PlacedVolume, bound: Bound | None, until_us: int = ANY_TIME
     ) -> tuple[Landing, LogEnd]:
-        """The last commit within the bound, or the newest one if there is no bound; and the end of the log.
+        """Return the last commit within the bound, or the newest one without a bound, and the end of the log.
 
-        `until_us`: as in `stamp_at`. Raises LsnCollected, QuorumLost, VolumeBusy, InvalidRequest.
+        `until_us` is as in `stamp_at`. Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
         """
         reason: VolumeError = VolumeBusy("its last commit is not on four of six disks yet")
         loop = asyncio.get_running_loop()
@@ -84,7 +88,7 @@ class Points:
         until_us: int,
         on_progress: Callable[[], None],
     ) -> Landing | None:
-        """None if a newer writer has opened the volume meanwhile."""
+        """Find the restore point up to `end`. Returns None if a newer writer has opened the volume since."""
         newest, found = await self._until_durable(volume, end)
         if newest is None:
             return None
@@ -114,7 +118,7 @@ class Points:
     async def _until_durable(
         self, volume: PlacedVolume, end: LogEnd
     ) -> tuple[ReadPoint | None, dict[GroupId, list[Found]]]:
-        """Look again until four of six segments of each group have the log up to `end`."""
+        """Poll until four of six segments of each group have the log up to `end`."""
         while True:
             found = await self._look_back(volume, Bound(end.lsn, ANY_TIME), end)
             if (point := durable_point(end, found)) is not None:
@@ -143,7 +147,7 @@ class Points:
     async def _ask_all(
         self, volume: PlacedVolume, question: Callable[[GroupId, str], Coroutine[Any, Any, T]]
     ) -> list[tuple[GroupId, int, T]]:
-        """Ask every segment that votes. Returns group, slot and answer of those that answer in time."""
+        """Query every voting segment. Returns the group, slot and response of those that respond in time."""
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
         voters = [(group.id, member) for group in volume.groups for member in group.voters]
         answers = await answers_of(question(group, addresses[member.node]) for group, member in voters)

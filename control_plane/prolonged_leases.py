@@ -1,8 +1,8 @@
-"""The writers' leases that a control plane has prolonged. A new writer must wait for them.
+"""Tracks the writer leases that a control plane has extended. A new writer must wait for them to expire.
 
-That is rare: usually storage nodes prolong a lease, and tell a new writer how long to wait. A control plane on SQLite
-assumes a whole lease after its start. In etcd, each prolongation is written first. So a deposed leader grants none, and
-a new leader waits only for the volumes that are noted.
+That is rare: usually storage nodes extend a lease, and tell a new writer how long to wait. A control plane on
+SQLite assumes a whole lease after its start. With etcd, each extension is written first. So a deposed leader
+grants none, and a new leader waits only for the volumes that are recorded.
 """
 
 from control_plane.decisions.council import with_prolonged
@@ -14,6 +14,8 @@ from volume.limits import LEASE_S
 
 
 class ProlongedLeases:
+    """The expiry times of the extended leases, by volume."""
+
     def __init__(self, metadata: Metadata, clock: Clock) -> None:
         self._metadata = metadata
         self._clock = clock
@@ -21,7 +23,7 @@ class ProlongedLeases:
         self._others_until_s = clock.monotonic() + LEASE_S
 
     def inherit(self, state: State) -> None:
-        """`state`: as the last control plane has left it."""
+        """Take over the leases that the previous leader has recorded in `state`."""
         if state.council.in_etcd:
             self._until_s = dict.fromkeys(state.council.prolonged, self._others_until_s)
             self._others_until_s = 0.0
@@ -30,7 +32,10 @@ class ProlongedLeases:
         return max(0.0, self._until_s.get(volume, self._others_until_s) - self._clock.monotonic())
 
     async def prolong(self, volume: VolumeId) -> None:
-        """Call this right after the check of the writer's epoch. If it raises, the writer must get no answer."""
+        """Extend a lease.
+
+        Call this right after checking the writer's epoch, and confirm nothing if it raises.
+        """
         self._until_s[volume] = self._clock.monotonic() + LEASE_S
         if (await self._metadata.state()).council.in_etcd:
             await self._metadata.change(

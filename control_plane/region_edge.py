@@ -1,4 +1,4 @@
-"""The gRPC edge for requests about regions: join, switch over, promote, leave."""
+"""The RPC handlers of a global database: join, switchover, promote and leave."""
 
 import asyncio
 import secrets
@@ -44,6 +44,8 @@ _STEP_S: Final = 15.0
 
 
 class RegionEdge:
+    """The RPC handlers for requests from operators and from other regions."""
+
     def __init__(self, regions: Regions, metadata: Metadata, transport: Transport, clock: Clock) -> None:
         self._regions = regions
         self._metadata = metadata
@@ -51,7 +53,7 @@ class RegionEdge:
         self._clock = clock
 
     async def start(self, folder: Path) -> None:
-        """`folder`: where `sixfold follow` leaves the first standing."""
+        """Load the region state. `sixfold follow` leaves the initial one in `folder`."""
         file = folder / FIRST_STANDING
         try:
             first = standing_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
@@ -149,7 +151,7 @@ class RegionEdge:
         if standing.follows and standing.charter:
             primary = standing.charter.primary
             behind = f"{standing.own} is a secondary region, and may lack recent commits of {primary.name}"
-            # A request that names a position gets a fresh answer.
+            # A request that names a position gets a fresh response.
             told = await regions.meet(primary, (await regions.survey()).position)
             if not told.serves:
                 raise VolumeBusy(f"{behind}: {told.problem}")
@@ -162,7 +164,10 @@ class RegionEdge:
         return standing_message(await self._regions.change(lambda now: rules.limited(now, request.max_lag_s)))
 
     async def leave(self, request: pb.LeaveRequest) -> pb.Standing | None:
-        """A follower that leaves returns its last standing: if that still lists it, the primary was not told."""
+        """Remove a region.
+
+        A secondary returns its last state: if that still lists it, the primary was not told.
+        """
         regions, standing = self._regions, self._standing(request.database)
         if not standing.follows:
             return standing_message(await regions.change(lambda now: rules.without(now, request.region)))
@@ -173,7 +178,7 @@ class RegionEdge:
         except VolumeError as error:
             events.warning("region.left_unheard", reason=str(error))
         last, charter = regions.standing, rules.charter_of(standing)
-        own = replace(charter.primary, name=standing.own)  # its first follower will correct the addresses
+        own = replace(charter.primary, name=standing.own)  # its first secondary will correct the addresses
         await regions.change(lambda _: rules.founded(own, charter.user, *self._stamp()))
         await self._until(
             regions.survey,
@@ -188,7 +193,10 @@ class RegionEdge:
         return global_status(self._regions, await self._metadata.volumes(), self._clock.now())
 
     def _standing(self, database: str) -> Standing:
-        """Refuses a request that a region has passed on, unless this is its primary."""
+        """Return the region state.
+
+        Rejects a request that another region has forwarded, unless this is its primary.
+        """
         standing = self._regions.standing
         if database and (database != rules.charter_of(standing).id or standing.follows):
             raise InvalidRequest("the primary has changed: see `sixfold regions`")
@@ -222,5 +230,5 @@ class RegionEdge:
         return progress
 
     def _stamp(self) -> tuple[str, float]:
-        """A new id, and the time."""
+        """Return a new id and the current time."""
         return secrets.token_hex(8), self._clock.now()

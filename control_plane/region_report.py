@@ -47,6 +47,8 @@ def _member(region: Region, regions: Regions, now_s: float, *, follows: bool) ->
 
 
 class RegionMetrics:
+    """The Prometheus collector for the regions of a global database."""
+
     def __init__(self, regions: Regions, clock: Clock) -> None:
         self._regions = regions
         self._clock = clock

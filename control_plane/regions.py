@@ -1,4 +1,4 @@
-"""Keeps this region in step with the others: exchanges charters, watches its own writer, and takes the way back."""
+"""Exchanges the global topology with other regions, watches the local writer, and fails back."""
 
 import asyncio
 from collections.abc import Callable
@@ -31,12 +31,14 @@ from volume.regions import Progress, Region, Standing
 events = get_logger("control.regions")
 
 LOST: Final = "lost-"
-"""With a term, the name of the snapshot that keeps what this region gave up on its way back."""
+"""The name prefix, before a term, of the snapshot that keeps the data that this region discarded in a
+failback.
+"""
 
 SOON_S: Final = 0.05
 _LOOK_S: Final = 1.0
 _HURRY_S: Final = 5.0
-"""For this long after a change, the writer is asked more often until it serves."""
+"""For this long after a change, the writer is polled more often until it serves."""
 
 _MEET_S: Final = 3.0
 _UNKNOWN: Final = Progress(problem="not heard yet")
@@ -49,6 +51,8 @@ def _problem_with(region: Region, error: VolumeError) -> str:
 
 
 class Regions:
+    """The controller of this region's part in a global database."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -58,12 +62,12 @@ class Regions:
         abroad: Transport | None = None,
     ) -> None:
         self.abroad: Final = abroad or transport
-        """Reaches the other regions."""
+        """The transport to the other regions."""
         self.standing = Standing()
         self.stuck = ""
-        """Why the way back has failed."""
+        """Why the failback has failed."""
         self.silent: set[str] = set()
-        """The regions that have not answered the last time."""
+        """The regions that did not respond to the last request."""
         self.lacks_backup: dict[str, bool] = {}
         """By region: whether it had no backup when it last reported."""
         self._seen: dict[str, Progress] = {}
@@ -80,15 +84,22 @@ class Regions:
         return self._seen.get(name, _UNKNOWN)
 
     async def start(self, first: Standing | None) -> None:
-        """`first`: the standing of a new follower. A switchover that was not decided is given up."""
+        """Load the state, and abort an uncommitted switchover.
+
+        `first` is the initial state of a new secondary.
+        """
         await self.change(lambda own: rules.resumed(first if first and not own.charter else own))
 
     async def meet_all(self) -> None:
-        """Call this before any instance gets orders: another region may have been promoted while this one was away."""
+        """Exchange the topology with all other regions.
+
+        Call this before any instance gets an assignment: another region may have been promoted while this one
+        was down.
+        """
         await asyncio.gather(*map(self.meet, self.standing.others))
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Exchange the topology and watch the writer, until cancelled."""
         while True:
             self._news.clear()
             async with asyncio.TaskGroup() as group:
@@ -101,7 +112,7 @@ class Regions:
                     each.cancel()
 
     async def change(self, rule: Callable[[Standing], Standing]) -> Standing:
-        """Record the next standing. It takes effect even if the caller is cancelled."""
+        """Store the next region state. It takes effect even if the caller is cancelled."""
         return await uninterrupted(self._change(rule))
 
     async def _change(self, rule: Callable[[Standing], Standing]) -> Standing:
@@ -146,7 +157,7 @@ class Regions:
             await self._clock.sleep(until_tick(_LOOK_S))
 
     async def survey(self, awaits: str = "") -> Progress:
-        """Ask this region's writer. Its answer holds for the present standing."""
+        """Ask this region's writer for its progress. The result is valid for the current region state."""
         async with self._surveying:
             try:
                 database, writer = await self._metadata.database(MAIN_VOLUME), await self.writer()
@@ -176,7 +187,7 @@ class Regions:
         raise VolumeBusy("the cluster has no writer yet")
 
     async def user(self) -> str:
-        """The role with which followers can log in to this region."""
+        """Return the database role with which secondary regions log in to this one."""
         writer = await self.writer()
         seen = self._clusters.failover_of(MAIN_VOLUME).attendance.seen.get(writer.id)
         if seen is None or seen.report is None or not seen.report.serves:
@@ -184,7 +195,7 @@ class Regions:
         return login_from(seen.report.login).user
 
     async def _act(self) -> float | None:
-        """Returns the time until the next round; None if only a change needs one."""
+        """Run one round. Returns the time until the next, or None if only a change needs one."""
         own, standing = await self.survey(), self.standing
         assert standing.charter is not None
         try:
@@ -201,13 +212,13 @@ class Regions:
         return SOON_S if hurries else until_tick(_LOOK_S)
 
     async def _go_back(self, term: int) -> None:
-        """Keep the volume as a snapshot, and go on from a moment before the histories parted."""
+        """Fail back: keep the volume as a snapshot, and backtrack to a time before the divergence point."""
         if (time_s := rules.way_back_s(self.standing, self._tries)) <= 0:
             self.stuck = "its data has diverged from the primary's"
             return
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
             await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
-        # If the database was idle, the oldest moment that is still kept may be early enough.
+        # If the database was idle, the oldest retained point in time may be early enough.
         oldest = () if self._tries else (await self._metadata.moments(MAIN_VOLUME))[:2]
         for to_s in (min(time_s, self._clock.now()), *(each.time_s for each in oldest)):
             with suppress(LsnCollected):

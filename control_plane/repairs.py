@@ -1,7 +1,7 @@
-"""Replaces segments: collects facts, plans steps from them (decisions/membership.py), and carries the steps out.
+"""Replaces segments: observes the nodes, plans steps (decisions/membership.py), and executes them.
 
-Each decision is in the metadata before a node hears of it. Only the fences, and since when segments have been bad, are in
-memory alone. After a restart they are determined anew.
+Each decision is stored in the metadata before a node learns of it. Only the fences, and the times since which
+segments have been failing, are kept solely in memory. After a restart they are determined again.
 """
 
 import asyncio
@@ -48,11 +48,16 @@ _STEPS_PER_NODE: Final = 8
 """More nodes can fill more segments at once."""
 
 _ASLEEP_S: Final = 20.0
-"""If the last round is longer ago than this, the control plane itself was paused, so the silence of nodes means nothing.
-This is longer than all timeouts of one round together."""
+"""If the last round is older than this, the control plane itself was frozen, so missing responses mean
+nothing.
+
+This is longer than all timeouts of one round together.
+"""
 
 
 class Repairs:
+    """The controller of the protection groups' membership. It also garbage-collects deleted volumes."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -62,7 +67,7 @@ class Repairs:
         patience: Patience,
         is_asking: Callable[[VolumeId, GroupId, NodeId], bool],
     ) -> None:
-        """`is_asking`: is the node being asked to make a segment of that group?"""
+        """`is_asking` tells whether a request to create a segment of that group is pending at the node."""
         self._metadata = metadata
         self._batches = Batches(metadata)
         self._agents = agents
@@ -75,7 +80,7 @@ class Repairs:
         self._fences: dict[tuple[VolumeId, GroupId], Fence] = {}
 
     async def act(self) -> None:
-        """One round. The next round plans again whatever fails in this one."""
+        """Run one round. Whatever fails is planned again in the next round."""
         volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
         facts = self._facts(volumes, nodes)
         if await self._note_created(volumes, facts):
@@ -126,8 +131,10 @@ class Repairs:
         return RepairFacts(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
 
     def _silent_s(self, ago_s: float | None, now: float) -> float:
-        """For how long the node has been silent while the control plane was awake. If its last answer is old, the result is
-        above SUSPECT_AFTER_S."""
+        """Return how long the node has been unreachable while the control plane was running.
+
+        If its last response is old, the result is above SUSPECT_AFTER_S.
+        """
         listened_s = now - self._watching_since_s
         if ago_s is None or answers(ago_s):
             return listened_s if ago_s is None else ago_s
@@ -136,7 +143,7 @@ class Repairs:
     def _note_bad(
         self, volumes: Sequence[PlacedVolume], reports: dict[Key, SegmentReport], now: float
     ) -> None:
-        """Remember since when segments have failed, or have been missing, on nodes that answer."""
+        """Record since when segments have been failed or missing on reachable nodes."""
         refusing = self._observer.refusing()
         ago_s = {id: seen.ago_s for id, seen in self._observer.node_reports().items() if answers(seen.ago_s)}
         bad: dict[Key, float] = {}
@@ -210,11 +217,15 @@ class Repairs:
     async def _tell(
         self, volume: PlacedVolume, group: Group, nodes: dict[NodeId, Node], awaited: Collection[NodeId]
     ) -> None:
-        """Tell the epoch to all members that answer. Replacements must reach what these members have by then."""
+        """Send the epoch to all reachable members.
+
+        Replacements must reach what these members have by then.
+        """
         told: dict[NodeId, Joined] = {}
 
         async def tell(member: SlotHolder) -> None:
-            with suppress(VolumeError):  # the node is away or lacks the segment: the others may be enough
+            # The node is unreachable or lacks the segment; the others may suffice.
+            with suppress(VolumeError):
                 told[member.node] = await self._agents.set_membership(volume, group, member, nodes, Epoch(0))
 
         answering = self._observer.answering()
@@ -226,10 +237,11 @@ class Repairs:
 
     async def _finish(self, step: Finish, nodes: dict[NodeId, Node]) -> None:
         volume, group, new = step.volume, step.group, step.replacement
-        # Before the new member gets a vote, it takes over the promises and the lease that the group has given.
+        # Before the new member gets a vote, it takes over the epoch promises and the lease that the group has
+        # granted.
         told = await self._agents.set_membership(volume, group, new, nodes, step.promised, step.lease_left_s)
         if step.lease_left_s and not told.keeps_lease:
-            return  # a later round finishes, when the lease is over
+            return  # a later round finishes, when the lease has expired
         after = (await self._end_change(step, keep_new=True)).volume(volume.name)
         events.info(f"{new.reason}.done", volume=volume.name, group=group.id, slot=new.slot, node=new.node)
         await self._tell(after, after.groups[group.id], nodes, step.awaited)

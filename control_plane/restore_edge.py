@@ -1,4 +1,4 @@
-"""The gRPC edge of restores: the request, and a restore's part of a cluster's status."""
+"""The RPC handler that starts a restore, and the restore's part of a cluster's status."""
 
 from collections.abc import Iterable
 
@@ -14,6 +14,8 @@ from runtime.uninterrupted import uninterrupted
 
 
 class RestoreEdge:
+    """The RPC handler for restore requests."""
+
     def __init__(self, restores: Restores) -> None:
         self._restores = restores
 

@@ -1,7 +1,7 @@
-"""Makes clusters from backups. decisions/restoring.py has the states of a restore.
+"""Restores clusters from backups. decisions/restoring.py describes the states of a restore.
 
-A restore is in the metadata before any node hears of it. If the control plane ends while it prepares a volume, the next
-one begins that restore again.
+A restore is stored in the metadata before any node learns of it. If the control plane stops while it is
+preparing a volume, the next leader restarts that restore.
 """
 
 import asyncio
@@ -43,15 +43,20 @@ events = get_logger("control.restores")
 _ROUND_S: Final = 1.0
 _LOOK_S: Final = 0.05
 _NODES_S: Final = 5.0
-"""How long a restore waits for nodes that may be starting. Segments that are missing after that are repaired."""
+"""How long a restore waits for nodes that may be starting.
+
+Segments that are still missing then are repaired.
+"""
 
 _ATTEMPTS: Final = 3
-"""An object may only seem to be missing: the backup's cluster joins old pieces."""
+"""An object may be missing only because the backup's cluster has just merged old log chunks."""
 
 _FINAL: Final = (ArchiveDamaged, NotRestorable, UnknownFormat, InvalidRequest)
 
 
 class Restores:
+    """The controller of restores."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -62,7 +67,7 @@ class Restores:
         dice: random.Random,
         make_cluster: Callable[[str], Awaitable[None]],
     ) -> None:
-        """`make_cluster`: gives the prepared volume this name, and a writer."""
+        """`make_cluster` gives the prepared volume this name and a writer."""
         self._metadata = metadata
         self._agents = agents
         self._observer = observer
@@ -78,7 +83,7 @@ class Restores:
         self._news = asyncio.Event()
 
     async def begin(self, access: Access, wish: RestoreWish) -> None:
-        """Record the restore, unless it is being prepared already. `run` does the rest."""
+        """Record the restore, unless it is already in progress. `run` does the rest."""
         archive, holder = Archive(self._keyring.connect(access)), f"restore {self._dice.getrandbits(64):016x}"
         try:
             recipe = await self._plan(archive, wish, holder)
@@ -105,11 +110,11 @@ class Restores:
     async def _release_if_unused(self, archive: Archive, holder: str) -> None:
         if all(each.holder != holder for each in restoring.unfinished(await self._metadata.state()).values()):
             self._renew_at_s.pop(holder, None)
-            with suppress(VolumeError):  # the hold ends by itself
+            with suppress(VolumeError):  # the retention lock expires by itself
                 await release(archive, holder)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Drive all incomplete restores until cancelled."""
         try:
             while True:
                 self._news.clear()
@@ -127,7 +132,7 @@ class Restores:
             await asyncio.gather(*self._preparing.values(), return_exceptions=True)
 
     async def _act(self) -> bool:
-        """False if no restore is under way."""
+        """Run one round. Returns False if no restore is in progress."""
         for name in [name for name, task in self._preparing.items() if task.done()]:
             self._preparing.pop(name).result()
         async with self._turn:
@@ -148,7 +153,7 @@ class Restores:
                     self._agents.set_keys(access, it.address) for it in state.nodes if it.id in stuck
                 )
                 if self._clock.now() >= self._renew_at_s.get(restored.holder, 0.0):
-                    with suppress(VolumeError):  # storage nodes report the store's trouble
+                    with suppress(VolumeError):  # storage nodes report errors of the object store
                         await self._hold(Archive(self._keyring.open(access.url)), restored.holder)
         return bool(unfinished)
 
@@ -175,7 +180,7 @@ class Restores:
         events.info("restore.begun", cluster=wish.name, url=wish.url, lsn=recipe.mark.lsn)
 
     async def _prepare(self, name: str) -> None:
-        """Until the cluster exists, the restore has failed, or a user has deleted it."""
+        """Prepare the volume until the cluster exists, the restore has failed, or a user has deleted it."""
         attempts = 0
         while (state := await self._metadata.state()).has_volume(name + RESTORING):
             volume = state.volume(name + RESTORING)
@@ -204,7 +209,7 @@ class Restores:
         return any(each.id == volume.id for each in await self._metadata.volumes())
 
     async def _make_segments(self, volume: PlacedVolume, recipe: Recipe) -> bool:
-        """False if the volume was deleted meanwhile."""
+        """Create the segments from the backup. Returns False if the volume was deleted in the meantime."""
         made: set[tuple[GroupId, NodeId]] = set()
         patient_until_s = self._clock.monotonic() + _NODES_S
         while await self._is_wanted(volume):

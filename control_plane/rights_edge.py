@@ -1,4 +1,4 @@
-"""The edge of proto/rights.proto, but for ActFor and Note, which the guard answers."""
+"""The RPC handlers of proto/rights.proto, except `ActFor` and `Note`, which guard.py handles."""
 
 import secrets
 from collections.abc import Callable
@@ -15,6 +15,8 @@ from volume.rights import right_called
 
 
 class RightsEdge:
+    """The RPC handlers for access tokens and the audit log."""
+
     def __init__(self, metadata: Metadata, audit: Audit, clock: Clock) -> None:
         self._metadata = metadata
         self._audit = audit
@@ -57,5 +59,5 @@ class RightsEdge:
 
 
 def _with_authority(secret: str, state: State) -> str:
-    """The hash lets the token's holder check the control plane."""
+    """Append the CA's hash, with which the token's holder can verify the control plane."""
     return f"{secret}.{authority_hash(state.trust.authority)}" if state.trust else secret

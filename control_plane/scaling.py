@@ -1,4 +1,4 @@
-"""Adds and removes readers by load. decisions/scaling.py decides."""
+"""Adds and removes readers according to load. decisions/scaling.py makes the decisions."""
 
 from collections import deque
 from functools import partial
@@ -24,9 +24,9 @@ events = get_logger("control.scaling")
 _LOOK_S: Final = 2.0
 _FRESH_S: Final = 3.0
 _AGAIN_S: Final = 30.0
-"""The rest after a step that has failed."""
+"""The back-off after a failed step."""
 _MEAN_S: Final = 60
-"""Load is the mean over this time, or over the cool-down after an addition if that is shorter."""
+"""Load is averaged over this time, or over the scale-out cooldown if that is shorter."""
 
 
 class _Gauge:
@@ -34,12 +34,12 @@ class _Gauge:
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, float, int]] = deque()
-        """The instance's age, its processor time, and its connections."""
+        """Samples of the instance's uptime, CPU time and connections."""
 
     def read(self, report: InstanceReport, profile: Profile) -> float | None:
         assert profile.scaling is not None
         samples, age_s = self._samples, report.counts.age_s
-        if samples and age_s < samples[-1][0]:  # another process
+        if samples and age_s < samples[-1][0]:  # the instance has restarted
             samples.clear()
         if not samples or age_s > samples[-1][0]:
             samples.append((age_s, report.counts.cpu_s, report.connections))
@@ -54,6 +54,8 @@ class _Gauge:
 
 
 class Scaler:
+    """The autoscaling controller for all clusters."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -73,7 +75,7 @@ class Scaler:
         self._rests_until_s: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Scale the clusters until cancelled."""
         while True:
             await self._clock.sleep(until_tick(_LOOK_S))
             names, now_s = _to_watch(await self._metadata.state()), self._clock.monotonic()
@@ -88,7 +90,10 @@ class Scaler:
                     self._rests_until_s[name] = now_s + _AGAIN_S
 
     def _next_step(self, state: State, name: str) -> Step | None:
-        """None, too, while the cluster is being changed or has no writer."""
+        """Return the cluster's next step, if any.
+
+        There is none while it is being changed or has no writer.
+        """
         if self._machines.ending or self._clusters.turn(name).locked() or name not in _to_watch(state):
             return None
         profile = state.profile(name)

@@ -1,4 +1,4 @@
-"""The gRPC edge of the control plane: answers instances, the endpoints' process and the command line."""
+"""The handlers of the `Control` service, for instances, the endpoints process and the command line."""
 
 import asyncio
 import json
@@ -44,10 +44,12 @@ from volume.ids import MAIN_VOLUME, Epoch, GroupId
 from volume.limits import TIER_LAST
 
 STATUS_LOOK_S: Final = 0.3
-"""How long `status` waits for answers of storage nodes. For slower ones, it shows what they answered last."""
+"""How long `status` waits for storage nodes. For slower ones, it shows their last report."""
 
 
 class ControlServer:
+    """The RPC handlers for volumes, nodes, instances, endpoints, processes and status."""
+
     def __init__(
         self,
         own: ProcessFacts,
@@ -65,7 +67,7 @@ class ControlServer:
         deployment: str = "",
         conflicts: AddressConflicts | None = None,
     ) -> None:
-        """`end`: ends the control plane."""
+        """`end` stops the control plane."""
         self._own = own
         self._cluster = cluster
         self._metadata = metadata
@@ -180,7 +182,7 @@ class ControlServer:
         return pb.AddInstanceReply(instance=added.id, az=added.az, sql=added.sql)
 
     async def remove_instance(self, request: pb.RemoveInstanceRequest) -> None:
-        """Safe to repeat: the next request finishes a removal that was interrupted."""
+        """Remove an instance. A retry completes a removal that was interrupted."""
         id = request.instance
         found = next((each for each in await self._metadata.instances() if each.id == id), None)
         if found is not None:
@@ -259,7 +261,7 @@ class ControlServer:
         return pb.DrainReply(segments=segments_by_node(await self._metadata.volumes())[node])
 
     async def remove_node(self, request: pb.RemoveNodeRequest) -> None:
-        """Safe to repeat: the next request finishes a removal that was interrupted."""
+        """Remove a storage node. A retry completes a removal that was interrupted."""
         known = {node.id for node in await self._metadata.nodes()}
         if request.node in known or not self._machines.has("storage", request.node):
             await self._metadata.remove_node(NodeId(request.node))
@@ -348,7 +350,7 @@ class ControlServer:
         return await self._machines.report_machine(request)
 
     async def shutdown(self, request: pb.ShutdownRequest) -> None:
-        """Runs to its end even if the caller goes away: half a cluster must not be left running."""
+        """Stop the deployment, even if the caller disconnects: half of it must not be left running."""
         await uninterrupted(self._end_all())
 
     async def _end_all(self) -> None:
@@ -369,5 +371,5 @@ def clock_status(clock: DeploymentClock) -> ClockStatus:
 
 
 def own_facts(id: str, address: str) -> ProcessFacts:
-    """The control plane as one of the processes that it reports."""
+    """Describe the control plane itself as one of the processes in `status`."""
     return ProcessFacts(id, "control", "", address, Wanted.RUNNING, pid=os.getpid())

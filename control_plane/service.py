@@ -1,4 +1,4 @@
-"""The control plane as a process: waits until it leads, and then runs its parts (parts.py) behind the guard."""
+"""The control plane's process: waits for the leadership, then serves RPCs and runs the loops of parts.py."""
 
 import asyncio
 import random
@@ -37,7 +37,7 @@ log = events.get_logger("control")
 
 async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) -> int:
     clock = RealClock()
-    key = cluster_key(config.encryption)  # now, so that taking over does not wait for a key service
+    key = cluster_key(config.encryption)  # now, so that becoming the leader does not wait for a key service
     leadership = Leadership(config.dir, config.machine, config.listen, clock, tls=config.tls)
     if (store := await leadership.open(stop)) is None:
         return 0
@@ -64,7 +64,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     try:
         return await _until_stopped(supervising, stop)
     finally:
-        # The other processes stay: clients do not need the control plane.
+        # The other processes keep running, because clients do not need the control plane.
         supervising.cancel()
         await asyncio.gather(supervising, return_exceptions=True)
         await parts.stop_asking()
@@ -79,7 +79,7 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
 async def _take_over_machines(
     config: Config, metadata: Metadata, nursery: Nursery | None, clock: Clock
 ) -> Machines:
-    """Choose what starts processes, and tell it about the instances that the metadata names."""
+    """Choose how processes are run, and hand over the instances that the metadata lists."""
     state = await metadata.state()
     machines: Machines
     if config.machine:
@@ -99,12 +99,12 @@ async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) 
     stopping = asyncio.create_task(stop.wait())
     await asyncio.wait([supervising, stopping], return_when=asyncio.FIRST_COMPLETED)
     if not stopping.done():
-        supervising.result()  # only a bug ends it: raise its error
+        supervising.result()  # only a bug ends the loops, so raise its error
     return 0
 
 
 def run(config: Config, nursery: Nursery | None) -> int:
-    """`nursery`: starts the processes of a local cluster."""
+    """Run the control plane. `nursery` is the fork server for the processes of a loopback deployment."""
     events.configure(config.dir / "log" / f"{config.id}.log")
     try:
         return lifecycle.run(with_upkeep(lambda stop: serve(config, nursery, stop), config.tls))

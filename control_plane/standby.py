@@ -1,7 +1,8 @@
-"""A control plane that does not lead passes its connections on to the leader. So any one address reaches the cluster.
+"""A standby control plane relays its connections to the leader, so that any control plane's address works.
 
-It passes bytes: TLS goes from the caller to the leader, which checks the caller as ever, and ends the connections of
-strangers. Around those bytes lies this machine's own TLS, in which it tells the leader the caller's address.
+The relay copies bytes: TLS runs end to end from the caller to the leader, which authenticates the caller as
+usual and closes unauthenticated connections. Those bytes are tunnelled through this machine's own TLS
+connection, in which the standby tells the leader the caller's address.
 """
 
 import asyncio
@@ -24,18 +25,26 @@ _AGAIN_S: Final = 0.05
 
 
 class Standby:
+    """The relay that listens on a control plane's address while it is not the leader."""
+
     def __init__(self, own: str, leader: Callable[[], str], tls: Tls | None = None) -> None:
-        """`leader`: its address; empty while there is none. Without `tls`, the leader sees only our address."""
+        """`leader` returns the leader's address, or "".
+
+        Without `tls`, the leader sees only this relay's address.
+        """
         self._own = own
         self._leader = leader
         self._tls = tls
         self._server: asyncio.Server | None = None
         self._lobby = Lobby()
-        """The connections that wait for the leader. The leader's own limits bound those that it has taken."""
+        """The connections that are waiting for the leader.
+
+        The leader's own limits bound those that it has accepted.
+        """
         self._passing: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
-        """Raises OSError if the address is in use."""
+        """Start to listen. Raises OSError if the address is in use."""
         loop, (host, port) = asyncio.get_running_loop(), host_and_port(self._own)
         self._server = await loop.create_server(lambda: _Relayed(self._take), host, port, backlog=512)
 
@@ -58,7 +67,9 @@ class Standby:
                 await asyncio.wait_for(caller.closed.wait(), 1.0)
 
     async def _join_to_leader(self, caller: "_Relayed") -> str:
-        """Returns the leader's address; empty if the caller has gone."""
+        """Connect the caller to the leader, and return the leader's address; "" if the caller has
+        disconnected.
+        """
         while not caller.is_over:
             if (address := self._leader()) and (address != self._own or self._server is None):
                 with suppress(OSError, VolumeError):
@@ -68,7 +79,9 @@ class Standby:
         return ""
 
     async def _join_while_it_leads(self, caller: "_Relayed", address: str) -> bool:
-        """A leader that is cut off or paused never answers."""
+        """Connect to the address, but only while it is the leader's: a partitioned or frozen leader never
+        responds.
+        """
         joining = asyncio.create_task(self._join(caller, address))
         try:
             while not joining.done() and self._leader() == address and not caller.is_over:
@@ -87,7 +100,10 @@ class Standby:
         return True
 
     def stop_listening(self) -> None:
-        """This control plane leads now. The connections that have waited go to its own server."""
+        """Stop listening, because this control plane now leads.
+
+        Waiting connections are relayed to its own server.
+        """
         if self._server is not None:
             self._server.close()
             self._server = None
@@ -100,6 +116,8 @@ class Standby:
 
 
 class _Relayed(PipeEnd):
+    """The caller's side of a relayed connection."""
+
     def __init__(self, on_connected: Callable[["_Relayed"], None]) -> None:
         super().__init__()
         self._on_connected = on_connected
@@ -114,5 +132,7 @@ class _Relayed(PipeEnd):
         return self.transport.is_closing()
 
     def end(self) -> None:
-        """It drops what is unsent: a caller that does not read must not keep its connection."""
+        """Abort the connection and drop unsent data, so that a caller that does not read cannot keep
+        it open.
+        """
         self.transport.abort()

@@ -1,7 +1,7 @@
-"""The control plane's loop: look, decide, act. Nothing on the data path waits for it.
+"""The main reconcile loops for storage and for processes. Nothing on the data path waits for them.
 
-There are two loops: one looks at this machine's processes, which is quick, and one asks nodes over the network. So a
-crashed process is restarted at once, even while the other loop waits for a silent node.
+One loop checks this machine's processes, which is fast, and one polls the storage nodes over the network. So
+a crashed process is restarted at once, even while the other loop waits for an unreachable node.
 """
 
 import asyncio
@@ -24,15 +24,17 @@ events = get_logger("control.supervisor")
 
 CLUSTER_EVERY_S: Final = 0.5
 QUIET_EVERY_S: Final = 1.0
-"""The pause between two rounds while every node answers and has all of its segments."""
+"""The interval between rounds while every node responds and has all of its segments."""
 
 IDLE_EVERY_S: Final = 2.0
-"""The pause between two such rounds while no segment changes."""
+"""The interval between such rounds while no segment changes."""
 
 LOOK_S_MAX: Final = 1.0
 
 
 class Supervisor:
+    """The controller that drives segment creation, repairs, retention windows and process restarts."""
+
     def __init__(
         self,
         observer: Observer,
@@ -44,7 +46,7 @@ class Supervisor:
         clock: Clock,
         dice: random.Random,
     ) -> None:
-        """`segment_size`: of the first cluster's volume; None if a restore makes that volume."""
+        """`segment_size` is that of the volume of `main`, or None if a restore creates that volume."""
         self._observer = observer
         self._volumes = volumes
         self._repairs = repairs
@@ -57,7 +59,7 @@ class Supervisor:
         self._seen: object = None
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run both loops until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_cluster())
             tasks.create_task(self._machines.run())
@@ -83,7 +85,7 @@ class Supervisor:
         return self._seen != before
 
     async def act(self) -> None:
-        """One round of actions, based on the last answers."""
+        """Run one round of actions, based on the latest reports."""
         await self._tell_health()
         if self._segment_size is not None:
             await self._volumes.create_main(self._segment_size)

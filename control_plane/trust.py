@@ -1,6 +1,6 @@
-"""The control plane as the cluster's certificate authority.
+"""The control plane as the deployment's certificate authority (CA).
 
-runtime/certificates.py is imported late: it is large, and a cluster on loopback never needs it.
+runtime/certificates.py is imported lazily: it is large, and a loopback deployment never needs it.
 """
 
 import time
@@ -17,9 +17,9 @@ from volume.errors import InvalidRequest
 
 
 async def adopt_authority(metadata: Metadata, tls: Tls | None) -> None:
-    """Move a new authority's key from the TLS folder into the metadata, and bring that folder up to date.
+    """Move a new CA's key from the TLS directory into the metadata, and bring that directory up to date.
 
-    So this machine has a valid certificate, however long the cluster was stopped. Raises InvalidRequest.
+    So this machine has a valid certificate, however long the deployment was stopped. Raises InvalidRequest.
     """
     state = await metadata.state()
     if tls is None:
@@ -39,7 +39,7 @@ async def adopt_authority(metadata: Metadata, tls: Tls | None) -> None:
 
 
 def name_of(tls: Tls) -> str:
-    """The name in this folder's certificate."""
+    """Return the name in the certificate of this TLS directory."""
     from runtime.certificates import name_in
 
     return name_in((tls.folder / CERTIFICATE_FILE).read_text())
@@ -64,7 +64,7 @@ def policy_of(state: State) -> Policy:
 
 
 def is_open_to_all(state: State, listen: str) -> bool:
-    """Can other hosts get in without a certificate or token? `listen`: the control plane's address."""
+    """Can other hosts connect without a certificate or token? `listen` is the control plane's address."""
     host = host_and_port(listen)[0]
     return policy_of(state).accepts_plain and not (host in ("localhost", "::1") or host.startswith("127."))
 
@@ -72,7 +72,7 @@ def is_open_to_all(state: State, listen: str) -> bool:
 def certify(
     state: State, request: str, name: str, hosts: Iterable[str], now: float, *, is_engine: bool = False
 ) -> str:
-    """A certificate for the machine of this name. Raises InvalidRequest."""
+    """Issue a certificate for the machine or engine of this name. Raises InvalidRequest."""
     from runtime.certificates import Authority, sign
 
     trust = trust_of(state)
@@ -80,7 +80,7 @@ def certify(
 
 
 def renewed(state: State, certificate: str, name: str, now: float) -> str:
-    """The successor of this machine's certificate; empty while that is young. Raises InvalidRequest."""
+    """Return a renewal of the machine's certificate, or "" if none is due yet. Raises InvalidRequest."""
     from runtime.certificates import Authority, renew
 
     trust = trust_of(state)
@@ -88,7 +88,10 @@ def renewed(state: State, certificate: str, name: str, now: float) -> str:
 
 
 class RegionTransport(SocketTransport):
-    """Calls other regions. They do not know our authority: each is called with its own token, or without TLS."""
+    """The transport to other regions.
+
+    They do not trust our CA, so each is called with a token, or without TLS.
+    """
 
     def __init__(self, metadata: Metadata) -> None:
         super().__init__()

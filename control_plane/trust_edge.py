@@ -1,4 +1,4 @@
-"""The gRPC edge for certificates, and for the step from a cluster that accepts plain connections to one that does not."""
+"""The RPC handlers of the PKI, including the switch of a deployment from plain connections to TLS only."""
 
 import asyncio
 import re
@@ -27,8 +27,10 @@ _PROBE_S: Final = 3.0
 
 
 class TrustEdge:
+    """The RPC handlers for certificates, the TLS policy and the tokens of other regions."""
+
     def __init__(self, metadata: Metadata, transport: SocketTransport, clock: Clock, is_local: bool) -> None:
-        """`is_local`: the control plane runs the whole cluster itself, on loopback."""
+        """`is_local` means that the control plane runs the whole deployment itself, on loopback."""
         self._metadata = metadata
         self._transport = transport
         self._clock = clock
@@ -61,7 +63,7 @@ class TrustEdge:
         return reply
 
     def _with_name(self, state: State, name: str) -> State:
-        from runtime.certificates import make_authority  # large
+        from runtime.certificates import make_authority  # a large import
 
         if (trust := state.trust) is None:
             authority = make_authority("cluster", self._clock.now())
@@ -96,7 +98,11 @@ class TrustEdge:
         return pb.SecureReply(names=sorted(names - set(policy_of(state).removed)))
 
     async def _without_certificate(self, state: State) -> list[str]:
-        """Nodes and instances are asked. Other processes have no port: only their connections to this one show them."""
+        """List the processes without a certificate.
+
+        Nodes and instances are probed. Other processes have no port, so only their connections to this one
+        reveal them.
+        """
         if (tls := self._transport.tls) is None:
             return ["the control plane"]
         asked = [(str(each.id), each.address) for each in state.nodes]
@@ -113,7 +119,7 @@ class TrustEdge:
         ]
 
     async def _probe(self, id: str, address: str) -> str:
-        """Empty if the process has a certificate of this cluster."""
+        """Return "" if the process has a certificate of this deployment, and otherwise its name."""
         stream = self._transport.open_stream(address, AUTHORITY_METHOD)
         try:
             with suppress(VolumeError, TimeoutError):

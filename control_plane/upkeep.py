@@ -1,6 +1,6 @@
-"""Makes the processes of clusters match their profiles: stops and starts them, drops instances, and deletes what is due.
+"""Reconciles clusters' processes with their specs: stops, starts and removes instances, and deletes clusters.
 
-Each wish is in the metadata before any process is touched. So the next control plane finishes what this one has begun.
+Desired state is stored before any process is touched, so the next leader completes what this one has started.
 """
 
 from contextlib import nullcontext
@@ -25,6 +25,8 @@ _LOOK_S: Final = 1.0
 
 
 class Upkeep:
+    """The controller that applies cluster specs."""
+
     def __init__(
         self, metadata: Metadata, clusters: Clusters, machines: Machines, clock: DeploymentClock
     ) -> None:
@@ -36,7 +38,7 @@ class Upkeep:
         """Clusters whose processes may not match the metadata."""
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reconcile the clusters, and delete those that are due, until cancelled."""
         state = await self._metadata.state()
         self._unsettled |= {name for name in state.named() if state.is_cluster(name)}
         while True:
@@ -66,7 +68,7 @@ class Upkeep:
             await self.settle(name)
 
     async def change(self, name: str, rule: Rule) -> None:
-        """Change a cluster or its instances, and return once its processes are started or have ended."""
+        """Change a cluster or its instances, and return once its processes have been started or stopped."""
         async with self._clusters.turn(name):
             profiles.check_cluster(state := await self._metadata.state(), name)
             restarts = profiles.restarts_writer(state, rule(state), name)
@@ -75,7 +77,7 @@ class Upkeep:
             await self.settle(name)
 
     async def drop(self, id: str) -> None:
-        """Remove an instance. If it writes, another one takes over first."""
+        """Remove an instance. If it is the writer, switch over first."""
         name = (await self._metadata.state()).instance(id).cluster
         async with self._clusters.turn(name):
             state = await self._metadata.state()
@@ -99,7 +101,10 @@ class Upkeep:
             )
 
     async def _hand_over(self, state: State, name: str) -> None:
-        """If no other instance answers now, the Failover appoints one once the writer is gone."""
+        """Try a switchover.
+
+        If no other instance responds now, a failover follows once the writer is removed.
+        """
         if len(state.instances_of(name)) > 1:
             await self._clusters.follow()
             try:
@@ -108,7 +113,7 @@ class Upkeep:
                 events.info("writer.not_handed_over", cluster=name, reason=str(error))
 
     async def settle(self, name: str) -> None:
-        """For a caller that holds the cluster's turn."""
+        """Make the cluster's processes match its spec. The caller must hold the cluster's lock."""
         self._unsettled.add(name)
         self._clusters.wake()
         state = await self._metadata.state()
@@ -119,7 +124,7 @@ class Upkeep:
             await self._metadata.remove_instance(id)
         if not profile.runs:
             await self._clusters.end(name)
-            if profile.paused:  # the writer's clean end waits for readers
+            if profile.paused:  # the writer's clean shutdown waits for its readers
                 writers = [each.writer for each in state.appointments(name)[:1]]
                 await self._machines.stop([each.id for each in instances if each.id not in writers])
             await self._machines.stop([each.id for each in instances])
@@ -132,7 +137,7 @@ class Upkeep:
 
 
 def start_known(state: State, machines: Machines, name: str) -> None:
-    """Tell the machines about the cluster's instances, but for those that somebody else runs."""
+    """Tell the machines about the cluster's instances, except those that are managed externally."""
     for each in state.instances_of(name):
         if each.machine or machines.has("instance", each.id):
             machines.start(each, state.profile(name))

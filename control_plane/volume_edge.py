@@ -1,4 +1,4 @@
-"""The gRPC edge for requests about whole clusters and their volumes: copy, list, keep history, backtrack, delete."""
+"""The `Control` service's handlers for whole clusters and their volumes."""
 
 import math
 from collections.abc import Iterable
@@ -21,13 +21,20 @@ from volume.quorum import WRITE_QUORUM
 
 
 class VolumeEdge:
+    """The RPC handlers that fork, create, list, backtrack and delete clusters, and set their retention
+    window.
+    """
+
     def __init__(self, metadata: Metadata, observer: Observer, clusters: Clusters) -> None:
         self._metadata = metadata
         self._observer = observer
         self._clusters = clusters
 
     async def fork_volume(self, request: pb.ForkVolumeRequest) -> pb.ForkVolumeReply:
-        """Runs to its end even if the caller goes away, who then finds the fork in the list."""
+        """Fork a volume.
+
+        This completes even if the caller disconnects, who then finds the fork in the list.
+        """
         landing = await uninterrupted(self._clusters.forks.fork(*_checked(request)))
         return pb.ForkVolumeReply(landed=moment_of(landing))
 
@@ -77,7 +84,7 @@ class VolumeEdge:
         await uninterrupted(self._clusters.delete(request.name))
 
     async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
-        """Runs to its end even if the caller goes away."""
+        """Backtrack a cluster. This completes even if the caller disconnects."""
         refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
         refuse_backtrack((await self._metadata.state()).standing, request.cluster or MAIN_VOLUME)
         async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a backtrack"):
@@ -88,14 +95,14 @@ class VolumeEdge:
 
 
 def _checked(request: pb.ForkVolumeRequest) -> tuple[str, str, Bound | None]:
-    """Source, name and moment of a fork."""
+    """Validate a fork request, and return its source, name and bound."""
     source = request.volume or MAIN_VOLUME
     check_name(request.name, f"cannot copy {source}")
     return source, request.name, bound_of(request.at)
 
 
 def bound_of(at: pb.Moment) -> Bound | None:
-    """None: the newest moment."""
+    """Convert a requested point in time to a bound. None means the newest commit."""
     if not at.lsn and not at.time_us:
         return None
     return Bound(Lsn(at.lsn) if at.lsn else ANY_LSN, at.time_us or ANY_TIME)

@@ -1,7 +1,7 @@
-"""Volumes and their groups: who may write, and where the segments are.
+"""Grants writer epochs, places protection groups, and creates their segments.
 
-Every change is in the metadata before a caller hears of it. Every method may be repeated, and may be interrupted between
-any two lines: the supervisor finishes what was begun.
+Every change is stored in the metadata before a caller learns of it. Every method is safe to retry, and may be
+interrupted at any point: supervisor.py completes what was started.
 """
 
 import asyncio
@@ -30,23 +30,27 @@ from volume.quorum import COPIES, WRITE_QUORUM
 events = get_logger("control.volumes")
 
 SLOW_NODE_S: Final = 0.2
-"""How long a new group waits for its other nodes once a write quorum has answered."""
+"""How long a new group waits for its other nodes once a write quorum has responded."""
 
 FIRST_NODES_S: Final = 10.0
-"""How long after its start the control plane waits for six nodes before it makes the first group. With fewer nodes, copies
-are missing at first, and are repaired later."""
+"""How long after its start the control plane waits for six nodes before it creates the first group.
+
+With fewer nodes, some copies are missing at first, and are repaired later.
+"""
 
 UNMADE_S: Final = 120.0
-"""How long a fork may lack segments before it is deleted. The command that makes it gives up earlier."""
+"""How long a fork may lack segments before it is deleted. The command that creates it gives up earlier."""
 
 CREATE_AT_ONCE_MAX: Final = 64
-"""How many segments are made in one round of the supervisor. A node that was away for long may lack hundreds."""
+"""How many segments one reconcile round creates. A node that was unreachable for long may lack hundreds."""
 
 _CREATE_PER_NODE: Final = 8
-"""A cluster of many nodes makes more."""
+"""The limit grows with the number of nodes."""
 
 
 class Volumes:
+    """The operations on volumes and their protection groups."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -63,7 +67,7 @@ class Volumes:
         self.clock: Final = clock
         self._first_engine = first_engine
         self._unmade_since_s: dict[VolumeId, float] = {}
-        """When each fork was first seen that lacks segments, and so cannot be opened."""
+        """For each fork that lacks segments, and so cannot be opened: when that was first seen."""
         self.leases: Final = ProlongedLeases(metadata, clock)
         self._started_s = clock.monotonic()
         self._creating: dict[tuple[VolumeId, GroupId, SlotHolder], asyncio.Task[bool]] = {}
@@ -77,7 +81,8 @@ class Volumes:
             raise QuorumLost(f"open volume {name}: its first group has not been placed yet")
         for group in volume.groups:
             await self.ensure_created(name, group.id)
-        # Checked last: making segments can take seconds, and another writer may be appointed meanwhile.
+        # This is checked last: creating segments can take seconds, and another writer may be promoted in the
+        # meantime.
         appointed = await self._metadata.appointments(name)
         if appointed and appointed[0].writer != instance:
             raise StaleEpoch(f"open volume {name}: {appointed[0].writer} writes it, not {instance}")
@@ -86,7 +91,7 @@ class Volumes:
         return granted
 
     async def confirm(self, name: str, epoch: Epoch) -> PlacedVolume:
-        """Confirm that the writer's epoch is still the newest one: it may answer clients for another lease."""
+        """Confirm that the writer's epoch is still the newest, which extends its lease."""
         volume = await self._metadata.volume(name)
         if epoch and epoch < volume.epoch:
             raise StaleEpoch(f"confirm epoch {epoch} of {name}: {volume.epoch} is granted to {volume.writer}")
@@ -113,7 +118,7 @@ class Volumes:
         return await self.ensure_created(name, group)
 
     async def create_main(self, segment_size: int) -> None:
-        """Create the first cluster's volume once there are enough nodes for its first group."""
+        """Create the volume of `main` once there are enough nodes for its first group."""
         if any(volume.name == MAIN_VOLUME and volume.groups for volume in await self._metadata.volumes()):
             return
         volume = await self._metadata.create_volume(MAIN_VOLUME, segment_size, self._first_engine)
@@ -125,7 +130,7 @@ class Volumes:
             await self.create_missing()
 
     async def create_missing(self) -> None:
-        """Ask nodes that answer for every segment whose creation they have not confirmed."""
+        """Ask reachable nodes to create every segment that they have not confirmed."""
         volumes = await self._metadata.volumes()
         answering = self._observer.answering()
         at_once = max(CREATE_AT_ONCE_MAX, _CREATE_PER_NODE * len(answering))
@@ -133,7 +138,7 @@ class Volumes:
         await self._give_up_forks(volumes)
 
     async def are_settled(self) -> bool:
-        """Are all segments made, is none being replaced, and do all nodes answer?"""
+        """Are all segments created, is none being replaced, and are all nodes reachable?"""
         volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
         groups = [group for volume in volumes for group in volume.groups]
         settled = all(member.created and not member.filling for group in groups for member in group.members)
@@ -150,7 +155,10 @@ class Volumes:
                 await self._metadata.delete_volume(unmade[id].name)
 
     def is_asking(self, volume: VolumeId, group: GroupId, node: NodeId) -> bool:
-        """Is the node being asked to make a segment of this group? If so, the segment may appear at any moment."""
+        """Is a request to create this group's segment pending at the node?
+
+        If so, it may appear at any moment.
+        """
         return any((volume, group, node) == (v, g, member.node) for v, g, member in self._creating)
 
     async def _place(self, volume: PlacedVolume, group: GroupId) -> None:
@@ -162,7 +170,10 @@ class Volumes:
         )
 
     async def ensure_created(self, name: str, group: GroupId) -> PlacedVolume:
-        """If the group has no write quorum yet, make its missing segments. Raises QuorumLost if there are still too few."""
+        """Create the group's missing segments if it has no write quorum.
+
+        Raises QuorumLost if too few exist then.
+        """
         volume = await self._metadata.volume(name)
         if volume.is_being_prepared:
             raise InvalidRequest(f"open volume {name}: it is not restored yet")
@@ -181,7 +192,10 @@ class Volumes:
         return volume
 
     async def _create(self, plan: list[CreateSegment], enough: int) -> None:
-        """Ask for all of these segments. Returns soon after `enough` of them exist; slow nodes finish in the background."""
+        """Request all these segments.
+
+        Returns soon after `enough` exist; slow nodes finish in the background.
+        """
         if not plan:
             return
         nodes = {node.id: node for node in await self._metadata.nodes()}
@@ -197,7 +211,7 @@ class Volumes:
                 return
 
     def _begin(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> asyncio.Task[bool]:
-        """Ask a node for a segment, unless the same request is under way."""
+        """Ask a node to create a segment, unless the same request is pending."""
         key = wanted.volume.id, wanted.group.id, wanted.member
         if key not in self._creating:
             task = self._creating[key] = asyncio.create_task(self._create_one(wanted, nodes))
@@ -211,11 +225,13 @@ class Volumes:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _create_one(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> bool:
-        """True if the node has confirmed that it has the segment."""
+        """Create one segment. Returns True if the node has confirmed it."""
         volume, group, member = wanted.volume, wanted.group, wanted.member
 
         def note(state: State) -> State:
-            """A fork may have got its final name meanwhile."""
+            """Record the segment by volume id, since a fork may have received its final name in the
+            meantime.
+            """
             names = (each.name for each in state.volumes() if each.id == volume.id)
             return mark_created(state, next(names, volume.name), group.id, member.slot, member.node)
 

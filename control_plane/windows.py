@@ -1,4 +1,6 @@
-"""Keeps every volume's window: notes how far it is durable, and tells storage nodes from where on history is kept."""
+"""Maintains each volume's retention window: samples its VDL, and tells storage nodes which history to
+keep.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -25,19 +27,28 @@ events = get_logger("control.windows")
 
 
 class Windows:
+    """The controller of the retention windows."""
+
     def __init__(self, metadata: Metadata, agents: Agents, observer: Observer, clock: Clock) -> None:
         self._metadata = metadata
         self._agents = agents
         self._observer = observer
         self._clock = clock
         self.archived_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
-        """For a volume that a backup needs: history from here on stays, however short the window is."""
+        """For a volume that a backup needs: the LSN from which history is kept, however short the
+        window is.
+        """
         self.short_since_s: dict[VolumeId, float] = {}
-        """Volumes whose history is shorter than their window: when it begins, in seconds since 1970. Their disks are nearly
-        full, or the window was made longer lately."""
+        """For volumes whose history is shorter than their window: its start, as Unix time.
+
+        Their disks are nearly full, or the window was extended recently.
+        """
 
     async def act(self) -> None:
-        """One round. A node that cannot be reached keeps more history than it must, and is told in a later round."""
+        """Run one round.
+
+        An unreachable node keeps more history than necessary until a later round tells it.
+        """
         volumes = await self._metadata.volumes()
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
         held, backed_up = self._segments(), needed_by_backups(await self._metadata.state())
@@ -68,7 +79,7 @@ class Windows:
         self.short_since_s[volume.id] = since_s
 
     def _segments(self) -> dict[VolumeId, list[tuple[NodeId, SegmentReport]]]:
-        """By volume: what the nodes that answer say of its segments."""
+        """Return the reachable nodes' segment reports, by volume."""
         held: dict[VolumeId, list[tuple[NodeId, SegmentReport]]] = {}
         answering = self._observer.answering()
         for node, seen in self._observer.node_reports().items():
@@ -79,7 +90,7 @@ class Windows:
     async def _noted(
         self, volume: PlacedVolume, present: Moment, needed_since_s: float
     ) -> tuple[Moment, ...]:
-        """The volume's moments, with the present one if it is time for it."""
+        """Return the volume's VDL samples, after storing the current one if it is due."""
         moments = await self._metadata.moments(volume.name)
         if not present.lsn or not is_due(moments, volume.window_s, present.time_s, present.lsn):
             return moments

@@ -1,10 +1,10 @@
-"""Asks storage nodes whether a writer that does not answer the control plane still runs.
+"""The lease check: asks storage nodes whether a writer that does not respond to the control plane still runs.
 
-Such a writer may be well: its machine is busy, or only its link to the control plane is broken. It answers clients while it
-has a lease. For that, four of the six segments of group 0 must have heard it lately (volume_client/writing/lease.py). So a writer
-counts as lost when three of them no longer hear it. If its process ends, its connections close, and nodes notice at once.
-
-If its machine loses power, no connection closes. Then the writer is *overdue* for the last two seconds of its lease.
+Such a writer may be healthy: its machine is busy, or only its link to the control plane is broken. It serves
+clients while it has a lease, for which four of the six segments of group 0 must have received a recent
+heartbeat (volume_client/writing/lease.py). So a writer counts as lost when three of them no longer see it
+connected with a lease. If its process exits, its connections close, and the nodes notice at once. If its
+machine loses power, no connection closes; the writer is then *overdue* for the last two seconds of its lease.
 """
 
 from enum import Enum, auto
@@ -21,13 +21,15 @@ _ANSWER_S_MAX: Final = 1.0
 
 
 class Testimony(Enum):
+    """The result of a lease check: the writer is alive, overdue, or lost."""
+
     HEARD = auto()
     OVERDUE = auto()
     MISSED = auto()
 
 
 async def ask_storage(writer: str, name: str, metadata: Metadata, agents: Agents) -> Testimony:
-    """May this instance be writing the volume of that name now?"""
+    """Check whether this instance could be writing the named volume now."""
     volume = await metadata.volume(name)
     if volume.writer != writer or not volume.groups:
         return Testimony.MISSED  # it has not opened the volume yet
