@@ -1,8 +1,8 @@
-/* What the two fast paths share (fast_path.py): frames, message encodings, lent sockets, and waiting.
+/* What the two fast paths share (fast_path.py): message encodings, lent sockets, and waiting.
  *
  * A function that returns false or NULL may have set an exception; the fast path then ends, and raises it.
  */
-#include "native.h"
+#include "frames.h"
 
 #include <errno.h>
 #include <poll.h>
@@ -19,23 +19,10 @@ static inline long long clock_us(clockid_t clock) {
 
 static inline long long now_us(void) { return clock_us(CLOCK_MONOTONIC); }
 
-/* Frames (volume/frame.py): the offsets of the header's fields */
-
-enum {
-    FRAME_VOLUME = 8, FRAME_GROUP = 16, FRAME_RECORDS = 20, FRAME_EPOCH = 24, FRAME_PREV = 32, FRAME_FIRST = 40,
-    FRAME_LAST = 48, FRAME_VDL = 56, FRAME_BODY_SIZE = 64, FRAME_CRC = 68, FRAME_HEADER = 72,
-};
-static const u8 FRAME_BEGIN[8] = {'S', 'X', 'F', 'R', 2, 0, 0, 0};
-
-static inline u32 frame_checksum(const u8 *frame) {
-    return extend_checksum(extend_checksum(0, frame, FRAME_CRC), frame + FRAME_HEADER, get32(frame + FRAME_BODY_SIZE));
-}
-
 /* Messages: packets of stream_format.py around the protobuf encoding that our own processes produce.
- * The keys are those of AppendRequest and AppendReply: https://protobuf.dev/programming-guides/encoding */
+ * The keys are those of AppendReply: https://protobuf.dev/programming-guides/encoding */
 
 enum { PACKET_HEAD = 5, PACKET_MESSAGE = 0 };
-enum { KEY_VOLUME = 1 << 3, KEY_EPOCH = 2 << 3, KEY_VDL = 3 << 3, KEY_READ_FLOOR = 4 << 3, KEY_FRAMES = 5 << 3 | 2 };
 enum { KEY_GROUP = 1 << 3 | 2, KEY_SCL = 2 << 3 | 2 };
 
 /* The payload of the next packet, if that is a complete message. */

@@ -1,9 +1,12 @@
 /* What the C modules of the storage path share: integers, CRC-32C, and input whose bounds are checked. */
+#pragma once
 #define PY_SSIZE_T_CLEAN
 #define Py_LIMITED_API 0x030B0000
 #include <Python.h>
+#include <dlfcn.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <stdlib.h>
 #include <string.h>
 
 #if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
@@ -24,6 +27,12 @@ static inline bool append_new(PyObject *list, PyObject *item) {
     bool added = item && PyList_Append(list, item) == 0;
     Py_XDECREF(item);
     return added;
+}
+
+/* A function of an extension module that is loaded already, or of a library that it uses; NULL if there is none. */
+static inline void *function_of(const char *path, const char *name) {
+    void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
+    return library ? dlsym(library, name) : NULL;
 }
 
 /* CRC-32C, as volume/page.py computes it */

@@ -1,17 +1,13 @@
 /* What both ends of a read share: the fields of ReadPagesReply (proto/storage.proto), and the formats that it carries. */
-#include "native.h"
+#include "records.h"
 
-enum { PAGE_BYTES = 4096, READ_PAGES_MAX = 256 }; /* volume/limits.py */
+enum { READ_PAGES_MAX = 256 }; /* volume/limits.py */
 
 enum {
     KEY_ID = 4 << 3, KEY_PAGE_LSN = 6 << 3 | 2, KEY_IMAGE_SIZE = 7 << 3 | 2, KEY_IMAGE_CRC = 8 << 3 | 2,
     KEY_RECORDS_SIZE = 9 << 3 | 2, KEY_PARTS = 10 << 3 | 2, KEY_PAGE = 11 << 3 | 2, KEY_BLOCK = 12 << 3 | 2,
     KEY_BLOCK_CRC = 13 << 3 | 2,
 };
-
-/* volume/redo_record.py */
-enum { RECORD_PAGE_PREV = 16, RECORD_PAGE = 24, RECORD_CRC = 28, RECORD_FLAGS = 32, RECORD_SIZE = 36, RECORD_HEADER = 40 };
-enum { FLAG_CPL = 1, FLAG_WHOLE_PAGE = 2, COMMIT_STAMP_BYTES = 12 };
 
 /* volume/page_block.py */
 enum { BLOCK_PAGES = 4, BLOCK_LSNS = 5, BLOCK_HEADER = 37 };

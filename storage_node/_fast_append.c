@@ -39,12 +39,6 @@ static Segment *segment_of(Writer *writer, u32 group) {
     return NULL;
 }
 
-/* A field with a number. An absent field is 0. */
-static bool take_number(Input *input, u8 key, u64 *value) {
-    *value = 0;
-    return !take_key(input, key) || take_varint(input, value);
-}
-
 /* Is each frame sound, and does it continue the chain of a granted segment? */
 static bool are_ordinary(Writer *writer, Input frames) {
     u64 scls[SEGMENTS_MAX];
@@ -68,12 +62,9 @@ static bool are_ordinary(Writer *writer, Input frames) {
 static bool accept_message(void *context, Input message) {
     Writer *writer = context;
     Run *run = writer->run;
-    u64 ignored, vdl, read_floor;
+    u64 vdl, read_floor;
     Input frames;
-    if (!take_number(&message, KEY_VOLUME, &ignored) || !take_number(&message, KEY_EPOCH, &ignored) ||
-        !take_number(&message, KEY_VDL, &vdl) || !take_number(&message, KEY_READ_FLOOR, &read_floor) ||
-        !take_bytes(&message, KEY_FRAMES, &frames) || message.left)
-        return false;
+    if (!parse_append(message, &vdl, &read_floor, &frames)) return false;
     if (!frames.left || (Py_ssize_t)frames.left > run->room || !are_ordinary(writer, frames)) return false;
 
     u8 *to = reserve(&run->unsynced, frames.left);

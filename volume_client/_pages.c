@@ -4,8 +4,6 @@
  */
 #include "page_reply.h"
 
-#include <dlfcn.h>
-
 /* LZ4_decompress_safe_usingDict, from the library that the twin uses */
 static int (*lz4_decompress)(const u8 *from, u8 *to, int size, int capacity, const u8 *dictionary, int dictionary_size);
 static u64 (*xxh3)(const void *data, size_t size);
@@ -157,12 +155,6 @@ static PyObject *hash_pages(PyObject *Py_UNUSED(module), PyObject *data) {
     }
     PyBuffer_Release(&buffer);
     return hashes;
-}
-
-/* A function of an extension module that is loaded already, or of a library that it uses; NULL if there is none. */
-static void *function_of(const char *path, const char *name) {
-    void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
-    return library ? dlsym(library, name) : NULL;
 }
 
 static PyObject *bind_libraries(PyObject *Py_UNUSED(module), PyObject *args) {
