@@ -5,7 +5,7 @@ from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from storage_node.layers.layer_file import LayerWriter
+from storage_node.layers.layer_file import LayerWriter, split_entries
 from storage_node.layers.remote import ChunksMissing
 from volume.errors import ArchiveDamaged, CorruptPage
 from volume.ids import Lsn, PageNumber
@@ -28,15 +28,26 @@ _LONG_CHAIN: Final = 1024
 """If a page has this many records in a delta layer, the last one is stored as a whole page."""
 
 
+class BulkIndex(NamedTuple):
+    """A segment's log in memory, divided into the records that stay where a bulk file has them, and the others."""
+
+    entries: bytes
+    """Index entries, ascending, of the pages whose only record is in the file."""
+    used_bytes: int
+    """The size of those records."""
+    emptied: int
+    commit: Commit
+    """The last commit that ends with one of those records."""
+    others: Mapping[PageNumber, Sequence[bytes]]
+    """The encoded records of all other pages, ascending."""
+
+
 class LoggedRecords(NamedTuple):
     """A file of the hot log that gets no more frames, and can become a layer."""
 
     path: str
     crc: int
-    places: Mapping[PageNumber, tuple[Lsn, int]]
-    """For pages with only one record: its LSN, and its offset in the file."""
-    commit: Commit
-    """The last commit that ends with one of these records."""
+    contents: BulkIndex
     synced: Callable[[], Awaitable[None]]
     """Waits for the hot log's own sync. If that has failed, a second sync of the file may wrongly succeed."""
 
@@ -46,27 +57,28 @@ async def write_records(
     by_page: Mapping[PageNumber, Sequence[bytes]],
     up_to: Lsn,
     page_before: Callable[[PageNumber], bytes],
-    places: Mapping[PageNumber, tuple[Lsn, int]],
+    entries: bytes,
 ) -> None:
     """`by_page`: encoded records, ascending. Newer ones than `up_to` may be added meanwhile, and are left out.
 
     `page_before` returns a page as it was before these records. It may raise CorruptPage.
-    `places`: see LoggedRecords.
+    `entries`: of further pages, as in BulkIndex.
     """
+    later = memoryview(entries)
     for count, page in enumerate(sorted(by_page), 1):
+        if later:
+            earlier, later = split_entries(later, page)
+            writer.add_entries(earlier)
         records = by_page[page]
-        if page in places:
-            last, offset = places[page]
-            writer.add(page, last, records[0], offset)
-        else:
-            records = records[: bisect_right(records, up_to, key=lsn_of)]
-            last = lsn_of(records[-1])
-            writer.commit = _newer_commit(records, writer.commit)
-            if len(records) >= _LONG_CHAIN:
-                records = await _with_whole_page(page, records, page_before)
-            writer.add(page, last, b"".join(records))
+        records = records[: bisect_right(records, up_to, key=lsn_of)]
+        last = lsn_of(records[-1])
+        writer.commit = _newer_commit(records, writer.commit)
+        if len(records) >= _LONG_CHAIN:
+            records = await _with_whole_page(page, records, page_before)
+        writer.add(page, last, b"".join(records))
         if count % _PAGES_A_PORTION == 0:
             await asyncio.sleep(0)
+    writer.add_entries(later)
     writer.finish()
 
 

@@ -105,7 +105,8 @@ class LayerFolder:
             self._disk.link(logged.path, self.path(name))
         writer = LayerWriter(self.create(name), name, kind, lsn_from, lsn_to, format)
         if logged:
-            writer.crc, writer.commit = logged.crc, logged.commit
+            writer.crc, writer.commit = logged.crc, logged.contents.commit
+            writer.emptied = logged.contents.emptied
         try:
             yield writer
         finally:

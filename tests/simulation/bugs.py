@@ -249,14 +249,15 @@ def bulk_file_not_read_back() -> None:
 
 
 def index_points_at_one_of_several_records() -> None:
-    from storage_node.bulk_file import BulkFile
+    from storage_node import bulk_file
 
-    find = BulkFile.records_for_layer
+    index_frames = bulk_file.index_frames
 
-    def all_of_them(self: Any, frames: Any, by_page: Any, up_to: Any) -> Any:
-        return find(self, frames, {page: by_page[page][:1] for page in by_page}, up_to)
+    def only_the_first(frames: Any, starts: Any) -> Any:
+        index = index_frames(frames, starts)
+        return index._replace(others={page: records[:1] for page, records in index.others.items()})
 
-    BulkFile.records_for_layer = all_of_them  # type: ignore[method-assign]
+    bulk_file.index_frames = only_the_first
 
 
 def reads_of_segments_that_are_behind() -> None:

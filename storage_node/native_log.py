@@ -1,0 +1,31 @@
+"""Loads _bulk_log.c, which checks and indexes large amounts of log. Where a function gives None, its twin does the work."""
+
+from types import ModuleType
+
+from storage_node.layers.delta_writing import BulkIndex
+from volume.frame import BODY_BYTES_MAX, FrameHeader, read_header
+from volume.ids import Lsn
+from volume.page import PACKED_ZEROS
+from volume.redo_record import Commit
+
+native: ModuleType | None
+try:
+    from storage_node import _bulk_log as native  # type: ignore[attr-defined, no-redef]
+except ImportError:
+    native = None
+
+
+def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:
+    """The twin is the function of this name in runtime/log_messages.py. It copies each frame four times, and C once."""
+    if native is None or (found := native.read_log(message, BODY_BYTES_MAX)) is None:
+        return None
+    frames, vdl, read_floor = found
+    return [(read_header(frame), frame) for frame in frames], vdl, read_floor
+
+
+def index_frames(frames: list[bytes], starts: list[int]) -> BulkIndex | None:
+    """The twin is the function of this name in bulk_file.py."""
+    if native is None or (found := native.index_frames(frames, starts, PACKED_ZEROS)) is None:
+        return None
+    entries, used_bytes, emptied, commit, others = found
+    return BulkIndex(entries, used_bytes, emptied, Commit(*commit), others)
