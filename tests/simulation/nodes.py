@@ -29,6 +29,7 @@ import storage_node.layers.delta_writing
 import storage_node.layers.layer_file
 import storage_node.layers.native_search
 import storage_node.leases
+import storage_node.native_log
 import storage_node.node
 import storage_node.scrub
 import storage_node.segment.chain
@@ -46,6 +47,7 @@ import volume_client.page_cache
 import volume_client.pins
 import volume_client.reading.read_batcher
 import volume_client.writing.bulk_pace
+import volume_client.writing.commit_framing
 import volume_client.writing.fast_log
 import volume_client.writing.frames
 import volume_client.writing.lease
@@ -120,6 +122,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_READ_BYTES": 2_000,
     },
     storage_node.layers.native_search: {"find_pages": None},
+    storage_node.native_log: {"native": None},
     storage_node.segment.chain: {"WAITING_BYTES_MAX": 20_000},
     storage_node.segment.hot_pages: {"_PAGES_MAX": 4},
     storage_node.segment.memory_table: {"_FRAMES_A_STEP": 3},
@@ -155,6 +158,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_TRY_AGAIN_S": PIN_S / 20},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
     volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S, "BEAT_S": 0.5, "STANDSTILL_S": 0.25},
+    volume_client.writing.commit_framing: {"frame_pages": None},
     volume_client.writing.frames: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
     volume_client.writing.log_writer: {
         "LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT,

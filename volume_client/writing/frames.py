@@ -77,6 +77,24 @@ class Framer:
         ]
         return SentCommit(Lsn(lsn - 1), tuple((group, ends[group]) for group in records)), frames
 
+    # For _framing.c, which does the work of `frames_of`
+
+    @property
+    def position(self) -> tuple[VolumeId, Epoch, int, Lsn]:
+        return self._volume, self._epoch, self._pages_per_group, self.next_lsn
+
+    def chain_of(self, group: GroupId) -> tuple[Lsn, int]:
+        """The group's last record, and its `page_base`."""
+        return self._ends[group], self._bases[group]
+
+    def on_framed(self, changes: int, frames: Iterable[Frame], vdl: Lsn) -> SentCommit:
+        """These frames hold the next commit, which has this many changes."""
+        assert changes <= self.lsns_left(vdl)
+        ends = {frame.group: frame.last_lsn for frame in frames}
+        self._ends.update(ends)
+        self.next_lsn = Lsn(self.next_lsn + changes)
+        return SentCommit(Lsn(self.next_lsn - 1), tuple(ends.items()))
+
 
 class Unacknowledged:
     """Frames that no write quorum of their group has yet."""

@@ -15,22 +15,23 @@ _MODULES: Final = (
     "storage_node/_fast_append",
     "db_instance/_fast_commit",
     "storage_node/_page_search",
+    "storage_node/_bulk_log",
     "volume_client/_pages",
+    "volume_client/_framing",
 )
 _TESTS: Final = (
     "tests/unit/storage_node/test_append_twin.py",
     "tests/unit/db_instance/test_commit_twin.py",
     "tests/unit/test_native_reads.py",
+    "tests/unit/test_native_writes.py",
 )
 
-_PYTEST_WITH_MODULES_OF: Final = """
-import sys, pytest, db_instance, storage_node, volume_client
+_PYTEST_WITH_MODULES_OF: Final = f"""
+import importlib, sys, pytest, db_instance, storage_node, volume_client
 for package in (db_instance, storage_node, volume_client):
     package.__path__.insert(0, sys.argv[1])
-from db_instance import _fast_commit
-from storage_node import _fast_append, _page_search
-from volume_client import _pages
-assert all(module.__file__.startswith(sys.argv[1]) for module in (_fast_append, _fast_commit, _page_search, _pages))
+for name in {_MODULES}:
+    assert importlib.import_module(name.replace("/", ".")).__file__.startswith(sys.argv[1])
 sys.exit(pytest.main(sys.argv[2:]))
 """
 

@@ -1,0 +1,167 @@
+"""The C functions of the bulk write path give what their Python twins give, or leave the work to them."""
+
+import random
+import struct
+import tracemalloc
+from contextlib import suppress
+
+import pytest
+
+from proto.storage_pb2 import AppendRequest
+from runtime import log_messages
+from storage_node import bulk_file, native_log
+from tests.unit.storage_node.log_model import GroupLog, cut, frame_of
+from volume import frame
+from volume.ids import WIDE_FIRST
+from volume.page import ZERO_PAGE
+from volume_client.page_cache import PageCache, Version
+from volume_client.writing import commit_framing, redo
+from volume_client.writing.frames import Framer
+
+pytestmark = pytest.mark.skipif(
+    not (commit_framing.frame_pages and native_log.native), reason="no C extensions"
+)
+
+SEEDS = [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 100))]
+GROUP_PAGES = 1 << 20
+GROUPS = (0, 1, WIDE_FIRST // GROUP_PAGES - 1, WIDE_FIRST // GROUP_PAGES, 1 << 14)
+
+
+class Writer:
+    """The state that framing reads and changes."""
+
+    def __init__(self):
+        self.cache = PageCache(1 << 24, 0)
+        self.redo = redo.Redo(self.cache, 0)
+        self.framer = Framer(7, 3, GROUP_PAGES, 1 << 40)
+        for group in GROUPS:
+            self.framer.add_group(group, group)
+
+    def commit(self, pages, time_s=5.0):
+        first = self.framer.next_lsn
+        framed = commit_framing.frame_commit(pages, self.redo, self.framer, time_s, 1 << 33, first - 1)
+        for lsn, page in enumerate(framed.pages if framed else (), first):
+            self.cache.commit(page, Version(lsn, pages[page]))
+        return framed, self.framer.next_lsn, self.redo.last_stamp
+
+
+def _content(dice, before):
+    at, size = dice.randrange(4096), dice.choice([1, 100, 2900, 3100, 4096])
+    changed = (before[:at] + dice.randbytes(size) + before[at + size :])[:4096]
+    return dice.choice([before, ZERO_PAGE, changed, changed, dice.randbytes(4096), dice.randbytes(64) * 64])
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_commits_become_the_same_frames(seed, monkeypatch):
+    dice, native, twin = random.Random(seed), Writer(), Writer()
+    monkeypatch.setattr(frame, "FRAME_BYTES_MAX", [100, 9000, frame.FRAME_BYTES_MAX][seed % 3])
+    monkeypatch.setattr(redo, "_WHOLE_ONE_IN", 8)
+    known = [group * GROUP_PAGES + place for group in GROUPS for place in (*range(1, 60), GROUP_PAGES)]
+    for writer in native, twin:
+        writer.cache.commit(known[0], Version(0, ZERO_PAGE))  # storage has no record of this page
+    for _ in range(15):
+        some = dice.sample(dice.choice([known, known[:60]]), dice.choice([0, 1, 1, 3, 60]))
+        pages = {page: _content(dice, (twin.cache.get(page) or (0, ZERO_PAGE))[1]) for page in some}
+        time_s = dice.uniform(1, 9)
+        with monkeypatch.context() as patch:
+            patch.setattr(commit_framing, "frame_pages", None)
+            expected = twin.commit(pages, time_s)
+        assert native.commit(pages, time_s) == expected
+
+
+def test_a_commit_that_fills_a_frame_exactly_has_one_frame(monkeypatch):
+    pages = dict.fromkeys(range(1, 4), ZERO_PAGE)
+    (whole,) = Writer().commit(pages)[0].frames
+    for less, count in (0, 1), (1, 2):
+        monkeypatch.setattr(frame, "FRAME_BYTES_MAX", len(whole.data) - frame.HEADER_SIZE - less)
+        assert len(Writer().commit(pages)[0].frames) == count
+
+
+@pytest.mark.parametrize(
+    ("page", "content"),
+    [
+        (2, ZERO_PAGE[1:]),
+        (2, ZERO_PAGE + b"x"),
+        (2, None),
+        (0, ZERO_PAGE),
+        (-1, ZERO_PAGE),
+        (1 << 23, ZERO_PAGE),
+    ],
+    ids=["short", "long", "no bytes", "page 0", "negative", "unknown group"],
+)
+def test_a_wrong_commit_uses_no_lsn(page, content):
+    writer = Writer()
+    with pytest.raises((ValueError, TypeError, OverflowError, KeyError)):
+        writer.commit({1: ZERO_PAGE, page: content})
+    assert writer.commit({1: ZERO_PAGE}) == Writer().commit({1: ZERO_PAGE})
+
+
+def _frames(dice):
+    log = GroupLog()
+    for _ in range(dice.randint(1, 50)):
+        write = log.empty if dice.random() < 0.2 else log.write
+        write(dice.choice([dice.randint(1, 60), dice.randint(1, 2**32 - 1)]), cpl=dice.random() < 0.3)
+    return [frame_of(records) for records in cut(log.records, dice.choices(range(50), k=4))]
+
+
+def _damaged(dice, data):
+    at = dice.randrange(len(data))
+    flipped = data[:at] + bytes([data[at] ^ 1 << dice.randrange(8)]) + data[at + 1 :]
+    return dice.choice([flipped, flipped, data[:at], data[:at] + dice.randbytes(9) + data[at:]])
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_message_gives_the_same_frames_or_none(seed):
+    dice = random.Random(seed)
+    frames = _frames(dice)
+    message = log_messages.encode_log(7, 1, dice.getrandbits(dice.randrange(65)), frames)
+    assert [data for _, data in native_log.read_log(message)[0]] == frames
+    assert native_log.read_log(message) == log_messages.read_log(message)
+    assert native_log.read_log(message + AppendRequest(beat=1).SerializeToString()) is None
+    for _ in range(300):
+        damaged = _damaged(dice, message)
+        assert native_log.read_log(damaged) in (None, log_messages.read_log(damaged))
+
+
+@pytest.mark.parametrize(("at", "value"), [(32, 1), (32, 9), (48, 0)])
+def test_a_frame_with_a_sound_checksum_and_impossible_lsns_is_refused(at, value):
+    data = bytearray(frame_of([GroupLog().write(1)]))
+    struct.pack_into("<Q", data, at, value)
+    struct.pack_into("<I", data, 68, frame.checksum(bytes(data[:68] + data[72:])))
+    assert native_log.read_log(log_messages.encode_log(7, 1, 0, [bytes(data)])) is None
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_frames_get_the_same_index_or_none(seed):
+    dice = random.Random(seed)
+    frames = _frames(dice)
+    starts = [dice.choice([0, 16, dice.getrandbits(40)]) for _ in frames]
+    assert native_log.index_frames(frames, starts) == bulk_file.index_frames(frames, starts)
+    for _ in range(100):
+        damaged, at = list(frames), dice.randrange(len(frames))
+        damaged[at] = _damaged(dice, frames[at])
+        if (index := native_log.index_frames(damaged, starts)) is not None:
+            expected = bulk_file.index_frames(damaged, starts)
+            assert index._replace(commit=index.commit.lsn) == expected._replace(commit=expected.commit.lsn)
+
+
+def test_nothing_leaks():
+    frames = _frames(random.Random(1))
+    message = log_messages.encode_log(7, 1, 0, frames)
+
+    def use():
+        for _ in range(100):
+            native_log.read_log(message), native_log.read_log(message[:-1] + b"?")
+            native_log.index_frames(frames, [0, *len(frames) * [16]])
+            native_log.index_frames([*frames, b"short"], [16, *len(frames) * [16]])
+            Writer().commit({1: bytes(4096), 1000: bytes(4096)})
+            with suppress(KeyError):
+                Writer().commit({1: bytes(4096), 1 << 23: bytes(4096)})
+        return tracemalloc.get_traced_memory()[0]
+
+    tracemalloc.start()
+    try:
+        before = use()
+        assert use() - before < 2000
+    finally:
+        tracemalloc.stop()

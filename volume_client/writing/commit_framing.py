@@ -1,0 +1,58 @@
+"""Turns the pages of a commit into frames: with _framing.c, or else with its twins in redo.py and frames.py.
+
+The module calls lz4 inside the Python package of that name, so both ways give the same bytes.
+"""
+
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from lz4.block import _block
+
+from volume import frame
+from volume.ids import Lsn, PageNumber
+from volume_client.writing.durable_frontier import SentCommit
+from volume_client.writing.frames import Frame, Framer
+from volume_client.writing.redo import Redo
+
+_FramePages = Callable[..., tuple[list[PageNumber], list[tuple[int, int, bytes]]]]
+
+
+def _load() -> _FramePages | None:
+    try:
+        from volume_client import _framing  # type: ignore[attr-defined]
+    except ImportError:
+        return None
+    return _framing.frame_pages if _framing.bind_lz4(os.fsencode(_block.__file__)) else None
+
+
+frame_pages = _load()
+"""None if the installation has no C extension, or if lz4 hides its functions."""
+
+
+class FramedCommit(NamedTuple):
+    """A commit that is ready to be sent."""
+
+    pages: list[PageNumber]
+    """Those whose content is new, in the order of their LSNs."""
+    commit: SentCommit
+    frames: list[Frame]
+
+
+def frame_commit(
+    pages: Mapping[PageNumber, bytes], redo: Redo, framer: Framer, time_s: float, size_pages: int, vdl: Lsn
+) -> FramedCommit | None:
+    """None if no page has new content."""
+    if frame_pages is None:
+        if not (changes := redo.changes_of(pages, time_s, size_pages)):
+            return None
+        return FramedCommit([change.page for change in changes], *framer.frames_of(changes, vdl))
+    changed, made = frame_pages(
+        *(dict(pages), redo.versions_of(pages), partial(redo.next_stamp, time_s, size_pages)),
+        *(framer.chain_of, (*framer.position, vdl), (*redo.limits, frame.FRAME_BYTES_MAX)),
+    )
+    if not changed:
+        return None
+    frames = list(map(Frame._make, made))
+    return FramedCommit(changed, framer.on_framed(len(changed), frames, vdl), frames)
