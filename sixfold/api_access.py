@@ -1,4 +1,4 @@
-"""Where the api process listens, and what AWS's tools need to reach it."""
+"""The API server's address, and the settings that AWS's tools need to reach it."""
 
 import re
 import shlex
@@ -14,7 +14,7 @@ from sixfold.layout import HOST
 
 
 def parse_api(text: str) -> str:
-    """Takes HOST:PORT, a URL, or a port on loopback. Raises typer.BadParameter."""
+    """Parse HOST:PORT, a URL, or a port on loopback. Raises typer.BadParameter."""
     found = re.fullmatch(r"(?:http://)?(?:([\w.-]+|\[[\da-f:]+\]):)?(\d{1,5})/?", text.strip().lower())
     if found is None or not 0 < int(found[2]) <= PORT_MAX:
         raise typer.BadParameter(f"{text!r} is not a port or HOST:PORT, such as 0.0.0.0:5457")
@@ -22,14 +22,14 @@ def parse_api(text: str) -> str:
 
 
 def url_of(address: str) -> str:
-    """For clients on this machine."""
+    """Return the URL for clients on this machine."""
     host, port = host_and_port(address)
     host = {"0.0.0.0": HOST, "::": "::1"}.get(host, host)
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
 
 def lines_to_paste(spec: ClusterSpec, folder: ClusterFolder) -> list[str]:
-    """Nothing if the api process does not run. The secret stays in its file."""
+    """Return shell lines for using the API, or none if it is not running. The secret stays in its file."""
     lines = []
     for api in spec.of_role("api"):
         if pids.find(folder, api.id) is not None:

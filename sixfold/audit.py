@@ -1,4 +1,4 @@
-"""`sixfold audit`: prints who has changed what, and who was refused."""
+"""`sixfold audit`: prints the audit log of changes and denied requests."""
 
 import json
 from datetime import datetime

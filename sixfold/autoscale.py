@@ -1,4 +1,4 @@
-"""`sixfold autoscale`: lets the number of readers follow their load."""
+"""`sixfold autoscale`: scales the number of readers with their load."""
 
 import json
 import re
@@ -30,7 +30,7 @@ _LOADS: Final = {
 
 
 def parse_target(text: str) -> tuple[Load, float]:
-    """As in "cpu 60%", "60% CPU", "connections=100" or "100 connections"."""
+    """Parse a target such as "cpu 60%", "60% CPU", "connections=100" or "100 connections"."""
     numbers, words = _NUMBER.findall(text), re.sub(r"[\s=:]", "", _NUMBER.sub("", text.lower()))
     if len(numbers) != 1 or words not in _LOADS:
         raise CommandFailed(f"invalid target {text!r}: use a form such as 'cpu 60%' or 'connections 100'")
@@ -39,7 +39,7 @@ def parse_target(text: str) -> tuple[Load, float]:
 
 def _seconds(text: str) -> int:
     seconds = int(text) if text.strip().isdecimal() else int(parse_length(text).total_seconds())
-    return min(seconds, COOLDOWN_S_MAX + 1)  # the control plane refuses that
+    return min(seconds, COOLDOWN_S_MAX + 1)  # the control plane rejects values above the maximum
 
 
 def autoscale(

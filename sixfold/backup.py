@@ -212,7 +212,9 @@ def _backup_of(cluster: str, dir: Path, control: str | None) -> pb.BackupStatus:
 
 
 def check_encrypted(url: str) -> None:
-    """Raises CommandFailed unless the backup has a key. A plaintext one must not pass for that of an encrypted deployment."""
+    """Raise CommandFailed unless the backup has a key. A plaintext backup must not pass for an encrypted
+    deployment's.
+    """
     if asyncio.run(stored_key(open_objects(access_from_environment(url)))) is None:
         raise CommandFailed(
             f"the deployment is encrypted, but its backup at {url} has no key: the backup was damaged or replaced."

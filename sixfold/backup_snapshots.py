@@ -1,4 +1,6 @@
-"""`sixfold backup snapshots` and `backup delete-snapshot`. They work on the archive alone, so they need no cluster."""
+"""`sixfold backup snapshots` and `backup delete-snapshot`. They use only the backup, and need no running
+cluster.
+"""
 
 import json
 import time

@@ -1,4 +1,6 @@
-"""`sixfold backup verify`: reads a backup back, and restores its end into a temporary folder."""
+"""`sixfold backup verify`: reads a whole backup, and test-restores its latest state into a temporary
+directory.
+"""
 
 import asyncio
 import json
@@ -38,7 +40,7 @@ _RELEASE_S: Final = 10.0
 
 
 class TrialRestore(NamedTuple):
-    """The options of the trial restore. It uses the deployment's binaries unless the user has named others."""
+    """The options of the test restore. It uses the deployment's binaries unless the user has named others."""
 
     deployment: ClusterFolder
     postgres: str | None
@@ -57,9 +59,9 @@ def verify(
     *,
     as_json: bool,
 ) -> None:
-    """Raises CommandFailed if the backup is damaged. With a `key`, the trial restore is encrypted, too.
+    """Raise CommandFailed if the backup is corrupt. With a `key`, the test restore is encrypted too.
 
-    `reported`: how far the backup is according to its cluster, if that was asked.
+    `reported` is the backup's progress according to its cluster, if the cluster was queried.
     """
     tell: Callable[[str], None] = (lambda _: None) if as_json else console.out
     found = asyncio.run(_read_back(archive))
@@ -105,7 +107,10 @@ async def _read_back(archive: Archive) -> ArchiveFindings:
 
 
 def _restore_once(archive: Archive, key: KeySource | None, recipe: Recipe, bindir: str) -> int:
-    """Returns the time of the last restored commit. The engine refuses to serve unless it has replayed its whole log."""
+    """Run the test restore, and return the time of the last restored commit.
+
+    The engine does not serve unless it has replayed its whole log.
+    """
     engine = recipe.facts.engine
     size_bytes = sum(each.size_bytes for group in recipe.base.layers for each in group)
     size_bytes += sum(each.size_bytes for each in recipe.pieces)
@@ -126,7 +131,7 @@ def _restore_once(archive: Archive, key: KeySource | None, recipe: Recipe, bindi
             time_us = _until_fetched(client).restore.time_us
         give_up_at = time.monotonic() + _RELEASE_S
         while _holders(archive) - others and time.monotonic() < give_up_at:
-            time.sleep(_LOOK_S)  # a hold that is left would stop retention for a day
+            time.sleep(_LOOK_S)  # a leftover retention lock would block pruning for a day
         return time_us
 
 

@@ -1,4 +1,4 @@
-"""`sixfold capacity`, and its options on other commands: the gateway, the range of ACUs, and pausing."""
+"""`sixfold capacity`, and its options on other commands: the gateway, the ACU range and auto-pause."""
 
 import math
 import time
@@ -60,7 +60,7 @@ def wish_of(
     pause_after: str | None,
     quiet_clients: list[str] | None,
 ) -> Capacity | None:
-    """None if no option was given."""
+    """Return the requested capacity settings, or None if no option was given."""
     wish = Capacity(gateway=gateway, min_acu=min_acu, max_acu=max_acu)
     if pause_after is not None:
         length = f"{pause_after} s" if pause_after.strip().isdecimal() else pause_after
@@ -72,7 +72,7 @@ def wish_of(
 
 
 def check_first_wish(wish: Capacity | None) -> None:
-    """For a cluster that is still to be made."""
+    """Validate the capacity settings of a cluster that does not exist yet."""
     if wish is not None:
         check_capacity(capacity := capacity_from(wish))
         if not capacity.pauses and (wish.HasField("pause_after_s") or capacity.quiet_clients):
@@ -82,7 +82,9 @@ def check_first_wish(wish: Capacity | None) -> None:
 def apply(
     client: ControlClient, cluster: str, wish: Capacity, *, is_here: bool, restart: bool = False
 ) -> None:
-    """Return once clients can connect again. `is_here`: the cluster runs on this machine."""
+    """Change the capacity, and wait until clients can connect again. `is_here` means that the cluster runs on
+    this machine.
+    """
     client.change_capacity(SetCapacityRequest(cluster=cluster, capacity=wish, restart=restart))
     give_up_at = time.monotonic() + READY_S_MAX
     while not _is_settled(client, cluster, is_here=is_here):
@@ -101,7 +103,7 @@ def _is_settled(client: ControlClient, cluster: str, *, is_here: bool) -> bool:
     writers = [each for each in found.instance if each.writes]
     if not all(each.serves and not each.restarting for each in writers):
         return False
-    # On loopback the gateway can take the cluster endpoint only after the writer has left it.
+    # On loopback, the gateway can bind the cluster endpoint only after the writer has released it.
     is_local = is_here and found.endpoint.startswith("127.")
     return not (writers and is_local) or is_taken(found.endpoint)
 

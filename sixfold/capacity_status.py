@@ -1,4 +1,4 @@
-"""What `sixfold status` says about ACUs and about readers that scaling has added."""
+"""The lines of `sixfold status` about ACUs and about readers that auto scaling added."""
 
 from collections.abc import Sequence
 

@@ -1,6 +1,7 @@
-"""Lets a secondary region catch up before a command copies its present state.
+"""Lets a secondary region catch up before a command copies its current state.
 
-A write through a secondary region's cluster endpoint goes to the primary region, and comes back a little later.
+A write through a secondary region's cluster endpoint goes to the primary region, and is replicated back with
+some lag.
 """
 
 import typer
@@ -14,7 +15,7 @@ from volume.ids import MAIN_VOLUME
 def catch_up(client: ControlClient, cluster: str, at: str | None = None) -> None:
     """Wait until the cluster has applied what the primary region has committed so far, or print a warning.
 
-    The command continues in both cases, because the primary may be lost. `at`: the time that the user has asked for.
+    The command continues in both cases, because the primary may be lost. `at` is the requested point in time.
     """
     if cluster != MAIN_VOLUME or (at or "now").strip().lower() != "now":
         return
@@ -23,4 +24,4 @@ def catch_up(client: ControlClient, cluster: str, at: str | None = None) -> None
     except VolumeBusy as error:
         typer.echo(f"Warning: {error}. `sixfold regions` shows the lag.", err=True)
     except InvalidRequest:
-        pass  # the control plane is of an older release
+        pass  # the control plane runs an older release

@@ -1,7 +1,8 @@
-"""`sixfold change-key`: wraps the cluster's key with a new master key. No data is rewritten, and nothing restarts.
+"""`sixfold change-key`: rewraps the data key with a new master key. No data is rewritten, and nothing
+restarts.
 
-The folder and each backup change in one step each. After an interruption, each of them opens with the old key or the new
-one, and the same command finishes the rest.
+The data directory and each backup change atomically. After an interruption, each opens with either the old or
+the new key, and rerunning the command finishes the rotation.
 """
 
 import asyncio
@@ -70,13 +71,13 @@ def change_key(
 
 def _change_folder(folder: ClusterFolder, old: KeySource | None, new: KeySource) -> str:
     if not folder.is_encrypted:
-        folder.load()  # raises if there is no cluster
+        folder.load()  # raises if there is no deployment
         raise not_encrypted(folder)
     check_outside(folder, new)
     with folder.lock("encryption.lock"):
         found, what = Encryption.load(folder.encryption_file), f"the deployment in {folder.path}"
         if new.file and not Path(new.file).exists():
-            found.key.unwrap(old or found.source, what)  # a refused change makes no file
+            found.key.unwrap(old or found.source, what)  # so that a rejected change creates no file
             make_if_missing(new)
         key = found.key.rewrapped(old or found.source, new, what)
         Encryption(new, key).save(folder.encryption_file)
@@ -96,7 +97,7 @@ async def _change_backup(url: str, old: KeySource | None, new: KeySource) -> Non
 
 
 def _tell_what_is_left(dir: Path, master_id: str) -> None:
-    """The leading control plane changes the backups that are on."""
+    """Wait for the leading control plane to rotate the active backups, and report which key each needs."""
     give_up_at = time.monotonic() + _BACKUPS_S
     try:
         with ControlClient(control_address(dir, None)) as client:
@@ -122,7 +123,7 @@ def _tell_what_is_left(dir: Path, master_id: str) -> None:
 
 
 def _backups(client: ControlClient) -> dict[str, str]:
-    """By URL: the id of the backup's master key."""
+    """Return the ID of each backup's master key, by URL."""
     names = {MAIN_VOLUME, *(each.volume.name for each in client.clusters() if each.is_cluster)}
     found = (client.status(name).backup for name in sorted(names))
     return {each.url: each.master_key for each in found if each.url}

@@ -1,6 +1,6 @@
-"""The command line: finds the function of the command that was typed, calls it, and reports its error.
+"""The entry point of the command line: finds a command's function, calls it, and reports its error.
 
-Exit status: 0 done, 1 failed with one line on stderr, 2 wrong usage.
+Exit status: 0 for success, 1 for a failure (with one line on stderr), 2 for a usage error.
 """
 
 import sys
@@ -50,7 +50,7 @@ COMMANDS: Final = {
     "Access control": {"tokens": ["token"], "audit": ["audit"]},
     "Fault injection": {"faults": ["kill", "pause", "resume", "start"]},
 }
-"""The commands, by heading of `sixfold --help` and by file in this package. A command's function has its name."""
+"""The commands, by heading of `sixfold --help` and by module. Each command's function is named after it."""
 
 
 def _show_version(wanted: bool) -> None:
@@ -68,9 +68,9 @@ def _options(
 
 
 def _app(typed: str) -> typer.Typer:
-    """The app with the command that was typed, or with all commands if there is none of that name.
+    """Build the app with only the given command, or with all commands if none has that name.
 
-    So a command starts quickly: it imports only its own file.
+    A command thus imports only its own module, and starts quickly.
     """
     app = typer.Typer(
         help="Sixfold: self-hosted PostgreSQL or MySQL on storage that keeps six copies in three"

@@ -19,7 +19,7 @@ from sixfold.errors import CommandFailed
 _OTHER_ENCODING: Final = re.compile(
     rb"^(?:/\*!\d+ SET NAMES |SET client_encoding = ')(?!utf8|UTF8)(\w+)", re.M
 )
-"""As mysqldump and pg_dump declare it."""
+"""An encoding other than UTF-8, as mysqldump and pg_dump declare it."""
 
 
 def client_program(package: Package, name: str, bindir: str) -> str:
@@ -38,13 +38,14 @@ def typed_program(package: Package, name: str, bindir: str) -> str:
 
 
 def _find(package: Package, name: str, bindir: str) -> Path | None:
-    """The one that came with Sixfold, else the one beside the user's own server, else the one in PATH.
+    """Find a client program: the bundled one, else the one beside the user's own server, else the one in
+    PATH.
 
-    PATH comes last, because an older client may refuse to talk to a newer server.
+    PATH comes last, because an older client may refuse to connect to a newer server.
     """
     ours = package.installed / "bin" / name
     if ours.exists():
-        link = Path(sys.executable).with_name(name)  # `make up` makes it, and it is shorter to type
+        link = Path(sys.executable).with_name(name)  # `make up` creates this link, which is shorter to type
         return link if link.resolve() == ours.resolve() else ours
     found = shutil.which(name, path=bindir) or shutil.which(name)
     return Path(found) if found else None
@@ -63,11 +64,11 @@ def how_to_type(program: Path) -> str:
 def run_script(
     words: list[str], environment: Mapping[str, str], adapt: Callable[[Iterable[bytes]], Iterable[bytes]]
 ) -> bool:
-    """Pass standard input through `adapt` to the client. False if the client fails."""
+    """Pipe standard input through `adapt` to the client. Return False if the client fails."""
     process = subprocess.Popen(words, env=environment, stdin=subprocess.PIPE)
     assert process.stdin is not None
     try:
-        with suppress(BrokenPipeError):  # the client has ended before the script, and has said why
+        with suppress(BrokenPipeError):  # the client exited early, and has printed why
             process.stdin.writelines(adapt(decoded_script(_standard_input(process.stdin))))
             process.stdin.close()
         return process.wait() == 0
@@ -76,7 +77,7 @@ def run_script(
             process.wait(timeout=1)  # the client got Ctrl-C too, and cancels its statement
         raise
     finally:
-        process.kill()  # at the end of its input, the client would run half a statement
+        process.kill()  # at EOF, the client would run a partial statement
         with suppress(BrokenPipeError):
             process.stdin.close()
 
@@ -97,9 +98,9 @@ def decoded_script(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _standard_input(to_client: IO[bytes]) -> Iterator[bytes]:
-    """The input as it arrives. Before each wait, the client gets all that is ready.
+    """Yield the input as it arrives, and flush the client's pipe before each wait.
 
-    Raises BrokenPipeError if the client ends.
+    Raises BrokenPipeError if the client exits.
     """
     events = select.poll()
     events.register(sys.stdin, select.POLLIN)
@@ -114,7 +115,7 @@ def _standard_input(to_client: IO[bytes]) -> Iterator[bytes]:
 
 
 def whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The same bytes, in blocks that end where a line ends."""
+    """Yield the same bytes, in blocks that end at line boundaries."""
     begun: list[bytes] = []
     for chunk in chunks:
         lines, newline, rest = chunk.rpartition(b"\n")

@@ -1,4 +1,4 @@
-"""What `status` says about clocks that have jumped or that differ."""
+"""The warnings of `status` about clock jumps and clock skew."""
 
 from collections.abc import Iterator
 

@@ -87,7 +87,7 @@ def _object(facts: ClusterFacts) -> dict[str, Any]:
 
 
 def _live_and_history(volume: VolumeFacts) -> dict[str, int | None]:
-    """A control plane of an older release reports neither."""
+    """Return the live and history sizes. A control plane of an older release reports neither."""
     is_known = volume.HasField("history_bytes")
     return {
         "live_bytes": volume.live_bytes if is_known else None,

@@ -1,6 +1,7 @@
-"""`sixfold create`, `clone`, `snapshot`, `backtrack`, `window` and `delete`: more clusters, and the past.
+"""`sixfold create`, `clone`, `snapshot`, `backtrack`, `window` and `delete`.
 
-A copy is a new volume that begins as another one was at some moment. The control plane makes it.
+A clone or a snapshot is a fork: a new volume that starts as another one was at a point in time. The control
+plane creates it.
 """
 
 import math
@@ -140,7 +141,7 @@ def clone(
 
 @contextmanager
 def past(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
-    """Make a clone that is as the cluster was at that time, and delete it afterwards. Yields the clone's name."""
+    """Create a temporary clone of the cluster as of `at`, yield its name, and delete it afterwards."""
     name = f"{source}-at-{secrets.token_hex(6)}"
     with ControlClient(control_address(dir, control)) as client, deleted_at_exit(client, name, dir, control):
         catch_up(client, source, at)
@@ -253,13 +254,16 @@ def window(
 
 
 def moment_us(text: str | None) -> int:
-    """Microseconds since 1970; 0 stands for the newest moment."""
+    """Parse a point in time into microseconds since 1970.
+
+    Without a time, return 0, which means the latest.
+    """
     return 0 if text is None else round(1e6 * parse_time(text, datetime.now().astimezone()).timestamp())
 
 
 @contextmanager
 def _explaining_early_times(client: ControlClient, source: str) -> Iterator[None]:
-    """If the time is too early, the error says where the history begins."""
+    """Turn the error for a time that is too early into one that names the earliest restorable time."""
     try:
         yield
     except LsnCollected as error:
@@ -276,7 +280,9 @@ def _explaining_early_times(client: ControlClient, source: str) -> Iterator[None
 
 
 def _with_offset(time_s: float) -> str:
-    """Local time with its UTC offset, so that it has one meaning in every zone and season."""
+    """Format a local time with its UTC offset, so that it is unambiguous across zones and daylight saving
+    time.
+    """
     return str(datetime.fromtimestamp(time_s, UTC).astimezone())
 
 

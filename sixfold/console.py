@@ -1,7 +1,7 @@
-"""`sixfold console`: gets a one-time code from the api process, and opens the link that contains it.
+"""`sixfold console`: gets a one-time code from the API server, and opens the link that contains it.
 
-Every user of a machine can read a browser's command line. So the browser gets a private file that leads to the link.
-The code stands after the link's `#`, which browsers do not send.
+Every user of a machine can read a browser's command line, so the browser gets a private file that redirects
+to the link. The code is in the URL fragment, which browsers do not send.
 """
 
 import html
@@ -31,7 +31,7 @@ from sixfold.settings import is_taken
 from volume.rights import KEY_PREFIX, aws_secret_of, key_id_of
 
 ANSWER_S_MAX: Final = 30.0
-"""The api process loads its libraries when its first client comes."""
+"""This is generous because the API server imports its libraries when its first client connects."""
 
 
 def console(
@@ -96,13 +96,15 @@ def _api_address(folder: ClusterFolder, control: str | None) -> str:
             "this deployment has no console yet: add it by running `sixfold down` and `sixfold up`"
         )
     if pids.search(folder, processes[0].id) is None and is_taken(processes[0].address):
-        # A copy of a data directory has the same key pair as its original.
+        # A copy of a data directory has the same access key as its original.
         raise wrong_deployment(processes[0].address)
     return processes[0].address
 
 
 def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
-    """The link, and for how many seconds it works. It has an IP address, since the console refuses host names."""
+    """Return the link and its lifetime in seconds. It uses an IP address, because the console rejects host
+    names.
+    """
     # Imported only here, so that `sixfold --help` starts quickly.
     from botocore.auth import SigV4Auth
     from botocore.awsrequest import AWSRequest
@@ -130,12 +132,15 @@ def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
 
 
 def _open_browser(folder: Path | None, link: str) -> bool:
-    """False if there is no desktop. A browser for the terminal could not show the console."""
+    """Open the link.
+
+    Return False if there is no desktop, because a text browser could not show the console.
+    """
     if not any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):
         return False
     file = (folder or Path(tempfile.mkdtemp(prefix="sixfold-"))) / "console.html"
     write_privately(file, f'<meta http-equiv="refresh" content="0;url={html.escape(link)}">'.encode())
-    # In a process of its own, since Python's webbrowser waits for some browsers to end.
+    # This uses a subprocess, because Python's webbrowser waits for some browsers to exit.
     words = [sys.executable, "-P", "-m", "webbrowser", "-t", file.as_uri()]
     quiet = subprocess.DEVNULL
     subprocess.Popen(words, stdin=quiet, stdout=quiet, stderr=quiet, start_new_session=True)

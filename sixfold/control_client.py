@@ -60,7 +60,9 @@ SCRUB_S_MAX: Final = 8.0
 """The control plane waits up to 5 s for a storage node."""
 
 SLOW_S_MAX: Final = 40.0
-"""The longest calls end processes, search for a moment, or wait for a writer's last checkpoint or a silent machine."""
+"""The slowest calls stop processes, search for a restore point, or wait for a writer's final checkpoint or an
+unreachable machine.
+"""
 
 CHECK_TABLES_S_MAX: Final = 600.0
 """MySQL reads the definition of every column."""
@@ -74,23 +76,27 @@ _RESTART: Final = (
 
 
 class ControlPlane(NamedTuple):
-    """Where a control plane is, and what this command shows there."""
+    """A control plane's address, and the credentials with which to call it."""
 
     address: str
-    """Or several, or a file that lists them."""
+    """One address, several, or a file that lists them."""
     tls: Path | None = None
-    """A folder with a certificate."""
+    """A directory with a client certificate."""
     token: str = ""
     silence: str = "the control plane is not responding (start it with `sixfold up`)"
-    """What to say if it does not answer."""
+    """The error message if it does not respond."""
     deployment: str = ""
     """The deployment ID of a data directory on loopback."""
     must_confirm: bool = False
-    """No control plane of that directory runs, so one of an older release, which checks no ID, must not be used."""
+    """Whether to verify the deployment ID first. It is set when none of that directory's control planes runs,
+    so that one of an older release, which checks no ID, is not used.
+    """
 
 
 class ControlClient:
-    """One connection. Every call has a deadline and raises VolumeError, with a message for the user."""
+    """A connection to the control plane. Every call has a deadline, and raises VolumeError with a message for
+    the user.
+    """
 
     def __init__(self, where: ControlPlane | str) -> None:
         self._where = ControlPlane(where) if isinstance(where, str) else where
@@ -113,21 +119,25 @@ class ControlClient:
         self._runner.close()
 
     def status(self, cluster: str = MAIN_VOLUME) -> ClusterStatus:
-        """Raises OlderCluster, too."""
+        """Return the cluster's status. Also raises OlderCluster."""
         timeout_s = (
             CHANGE_S_MAX if self._where.tls or self._where.token else QUICK_S_MAX
-        )  # a leader may change
+        )  # the leader may change
         reply = self._call(pb.StatusRequest(cluster=cluster), pb.StatusReply, timeout_s)
         if not reply.HasField("status"):
             raise OlderCluster(_RESTART)
         return reply.status
 
     def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
-        """Start, pause, resume or kill a process or a zone. Returns the processes."""
+        """Set the desired state of a process or a zone (start, freeze, resume or kill), and return the
+        affected processes.
+        """
         return list(self._call(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply).process)
 
     def add_node(self, node: str, az: str, address: str) -> pb.AddNodeReply:
-        """On several machines, the control plane starts a node that has no name and no address."""
+        """Register a storage node. On several machines, an empty name and address make the control plane
+        start one.
+        """
         return self._call(pb.AddNodeRequest(node=node, az=az, address=address), pb.AddNodeReply)
 
     def make_join_token(self) -> str:
@@ -135,7 +145,7 @@ class ControlClient:
         return self._run(lambda it: MACHINES.ask(it, self._address, request, reply, CHANGE_S_MAX)).token
 
     def meet(self) -> None:
-        """Check that the other end belongs to the token's cluster. The token's secret is not sent."""
+        """Verify that the peer belongs to the join token's deployment, without sending the token's secret."""
         from runtime.tls_by_token import TlsByToken
 
         self._run(lambda _: TlsByToken(self._where.token).client_context(self._address))
@@ -161,7 +171,7 @@ class ControlClient:
         self._call(request, pb.AddInstanceReply)
 
     def start_instance(self, cluster: str, az: str | None, tier: int) -> pb.AddInstanceReply:
-        """A paused cluster wakes first, which may take a while."""
+        """Add an instance. A paused cluster resumes first, which may take a while."""
         self.status()  # raises if the control plane is too old for this
         return self._call(
             pb.AddInstanceRequest(cluster=cluster, az=az or "", tier=tier), pb.AddInstanceReply, SLOW_S_MAX
@@ -216,15 +226,15 @@ class ControlClient:
         self._call(pb.RemoveInstanceRequest(instance=id), pb.RemoveInstanceReply, SLOW_S_MAX)
 
     def fork(self, source: str, name: str, time_us: int) -> int:
-        """Make a volume that begins as the source was at that time, or is now (0).
+        """Fork the source volume as of `time_us`, where 0 means now.
 
-        Returns the time of the source's last commit that the new volume has.
+        Returns the time of the source's last commit that the new volume contains.
         """
         request = pb.ForkVolumeRequest(volume=source, name=name, at=pb.Moment(time_us=time_us))
         return self._call(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
 
     def find_point(self, source: str, time_us: int) -> int:
-        """The time of the last commit that a fork would have."""
+        """Return the restore point: the time of the last commit that a fork would contain."""
         request = pb.FindPointRequest(volume=source, at=pb.Moment(time_us=time_us))
         return self._call(request, pb.FindPointReply, SLOW_S_MAX).landed.time_us
 
@@ -233,7 +243,7 @@ class ControlClient:
         return self._call(pb.GetClustersRequest(), pb.GetClustersReply, QUICK_S_MAX).cluster
 
     def set_window(self, cluster: str, window_s: int) -> None:
-        """Change how long the cluster keeps its history."""
+        """Change the cluster's retention window."""
         self._call(pb.SetWindowRequest(volume=cluster, window_s=window_s), pb.SetWindowReply)
 
     def delete_cluster(self, name: str) -> None:
@@ -249,7 +259,7 @@ class ControlClient:
         return reply.writer, reply.term
 
     def writers(self, cluster: str = MAIN_VOLUME) -> list[Appointment]:
-        """All writers that the cluster has had, the newest first."""
+        """Return all writer terms of the cluster, newest first."""
         reply = self._call(pb.GetWritersRequest(cluster=cluster), pb.GetWritersReply, QUICK_S_MAX)
         return [
             Appointment(each.term, each.instance, each.reason, each.lost_at_s, each.served_at_s or None)
@@ -257,7 +267,7 @@ class ControlClient:
         ]
 
     def endpoints(self) -> Routes:
-        """All endpoints that lead to readers, and the instances of all clusters."""
+        """Return the current routes: the endpoints, and the instances of all clusters."""
         return self._run(lambda transport: endpoints_after(transport, self._address, 0, wait_s=0.0))
 
     def until_news(self) -> None:
@@ -290,7 +300,7 @@ class ControlClient:
         self._call(pb.RemoveNodeRequest(node=node), pb.RemoveNodeReply, SLOW_S_MAX)
 
     def scrub(self, nodes: Sequence[str], *, start: bool) -> dict[str, pb.NodeScrub]:
-        """By node: how far its last scrub is, or an error. An empty `nodes` stands for all nodes."""
+        """Return each node's scrub progress or error. An empty `nodes` means all nodes."""
         reply = self._call(pb.ScrubRequest(start=start, node=nodes), pb.ScrubReply, SCRUB_S_MAX)
         if not reply.node:
             self.status()  # raises if the reason is an older control plane
@@ -303,12 +313,12 @@ class ControlClient:
         self._run(lambda transport: BACKUP.ask(transport, self._address, request, SetBackupReply, SLOW_S_MAX))
 
     def usage(self, month: str) -> GetUsageReply:
-        """An empty `month` stands for the present one."""
+        """Return the usage in a month. An empty `month` means the current one."""
         request = GetUsageRequest(month=month)
         return self._run(lambda it: METER.ask(it, self._address, request, GetUsageReply, SLOW_S_MAX))
 
     def ask_region(self, request: Message) -> Standing:
-        """`request`: one of proto/regions.proto."""
+        """Send a request of proto/regions.proto, and return the region state."""
         reply, address = regions_pb2.Standing, self._address
         return standing_from(self._run(lambda it: REGIONS.ask(it, address, request, reply, 2 * SLOW_S_MAX)))
 
@@ -329,7 +339,7 @@ class ControlClient:
             return None
 
     def incompatible_tables(self, address: str) -> Sequence[str]:
-        """Ask a MySQL writer which tables a writer group could not change, and why."""
+        """Ask a MySQL writer which tables a multi-writer cluster could not modify, and why."""
         request, reply = instance_pb2.CheckTablesRequest(), instance_pb2.CheckTablesReply
         return self._run(lambda it: INSTANCE.ask(it, address, request, reply, CHECK_TABLES_S_MAX)).problem
 
@@ -350,7 +360,8 @@ class ControlClient:
             raise wrong_deployment(self._address)
 
     def _run_with_transport(self, ask: Callable[[Transport], Awaitable[T]]) -> T:
-        # The transport takes long to import. `sixfold --help` does without it; `sixfold up` starts processes meanwhile.
+        # The transport is slow to import. `sixfold --help` does not need it, and `sixfold up` starts
+        # processes meanwhile.
         from runtime.socket_stream import PING_S
         from runtime.socket_transport import SocketTransport
         from runtime.tls import Tls

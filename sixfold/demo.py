@@ -1,4 +1,6 @@
-"""`sixfold demo`: backtrack, the loss of a zone and a clone, shown with real commands on a temporary cluster."""
+"""`sixfold demo`: shows a backtrack, the loss of a zone and a clone, with real commands on a temporary
+deployment.
+"""
 
 import signal
 import time
@@ -42,7 +44,7 @@ def demo(
     The demo creates a deployment in a temporary directory, and removes it
     afterwards.
     """
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
     if pause is None:
         pause = _PAUSE_S if console.is_terminal else 0
     engine = engine or EngineName.POSTGRES
@@ -66,6 +68,8 @@ def demo(
 
 @dataclass(frozen=True, slots=True)
 class _Terminal:
+    """Runs the demo's commands, and prints them as a shell session."""
+
     cluster: Cluster
     pause_s: int
 

@@ -12,7 +12,7 @@ _RECONNECT_S: Final = 0.02
 
 
 class Client:
-    """Inserts into `orders` in the background, for the time of a `with` block."""
+    """A client that inserts into `orders` in a background thread, for the duration of a `with` block."""
 
     def __init__(self, cluster: Cluster, first_id: int) -> None:
         self._cluster = cluster
@@ -22,7 +22,7 @@ class Client:
         self._error: Exception | None = None
         self._thread = Thread(target=self._insert, daemon=True)
         self.acknowledged: Final[dict[int, float]] = {}
-        """By a row's id: when its commit returned."""
+        """The time at which each row's commit returned, by row ID."""
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -30,7 +30,7 @@ class Client:
 
     def __exit__(self, error_type: object, *_: object) -> None:
         self._stop.set()
-        if error_type is None:  # after an error, a commit may wait for ever
+        if error_type is None:  # after an error, a commit may block forever
             self._thread.join()
 
     def wait_for_rows(self, more: int) -> None:
@@ -53,7 +53,7 @@ class Client:
             try:
                 with self._cluster.connect() as session, session.cursor() as cursor:
                     while not self._stop.is_set():
-                        id = next(self._ids)  # never used twice: a second try could hide a lost row
+                        id = next(self._ids)  # never reused, because a retry could hide a lost row
                         cursor.execute("INSERT INTO orders VALUES (%s)", [id])
                         self.acknowledged[id] = time.monotonic()
             except self._driver.no_writer:

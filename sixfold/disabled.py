@@ -19,7 +19,9 @@ AsJson = Annotated[
 
 
 def disabled_in(found: ClusterStatus) -> list[Disabled]:
-    """As the cluster's writer reports it. Several writers report the same."""
+    """Return what the cluster's writer reports as disabled. All writers of a multi-writer cluster report the
+    same.
+    """
     return next((list(each.report.disabled) for each in found.instances if each.report.disabled), [])
 
 
@@ -48,7 +50,7 @@ def text_output(*, as_json: bool) -> AbstractContextManager[object]:
 
 
 def print_json(cluster: str, time_us: int, found: ClusterStatus) -> None:
-    """`time_us`: the point in time at which the cluster begins or continues."""
+    """Print the JSON result. `time_us` is the restore point."""
     disabled = [json_object(each) for each in disabled_in(found)]
     typer.echo(
         json.dumps(

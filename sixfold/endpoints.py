@@ -1,4 +1,4 @@
-"""`sixfold endpoints`: the addresses that lead to instances, and those that a user adds."""
+"""`sixfold endpoints`: lists endpoints, and adds or removes custom ones."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -28,7 +28,7 @@ from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 ADDED_PORTS: Final = range(2, 10)
-"""The ports of endpoints that users add, counted from the cluster endpoint's."""
+"""The port offsets of custom endpoints, relative to the cluster endpoint."""
 
 
 def endpoints(
@@ -70,7 +70,9 @@ def endpoints(
 
 
 def _put(client: ControlClient, wish: Endpoint) -> str:
-    """Returns the address. A new endpoint of the first cluster gets a port of its own; any other gets a host."""
+    """Add or change a custom endpoint, and return its address. A new one gets its own port in `main`, and its
+    own host elsewhere.
+    """
     known = _endpoints_of(client, wish.cluster)
     wish = replace(known.get(wish.name, wish), only=wish.only, besides=wish.besides)
     if wish.cluster == MAIN_VOLUME:
@@ -87,7 +89,7 @@ def _endpoints_of(client: ControlClient, cluster: str) -> dict[str, Endpoint]:
 
 
 def _free_address(known: Mapping[str, str]) -> str:
-    """An address beside the reader endpoint's. `known`: addresses by name."""
+    """Return a free address next to the reader endpoint's. `known` has the addresses by endpoint name."""
     if READER_ENDPOINT not in known:
         raise CommandFailed("this cluster has no endpoints: start its control plane with --reader-endpoint")
     host, port = host_and_port(known[READER_ENDPOINT])
