@@ -1,8 +1,8 @@
-"""`sixfold kill`, `pause`, `resume` and `start`: faults on purpose.
+"""`sixfold kill`, `pause`, `resume` and `start`: fault injection.
 
-Normally the control plane signals the processes, since it would otherwise start a killed process again. If it does not
-answer, or is the target itself, this command does the same: it changes cluster.json, where the control plane finds the
-change later, and signals the processes.
+Normally the control plane signals the processes, because it would otherwise restart a killed one. If it is
+unreachable or is itself the target, the command writes the desired state to cluster.json, where the control
+plane finds it later, and signals the processes itself.
 """
 
 import time
@@ -79,7 +79,11 @@ def _want_here(folder: ClusterFolder, target: str, wanted: Wanted) -> list[str]:
 
 
 def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Wanted) -> list[str]:
-    """`control`, `endpoints` and `api` are those of this machine. Without a control plane, only this machine obeys."""
+    """Set the desired state in a deployment of several machines.
+
+    `control`, `endpoints` and `api` mean those of this machine. Without a control plane, only this machine is
+    affected.
+    """
     spec, target = folder.load(), target.removesuffix(f"@{own}")
     here = [each for each in spec.processes if each.id == target]
     if here and here[0].role in ("control", "etcd"):
@@ -102,7 +106,7 @@ def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Want
 
 
 def _directly(folder: ClusterFolder, processes: Sequence[ProcessSpec], wanted: Wanted) -> list[str]:
-    """Do it without the control plane. Returns the processes."""
+    """Apply the desired state without the control plane, and return the affected processes."""
     ids = [process.id for process in processes]
     if wanted is Wanted.PAUSED and not (ids := list(pids.search_all(folder, ids))):
         raise CommandFailed("nothing to pause: it is not running")
@@ -110,7 +114,7 @@ def _directly(folder: ClusterFolder, processes: Sequence[ProcessSpec], wanted: W
     changed = [spec.process(id) for id in ids]
     for id, action in _left_to_do(folder, changed).items():
         if action is Action.START:
-            if not (spec.machine and pids.find(folder, MACHINE)):  # else that process does it
+            if not (spec.machine and pids.find(folder, MACHINE)):  # otherwise the machine's agent starts it
                 _start(folder, spec, spec.process(id))
         elif (alive := pids.find(folder, id)) is not None:
             pids.send(alive.pid, pids.SIGNALS[action])
@@ -121,7 +125,9 @@ def _directly(folder: ClusterFolder, processes: Sequence[ProcessSpec], wanted: W
 
 
 def _start(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> None:
-    """If the lock of the control plane is held, the supervisor or `sixfold up` is starting it."""
+    """Start a process. If the control plane's lock is held, the supervisor or `sixfold up` is already
+    starting it.
+    """
     lock = folder.lock(CONTROL_LOCK, wait=False) if process.role == "control" else nullcontext()
     with suppress(BlockingIOError), lock:
         if pids.find(folder, process.id) is None:
@@ -129,7 +135,7 @@ def _start(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> No
 
 
 def _left_to_do(folder: ClusterFolder, processes: Sequence[ProcessSpec]) -> dict[str, Action]:
-    """By process: what must still be done, so that it does what is wanted."""
+    """Return the action that each process still needs to reach its desired state."""
     found, facts = pids.search_all(folder, [each.id for each in processes]), []
     for each in processes:
         alive = found.get(each.id)

@@ -1,4 +1,6 @@
-"""`sixfold follow`: starts a cluster that begins as a backup, and then follows the cluster that the backup is of."""
+"""`sixfold follow`: creates a secondary region, which starts from the primary's backup and then replicates
+it.
+"""
 
 import asyncio
 import os
@@ -130,7 +132,9 @@ def _say_what_next(spec: ClusterSpec, standing: Standing, dir: Path) -> None:
 
 
 def _join(primary: Region, own: Region, backup: Access) -> Standing:
-    """The primary keeps its log from now on, so the backup must reach this moment."""
+    """Register with the primary. It retains its log only from now on, so wait until the backup reaches this
+    time.
+    """
     joined_s = time.time()
     try:
         with ControlClient(control_address(DEFAULT_DIR, primary.control)) as client:
@@ -149,7 +153,9 @@ def _join(primary: Region, own: Region, backup: Access) -> Standing:
 
 
 async def _until_backed_up(access: Access, time_s: float) -> Recipe:
-    """After a while an older backup is accepted: the primary may have been idle since."""
+    """Wait until the backup reaches `time_s`. After a timeout an older one is accepted, because the primary
+    may have been idle.
+    """
     give_up_at = time.monotonic() + _BACKUP_S
     archive = Archive(open_objects(access))
     while True:

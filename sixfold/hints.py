@@ -9,7 +9,9 @@ from volume.ids import MAIN_VOLUME
 
 
 def command(*words: str, dir: Path, control: str | None = None, cluster: str | None = None) -> str:
-    """A `sixfold` command with shell quotes. It names the folder and the cluster unless the shell implies them."""
+    """Return a shell-quoted `sixfold` command. It names the data directory and the cluster unless the
+    environment implies them.
+    """
     options = []
     if control is not None:
         options += ["--control", control]

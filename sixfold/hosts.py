@@ -1,4 +1,4 @@
-"""Machines' addresses and zones as people write them."""
+"""Parses and resolves the machine addresses and zones that users type."""
 
 import errno
 import re
@@ -14,6 +14,8 @@ from sixfold.errors import CommandFailed
 
 
 class Written(NamedTuple):
+    """An address as the user typed it: a host and an optional port."""
+
     host: str
     """A name or an IP address."""
     port: int | None
@@ -23,7 +25,10 @@ class Written(NamedTuple):
 
 
 def parse_address(text: str) -> Written:
-    """Takes HOST, HOST:PORT, an IPv6 address with or without brackets, or a URL. Raises typer.BadParameter."""
+    """Parse HOST, HOST:PORT, an IPv6 address with or without brackets, or a URL.
+
+    Raises typer.BadParameter.
+    """
     bare = re.sub(r"^[a-z]+://([^@/]*@)?([^/]*).*", r"\2", text.strip().lower())
     found = re.fullmatch(
         r"(?:\[([\da-f:.]+)\]|([\w.-]+))(?::(\d{1,5}))?|([\da-f.]*:[\da-f.]*:[\da-f:.]*)", bare
@@ -36,7 +41,7 @@ def parse_address(text: str) -> Written:
 
 
 def parse_zone(text: str) -> str:
-    """Takes az2, AZ-2 or 2. Raises typer.BadParameter."""
+    """Parse az2, AZ-2 or 2. Raises typer.BadParameter."""
     if (zone := "az" + re.sub(r"^az[ _-]?", "", text.strip().lower())) not in ZONE_NAMES:
         raise typer.BadParameter(f"unknown zone {text!r}; choose one of {', '.join(ZONE_NAMES)}")
     return zone
@@ -52,10 +57,10 @@ def resolve(host: str) -> list[str]:
 
 
 def own_address(host: str) -> str:
-    """The address at which other machines reach this one. Raises CommandFailed.
+    """Return the address at which other machines reach this one. Raises CommandFailed.
 
-    A name with a domain stays a name if it means only this machine, so the IP address may change at a restart. Any other
-    name becomes an IP address: other machines may not know it.
+    A fully qualified name is kept if it resolves only to this machine, so that the IP address may change
+    across a restart. Any other name is replaced by an IP address, because other machines may not resolve it.
     """
     found = resolve(host)
     reachable = [each for each in found if not is_loopback(each) and not ip_address(each).is_unspecified]
@@ -71,7 +76,10 @@ def own_address(host: str) -> str:
 
 
 def address_towards(other: str) -> str:
-    """This machine's IP address on the way to another one. Nothing is sent. Raises CommandFailed."""
+    """Return the source address of this machine's route to `other`.
+
+    No packet is sent. Raises CommandFailed.
+    """
     with _probe(other) as probe:
         try:
             probe.connect((other, 1))

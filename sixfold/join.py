@@ -1,4 +1,4 @@
-"""`sixfold invite` and `join`: a further machine becomes a part of a cluster."""
+"""`sixfold invite` and `join`: add a machine to a deployment."""
 
 import os
 import sys
@@ -100,7 +100,7 @@ def join(
 
 
 def _has_own_deployment(folder: ClusterFolder, other: Written) -> bool:
-    """Has `sixfold up` created a deployment here of which `other` is no machine?"""
+    """Return whether `sixfold up` has created a deployment here that `other` does not belong to."""
     from runtime.tls import read_policy  # slow to import
 
     machine = folder.load().machine
@@ -113,7 +113,7 @@ def _has_own_deployment(folder: ClusterFolder, other: Written) -> bool:
 
 
 def _first_line() -> str:
-    """Of standard input, whose writer may keep it open."""
+    """Read one line of standard input, without waiting for its writer to close it."""
     file = UserFile(iter(partial(os.read, sys.stdin.fileno(), _TOKEN_BYTES_MAX), b""), "the token")
     line = b""
     for chunk in file:
@@ -141,7 +141,9 @@ def _read_token(file: Path | None) -> str:
 def _join(
     folder: ClusterFolder, other: Written, wish: MachineSpec, token: str, master: KeySource | None
 ) -> None:
-    """cluster.json comes last. Before that, the same token works again."""
+    """Join the deployment. cluster.json is written last, and until then the same join token can be used
+    again.
+    """
     from runtime.certificates import make_key, make_request  # slow to import
     from runtime.tls import write_identity
 
@@ -180,7 +182,9 @@ def _join(
 
 
 def _find_control(other: Written, token: str) -> ControlPlane:
-    """People write the port of SQL, that of the control plane, or none. Raises CommandFailed."""
+    """Find the control plane. Users give the SQL port, the control plane's port, or none. Raises
+    CommandFailed.
+    """
     hosts = [each for each in resolve(other.host) if not is_loopback(each)]
     if not hosts:
         raise CommandFailed(f"{other} is this machine: specify the --listen address of the first machine")

@@ -38,7 +38,7 @@ from volume.limits import SEGMENT_SIZE_BYTES
 
 BASE_PORT: Final = 5440
 BASE_PORTS: Final = {EngineName.POSTGRES: BASE_PORT, EngineName.MYSQL: 3340}
-"""By the first cluster's engine. The engine's usual port may be in use."""
+"""The default base port, by the engine of `main`. It avoids the engine's usual port, which may be in use."""
 
 BASE_PORT_MAX: Final = PORT_MAX - 40
 STORAGE_NODES: Final = 6
@@ -67,21 +67,26 @@ def cluster_spec(
 
 
 def with_api(spec: ClusterSpec, address: str | None = None) -> ClusterSpec:
-    """The same cluster with an api process, which clusters of earlier releases lack. None keeps its address."""
+    """Return the spec with an API server, which deployments of earlier releases lack.
+
+    None keeps its address.
+    """
     usual = ProcessSpec("api", "api", "", f"{HOST}:{spec.base_port + 17}", metrics="")
     before = next(iter(spec.of_role("api")), usual)
     return spec.without(before.id).with_process(replace(before, address=address or before.address))
 
 
 def with_readers(spec: ClusterSpec, readers: int) -> ClusterSpec:
-    """The same cluster with a writer and at least so many readers, in the zones with the fewest instances."""
+    """Return the spec with a writer and at least this many readers, added in the zones with the fewest
+    instances.
+    """
     while len(spec.instances_of(MAIN_VOLUME)) <= readers:
         spec = spec.with_process(next_instance(spec, emptiest_zone(spec, "instance")))
     return spec
 
 
 def next_storage(spec: ClusterSpec, az: str, is_free: Callable[[int], bool]) -> ProcessSpec:
-    """One more storage node. It gets the next name, and free ports after those of all other processes."""
+    """Return a new storage node, with the next name and free ports above those of all other processes."""
     numbers = [int(process.id[1:]) for process in spec.processes if re.fullmatch(r"s\d+", process.id)]
     after = max(host_and_port(address)[1] for address, _, what in listeners(spec) if what != "api")
     free = list(islice(filter(is_free, range(after + 1, PORT_MAX + 1)), 2))
@@ -92,7 +97,7 @@ def next_storage(spec: ClusterSpec, az: str, is_free: Callable[[int], bool]) -> 
 
 
 def moved(spec: ClusterSpec, base_port: int) -> ClusterSpec:
-    """The same cluster with all ports shifted, so that they begin at `base_port`."""
+    """Return the spec with all ports shifted to start at `base_port`."""
     by = base_port - spec.base_port
 
     def shifted(address: str) -> str:
@@ -117,12 +122,14 @@ def moved(spec: ClusterSpec, base_port: int) -> ClusterSpec:
 
 
 def machine_ports(base_port: int) -> list[int]:
-    """Those that each of several machines may need from the start. Further ones are the lowest from base + 41 on."""
+    """Return the ports that each of several machines may need from the start. Further ports are the lowest
+    from base + 41 on.
+    """
     return [base_port + offset for offset in (0, 1, *range(10, 17), *range(30, 37), *range(41, 48))]
 
 
 def listeners(spec: ClusterSpec) -> list[tuple[str, str, str]]:
-    """Every address that the cluster listens on: (address, process, purpose)."""
+    """Return every address that the deployment listens on, as (address, process, purpose)."""
     first = {process.cluster: process.id for process in reversed(spec.instances)}
     found = [(spec.endpoint_of(cluster), id, "cluster endpoint") for cluster, id in first.items()]
     if spec.machine:

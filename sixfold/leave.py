@@ -1,4 +1,4 @@
-"""`sixfold leave`: a machine leaves its cluster, or a region its global database."""
+"""`sixfold leave`: removes a machine from its deployment, or a region from its global database."""
 
 import time
 from typing import Annotated, Final
@@ -20,7 +20,7 @@ from volume.errors import MachineRemoved, PeerUnavailable
 
 LOOK_EVERY_S: Final = 0.5
 SILENCE_S_MAX: Final = 20.0
-"""The machine that leaves may have the leading control plane."""
+"""How long the control plane may be unreachable. The machine that leaves may host its leader."""
 
 _NEW_SECRETS: Final = (
     "The removed machine still has the SQL password and the API's access key. If you do not trust it,"
@@ -101,7 +101,7 @@ def leave(
 
 
 def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str | None:
-    """None: a region is meant."""
+    """Return the machine that the user means, or None if the name means a region."""
     if name is None:
         if found.machines and follows(found) and own:
             raise CommandFailed(
@@ -120,7 +120,7 @@ def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStat
 
 
 def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
-    """Return when the machine is removed. Each change of what is left gets a line."""
+    """Wait until the machine is removed, and print a line whenever the remaining work changes."""
     with console.status(f"checking whether {request.machine} is reachable"):
         reply, shown, heard_s = client.leave(request), "", time.monotonic()
     with console.status(f"removing {request.machine}"):

@@ -1,4 +1,4 @@
-"""Understands the names of locales as people write them. Pure."""
+"""Parses the locale names that users type. Pure."""
 
 import re
 from locale import locale_alias

@@ -1,4 +1,4 @@
-"""`sixfold accept-loss`: an operator gives up the data that only the lost copies of a protection group had."""
+"""`sixfold accept-loss`: rebuilds a protection group without the data that only its lost copies had."""
 
 import re
 from typing import Annotated
@@ -45,7 +45,7 @@ def accept_loss(
             console.out(line)
         if not lost.copies:
             raise CommandFailed(f"cannot rebuild {name}: none of its copies is available")
-        lost.loss_accepted = False  # the question is the same when it is asked again
+        lost.loss_accepted = False  # so that a repeated command shows the same prompt
         console.out(without_read_quorum(lost))
         console.out(
             f"{name} will be rebuilt from {lost.copies} of {COPIES} copies. Data that only the other"

@@ -55,7 +55,7 @@ def _to_move(machine: pb.Machine) -> str:
 
 
 def conflict_notes(found: pb.ClusterStatus) -> list[Text]:
-    """Says where another deployment has one of our addresses, or claims one."""
+    """Return warnings about addresses of this deployment that another deployment uses or claims."""
     lines = []
     for host in found.foreign_hosts:
         name = next((it.name for it in found.machines if it.host == host and it.state != "lost"), "")
@@ -80,7 +80,7 @@ def conflict_notes(found: pb.ClusterStatus) -> list[Text]:
 
 
 def how_to_replace(lost: pb.Machine, found: pb.ClusterStatus) -> list[str]:
-    """The steps after `leave --lost`."""
+    """Return the steps for replacing a machine after `leave --lost`."""
     others = [each for each in found.machines if each.name != lost.name and each.state == "running"]
     host = next((each.host for each in others if each.runs_control), "ADDRESS")
     control = next((each.address for each in found.processes if each.role == "control"), "")

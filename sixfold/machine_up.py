@@ -1,4 +1,4 @@
-"""What `sixfold up` does differently on one of several machines: it founds the cluster, and waits only for what it can."""
+"""`sixfold up` on one of several machines: bootstraps the deployment, and tolerates missing machines."""
 
 import secrets
 import time
@@ -38,13 +38,15 @@ from volume.limits import TIER_USUAL
 FIRST_NAME: Final = "m1"
 READY_S_MAX: Final = 180.0
 ALONE_S_MAX: Final = 20.0
-"""How long `up` waits while other machines are missing. After a loss of power they start in any order."""
+"""How long `up` waits while other machines are missing. After a power failure they start in any order."""
 
 _SQL_CONNECT_S: Final = 2
 
 
 def check_machine(spec: ClusterSpec, settings: Settings) -> None:
-    """Raise CommandFailed unless this folder can be, or stay, one of several machines with these settings."""
+    """Raise CommandFailed unless this data directory can become, or remain, one of several machines with
+    these settings.
+    """
     machine = spec.machine
     if machine is None and settings.listen is None:
         if settings.az is not None:
@@ -76,16 +78,18 @@ def check_machine(spec: ClusterSpec, settings: Settings) -> None:
 
 
 def check_machine_ports(host: str, base_port: int, advice: str) -> None:
-    """Before a machine's first start. Raises CommandFailed."""
+    """Check that the ports are free before a machine's first start. Raises CommandFailed."""
     for port in machine_ports(base_port):
         if is_taken(address := address_at(host, port)):
             raise CommandFailed(f"{address} is in use by another program; {advice}")
 
 
 def make_way(folder: ClusterFolder, spec: ClusterSpec, settings: Settings) -> None:
-    """Before `found`: check the ports, and stop the cluster if it runs on loopback. Raises CommandFailed."""
+    """Prepare for `found`: check the ports, and stop the deployment if it runs on loopback. Raises
+    CommandFailed.
+    """
     assert settings.listen is not None
-    _first_password(folder)  # a bad one is refused while the cluster still runs
+    _first_password(folder)  # reject an invalid password while the deployment still runs
     advice = "choose other ports with --base-port"
     check_machine_ports(settings.listen, settings.base_port or spec.base_port, advice)
     if folder.exists() and running(folder, spec):
@@ -96,7 +100,9 @@ def make_way(folder: ClusterFolder, spec: ClusterSpec, settings: Settings) -> No
 
 
 def found(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
-    """Make a cluster on loopback the first machine of several. Nothing may run. After an interruption, call this again."""
+    """Convert a stopped loopback deployment into the first of several machines. After an interruption, call
+    this again.
+    """
     from runtime.certificates import found_cluster  # slow to import
 
     assert settings.listen is not None
@@ -117,10 +123,11 @@ def _first_password(folder: ClusterFolder) -> str:
 
 
 def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers: int = 0) -> str:
-    """Return when this machine's processes can be used, and a statement runs.
+    """Wait until this machine's processes are ready and the writer accepts connections.
 
-    A machine that others may need is never given up: this returns what is missing, in words for the user. Only the first
-    start of the first machine raises CommandFailed. `process`: the machine's own, if it was started just now.
+    Other machines may depend on this one, so on a timeout it keeps running, and the result tells the user
+    what is missing. Only the first start of the first machine raises CommandFailed on a timeout. `process` is
+    the machine's agent, if it was just started.
     """
     machine = folder.load().machine
     deadline, deadline_alone = StartDeadline(READY_S_MAX), time.monotonic() + ALONE_S_MAX
@@ -158,7 +165,7 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
 
 
 def has_broken_process(folder: ClusterFolder) -> bool:
-    """Does a process of this machine crash at each start?"""
+    """Return whether a process of this machine is in a crash loop."""
     machine = folder.load().machine
     with ControlClient(control_address(folder.path)) as client:
         status = status_or_none(client)
@@ -167,7 +174,7 @@ def has_broken_process(folder: ClusterFolder) -> bool:
 
 def _check_alive(folder: ClusterFolder, process: pids.Child | None) -> None:
     if process is not None and process.poll() is not None:
-        check_machine(folder.load(), Settings())  # it may have learnt that it was removed
+        check_machine(folder.load(), Settings())  # it may have learned that it was removed
         raise did_not_start(folder, MACHINE, f"exited with status {process.returncode}")
 
 
@@ -182,7 +189,7 @@ def _problems(folder: ClusterFolder, status: pb.ClusterStatus, *, may_fail: bool
         if problem := problem_of(folder, each, status) if may_fail else readiness_problem(each, status):
             problems.append(f"{id} ({problem})")
     needs_writer = not (problems or status.idle or follows(status))
-    if needs_writer and status.capacity.HasField("pause_after_s"):  # a statement would wake it
+    if needs_writer and status.capacity.HasField("pause_after_s"):  # a connection would resume the cluster
         return [] if is_taken(spec.endpoint) else [f"a gateway at {spec.endpoint}"]
     if needs_writer and not CLIENTS[spec.engine].answers(spec.endpoint, _SQL_CONNECT_S):
         problems.append(f"a writer at {spec.endpoint}")
@@ -190,7 +197,9 @@ def _problems(folder: ClusterFolder, status: pb.ClusterStatus, *, may_fail: bool
 
 
 def _needed(status: pb.ClusterStatus, machine: str) -> Collection[pb.Process]:
-    """The database works without api and etcd. `warnings` says if they do not start."""
+    """Return the processes to wait for. The database works without api and etcd, whose crashes `warnings`
+    reports.
+    """
     started = (each for each in status.processes if each.machine == machine and each.wanted != Wanted.STOPPED)
     return [each for each in started if each.role not in ("api", "etcd") or not each.crashes]
 
@@ -201,7 +210,7 @@ def _broken(status: pb.ClusterStatus, machine: str) -> pb.Process | None:
 
 
 def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) -> bool:
-    """False if there are enough."""
+    """Add the missing readers. Return False if none were missing."""
     missing = readers + 1 - len(status.instances) if readers else 0
     for _ in range(missing):
         client.start_instance(MAIN_VOLUME, None, TIER_USUAL)
@@ -209,7 +218,9 @@ def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) 
 
 
 def how_to_join(spec: ClusterSpec, status: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
-    """Nothing once each zone has a machine. A token is shown only on a terminal: other output ends up in logs."""
+    """Return join instructions, unless every zone has a machine. A join token is shown only on a terminal,
+    because other output ends up in logs.
+    """
     assert spec.machine is not None
     empty = sorted(
         {zone for each in status.machines for zone in each.stands_in_for} - {m.az for m in status.machines}

@@ -1,4 +1,4 @@
-"""The options that name a master key, and what commands do with it: encrypt a new folder, and open a backup."""
+"""The master key options, and their uses: encrypting a new data directory, and opening a backup."""
 
 import asyncio
 import os
@@ -47,12 +47,14 @@ def key_source(file: Path | None, command: str | None) -> KeySource | None:
 
 
 def source_of(folder: ClusterFolder) -> KeySource | None:
-    """Where the folder's master key comes from; None if the folder is not encrypted."""
+    """Return the source of the data directory's master key, or None if it is not encrypted."""
     return Encryption.load(folder.encryption_file).source if folder.is_encrypted else None
 
 
 def use_master_key(folder: ClusterFolder, source: KeySource | None) -> None:
-    """Before a start: encrypt a new folder, or check an encrypted folder's key. The folder remembers the source."""
+    """Before a start, encrypt a new data directory or verify an encrypted one's key. The key's source is
+    saved.
+    """
     if source is None and not folder.is_encrypted:
         return
     check_outside(folder, source)
@@ -70,9 +72,11 @@ def use_master_key(folder: ClusterFolder, source: KeySource | None) -> None:
 
 
 def take_cluster_key(folder: ClusterFolder, source: KeySource | None, wrapped: bytes) -> None:
-    """For a machine that joins. `wrapped`: from the control plane, which has compared the ids of the master keys."""
+    """Store the data key on a joining machine. `wrapped` comes from the control plane, which has compared the
+    master key IDs.
+    """
     if source is None:
-        folder.encryption_file.unlink(missing_ok=True)  # a start that failed may have left it
+        folder.encryption_file.unlink(missing_ok=True)  # a failed start may have left it
         return
     key = WrappedKey.decode(wrapped, "the key that the control plane has sent")
     key.unwrap(source, "the deployment")
@@ -111,7 +115,7 @@ def make_if_missing(source: KeySource) -> None:
 
 
 def backup_access(url: str, source: KeySource | None) -> Access:
-    """The store that a user means, with the archive's key if the backup is encrypted."""
+    """Return the access to a backup location, including the backup's data key if it is encrypted."""
     access = access_from_environment(url)
     if (wrapped := asyncio.run(stored_key(open_objects(access)))) is None:
         return access

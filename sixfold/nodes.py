@@ -1,4 +1,4 @@
-"""`sixfold add-node`, `drain` and `remove-node`: storage nodes join and leave the cluster while it runs."""
+"""`sixfold add-node`, `drain` and `remove-node`: add and remove storage nodes online."""
 
 import time
 from typing import Annotated, Final
@@ -20,7 +20,10 @@ from sixfold.status_tables import copied, segment_name
 
 LOOK_EVERY_S: Final = 0.25
 STUCK_S: Final = 3.0
-"""A drain is given up if no segment has been able to move for this long. The control plane plans twice a second."""
+"""The command stops waiting if no segment could move for this long.
+
+The control plane plans twice a second.
+"""
 
 
 def add_node(
@@ -70,7 +73,7 @@ def _has_machines(where: ControlPlane) -> bool:
 
 
 def _start_node(folder: ClusterFolder, az: str | None) -> ProcessSpec:
-    """Start one more storage node of the local cluster, and return once it answers."""
+    """Start another storage node in a local deployment, and return once it responds."""
 
     def add(spec: ClusterSpec) -> ClusterSpec:
         zone = az or emptiest_zone(spec, "storage")
@@ -165,7 +168,7 @@ def progress(own: pb.Node, found: pb.ClusterStatus) -> str:
 
 
 def waiting_for(node: str, found: pb.ClusterStatus) -> str:
-    """Why nothing moves at present."""
+    """Return why no segment is moving at the moment."""
     groups = {each.group for each in found.segments if each.node == node}
     ill = [
         f"{segment_name(each)} on {each.node} is {each.state}"

@@ -19,7 +19,7 @@ from volume.ids import MAIN_VOLUME
 
 DEFAULT_DIR: Final = Path(".sixfold")
 INTERRUPTED: Final = 130
-"""The exit status of a command that Ctrl-C has ended, by custom."""
+"""The conventional exit status after Ctrl-C."""
 
 Dir = Annotated[
     Path,
@@ -28,7 +28,7 @@ Dir = Annotated[
 
 
 def _unless_dir_is_typed(context: typer.Context, address: str | None) -> str | None:
-    """--dir on the command line counts more than SIXFOLD_CONTROL."""
+    """Ignore SIXFOLD_CONTROL if --dir is on the command line."""
     source = context.get_parameter_source("dir")
     is_typed = source is not None and source.name == "COMMANDLINE"
     return None if is_typed and address == os.environ.get("SIXFOLD_CONTROL") else address
@@ -46,7 +46,9 @@ Control = Annotated[
 
 
 def _is_elsewhere(context: typer.Context) -> bool:
-    """--control may stand after the option that is being read."""
+    """Return whether the command targets a remote control plane. --control may follow the option that is
+    being parsed.
+    """
     typed = any(word.startswith("--control") for word in sys.argv)
     return typed or bool(_unless_dir_is_typed(context, os.environ.get("SIXFOLD_CONTROL")))
 
@@ -75,7 +77,9 @@ def token_in_environment() -> str:
 
 
 def control_address(dir: Path, control: str | None = None) -> ControlPlane:
-    """The control plane of --control, with the token or certificate of the environment; else that of the folder."""
+    """Return the control plane of --control, with the environment's token or certificate; else the data
+    directory's.
+    """
     if control:
         tls, silence = os.environ.get("SIXFOLD_TLS"), f"the control plane is not responding at {control}"
         addresses = ",".join(_with_port(each) for each in control.split(","))

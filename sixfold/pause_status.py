@@ -1,4 +1,4 @@
-"""What `status` says about a cluster's pauses and its gateway."""
+"""The lines of `status` about auto-pause and the gateway."""
 
 from proto.status_pb2 import CapacityStatus, ClusterStatus, GatewayStatus
 from sixfold.output import counted
@@ -6,7 +6,7 @@ from sixfold.times import length_in_words, to_second
 
 
 def pause_lines(found: ClusterStatus) -> list[str]:
-    """They contain names that clients have chosen."""
+    """Return the lines. They contain names that clients have chosen."""
     lines = _pausing(found.capacity, paused=found.paused) if found.capacity.HasField("pause_after_s") else []
     return lines + ([_gateway(found.gateway)] if found.HasField("gateway") else [])
 

@@ -1,4 +1,4 @@
-"""MySQL as its users meet it: the program mysql, and URLs. `EngineClient` in sixfold/engines.py describes these names."""
+"""The MySQL implementation of `EngineClient` (sixfold/engines.py): the mysql program, and URLs."""
 
 import os
 import shlex
@@ -24,7 +24,9 @@ OTHER_LOCALE: Final = (
 _FULL_UNICODE: Final = "--default-character-set=utf8mb4"
 _OPTION_FILES: Final = ("~/.my.cnf", "~/.mylogin.cnf")
 _NO_OPTION_FILES: Final = ("--no-defaults", "--no-login-paths")
-"""A password in those files is meant for another server, and an account without a password refuses it."""
+"""A password in the option files is meant for another server, and an account without a password
+rejects it.
+"""
 
 
 def setting_name(written: str) -> str:
@@ -40,7 +42,7 @@ def typed_command(address: str, login: Login, bindir: str) -> str:
 
 
 def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
-    """Most of MySQL's clients take only one address."""
+    """Use the first address and list the others, because most MySQL clients accept only one."""
     user, database = (quote(each, safe="") for each in login)
     others = [f"  The same works with {' and '.join(addresses[1:])}"] if addresses[1:] else []
     command = f"  {typed_command(addresses[0], login, bindir)} --ssl-mode=REQUIRED -p"
@@ -53,11 +55,11 @@ def _where(address: str, login: Login) -> list[str]:
 
 
 def preload() -> None:
-    """`answers` needs no driver."""
+    """Import nothing, because `answers` needs no driver."""
 
 
 def answers(address: str, timeout_s: int) -> bool:
-    """MySQL's server speaks first."""
+    """Return whether the server sends its greeting."""
     try:
         with socket.create_connection(host_and_port(address), timeout_s) as connection:
             return bool(connection.recv(1024))
@@ -66,7 +68,11 @@ def answers(address: str, timeout_s: int) -> bool:
 
 
 def _drop_refused_password(mysql: list[str], address: str, login: Login) -> None:
-    """A secondary region on loopback has its primary's password, but its own account for loopback refuses every password."""
+    """Unset MYSQL_PWD if the server rejects it.
+
+    A secondary region on loopback stores its primary's password, but its own loopback account rejects every
+    password.
+    """
     if os.environ.get("MYSQL_PWD") and is_loopback(host_and_port(address)[0]):
         without = {name: value for name, value in os.environ.items() if name != "MYSQL_PWD"}
         words = [*mysql, *_where(address, login._replace(database="")), "-e", "DO 0"]
@@ -76,7 +82,9 @@ def _drop_refused_password(mysql: list[str], address: str, login: Login) -> None
 
 
 def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
-    """The instance's report is up to a second old, and `main` may have been dropped or made again since."""
+    """Check the default database, because `main` may have been dropped or recreated since the instance's
+    report, which is up to a second old.
+    """
     usual = reported._replace(database=Login().database)
     if subprocess.run([*mysql, *_where(address, usual), "-e", "DO 0"], capture_output=True).returncode == 0:
         return usual

@@ -1,7 +1,7 @@
-"""Changes the few statements of mysqldump that need rights which a cluster's administrator does not have.
+"""Rewrites the few mysqldump statements that need privileges which a cluster's administrator lacks.
 
-Only lines as mysqldump writes them are changed, and never within a string or a comment. Each line keeps its number, so
-mysql's errors point into the user's file.
+Only lines in mysqldump's own format are changed, and never within a string or a comment. Line numbers are
+preserved, so mysql's errors point into the user's file.
 """
 
 import re
@@ -31,7 +31,7 @@ _OPENING: Final = re.compile(rb"""['"`]|/\*""")
 
 
 def adapted(chunks: Iterable[bytes], tell: Callable[[str], None]) -> Iterator[bytes]:
-    """What mysql gets for this script. `tell` hears once of each kind of change."""
+    """Yield the rewritten script. `tell` is called once for each kind of change."""
     quotes, dump = _Quotes(), _Dump(cache(tell))
     for block in whole_lines(chunks):
         for line in BytesIO(block):
@@ -40,15 +40,19 @@ def adapted(chunks: Iterable[bytes], tell: Callable[[str], None]) -> Iterator[by
 
 
 class _Dump:
+    """A line-by-line rewriter for one script."""
+
     def __init__(self, tell: Callable[[str], None]) -> None:
         self._tell = tell
         self._other_server = OtherServerDump(tell)
         self._in_own_schema = False
-        """The lines are about the schema `mysql`."""
+        """Whether the current lines belong to the schema `mysql`."""
         self._had_own_schema = False
-        """A dump returns to each schema for its views."""
+        """Whether the dump had that schema. A dump returns to each schema for its views."""
         self._skips = False
-        """The last line that began as code was left out. So are the lines that continue its string."""
+        """Whether the last line that began as code was skipped. The lines that continue its string are
+        skipped too.
+        """
 
     def adapted(self, line: bytes, *, is_code: bool) -> bytes:
         if is_code:
@@ -78,11 +82,11 @@ class _Dump:
 
 
 class _Quotes:
-    """Knows whether the next line begins within a string, a quoted name or a comment."""
+    """A lexer that tracks whether the next line begins within a string, a quoted name or a comment."""
 
     def __init__(self) -> None:
         self.opened = b""
-        """The mark that has opened it; empty in code."""
+        """The opening delimiter; empty in code."""
         self._escapes = True
 
     def follow(self, line: bytes) -> None:

@@ -1,7 +1,7 @@
-"""Changes what the dumps of MySQL 5.7 and MariaDB contain, and MySQL 8.4 refuses.
+"""Rewrites what MySQL 8.4 rejects in dumps of MySQL 5.7 and MariaDB.
 
-It gets the lines that begin as code, and returns one line for each. Apart from sql_mode, it changes nothing before a line
-that only a dump has, and it changes no stored value.
+The rewriter receives the lines that begin as code, and returns one line for each. Apart from sql_mode, it
+changes nothing until it has seen a line that only a dump has, and it changes no stored value.
 """
 
 import re
@@ -49,7 +49,9 @@ _VALUE: Final = re.compile(rb"(?:%s|[^',])++" % _STRING)
 
 
 class OtherServerDump:
-    """The state of one script: whether it is a dump, and the columns of the table that it has created last."""
+    """The rewriter for one script. It tracks whether the script is a dump, and the columns of the last
+    created table.
+    """
 
     def __init__(self, tell: Callable[[str], None]) -> None:
         self._tell = tell
@@ -57,9 +59,9 @@ class OtherServerDump:
         self._in_definition = False
         self._table = b""
         self._is_generated: dict[bytes, bool] = {}
-        """By column, in the table's order."""
+        """Whether each column is generated, in the table's order."""
         self._generated_values: list[int] = []
-        """The positions of generated columns in the rows of the present INSERT."""
+        """The positions of generated columns in the rows of the current INSERT."""
 
     def adapted(self, line: bytes) -> bytes:
         if found := _SANDBOX.match(line):
@@ -112,7 +114,9 @@ class OtherServerDump:
             line = line[: column.start(2)] + b"char(36)" + line[column.end(2) :]
 
         def in_parentheses(default: re.Match[bytes]) -> bytes:
-            """MySQL needs them around a function, and around any default of TEXT or BLOB."""
+            """Add the parentheses that MySQL requires around a function, and around any default of TEXT or
+            BLOB.
+            """
             is_now = kind.lower() in (b"datetime", b"timestamp") and _NOW.match(default[1])
             if not _LARGE_TYPE.fullmatch(kind) and (is_now or not default[1].endswith(b")")):
                 return default[0]
@@ -127,7 +131,9 @@ class OtherServerDump:
         return nearest
 
     def _rows(self, rows: bytes) -> bytes:
-        """MariaDB dumps the values of generated columns, for which MySQL takes only DEFAULT."""
+        """Replace the values of generated columns, which MariaDB dumps, with DEFAULT, which MySQL
+        requires.
+        """
 
         def with_defaults(row: re.Match[bytes]) -> bytes:
             values = enumerate(_VALUE.findall(row[1]))

@@ -1,4 +1,4 @@
-"""PostgreSQL as its users meet it: psql, and URLs. `EngineClient` in sixfold/engines.py describes these names."""
+"""The PostgreSQL implementation of `EngineClient` (sixfold/engines.py): psql, and URLs."""
 
 import os
 import shlex
@@ -25,7 +25,7 @@ OTHER_LOCALE: Final = (
 _FINDS_WRITER: Final = (
     "target_session_attrs=read-write&sslmode=require&connect_timeout=2&tcp_user_timeout=2000"
 )
-"""Without the last one, a client may wait for minutes for a machine that is cut off."""
+"""Without tcp_user_timeout, a client may wait minutes for a partitioned machine."""
 
 
 def setting_name(written: str) -> str:

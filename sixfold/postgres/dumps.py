@@ -1,7 +1,7 @@
-"""Changes the few statements of a dump that would fail in a Sixfold cluster.
+"""Rewrites the few statements of a dump that would fail in a Sixfold cluster.
 
-Tablespaces are changed in any script. Roles and databases are changed only between the first and the last comment of
-pg_dump or pg_dumpall. Each line keeps its number, so psql's errors point into the user's file.
+Tablespaces are rewritten in any script. Roles and databases are rewritten only between the first and the last
+comment of pg_dump or pg_dumpall. Line numbers are preserved, so psql's errors point into the user's file.
 """
 
 import re
@@ -32,8 +32,10 @@ def makes_tablespace_elsewhere(part: Part) -> bool:
 
 
 class DumpAdapter:
+    """A part-by-part rewriter for one psql script."""
+
     def __init__(self, user: bytes, database: bytes, tell: Callable[[str], None]) -> None:
-        """`user` and `database`: those of psql's first connection, which therefore exist."""
+        """`user` and `database` are those of psql's first connection, so they exist."""
         self._user, self._database, self._tell = user, database, tell
         self._open_dumps = 0
         self._database_exists = True
@@ -42,7 +44,7 @@ class DumpAdapter:
         self._restrict_key = b""
 
     def adapted(self, part: Part) -> bytes:
-        """What psql gets for this part. Call it for all parts, in order."""
+        """Return the rewritten part. Call this for all parts, in order."""
         if part.kind is PartKind.STATEMENT:
             if found := _TABLESPACE.match(part.code):
                 return self._in_place(part.text, found)
@@ -65,7 +67,8 @@ class DumpAdapter:
         if found := _SETTING.fullmatch(part.code):
             self._settings[found[1]] = part.text
         elif (found := _GRANTOR.match(part.code)) and part.text[slice(*found.span(2))] in self._superusers:
-            # PostgreSQL records a superuser's grants under the server's first role, which has another name here.
+            # PostgreSQL records a superuser's grants under the bootstrap superuser, which has another name
+            # here.
             return part.text[: found.start(1)] + b";"
         return part.text
 
@@ -106,9 +109,9 @@ class DumpAdapter:
         return drop
 
     def _connect(self, database: bytes) -> bytes:
-        """Let psql go on in another database, with the dump's settings."""
+        """Return the commands that switch psql to another database, with the dump's settings."""
         command = rb"\connect %s \\ " % database
-        if key := self._restrict_key:  # a dump forbids psql's commands, except around its own \connect
+        if key := self._restrict_key:  # a dump forbids meta-commands, except around its own \connect
             command = rb"\unrestrict %s \\ %s\restrict %s \\ " % (key, command, key)
         return command + b"".join(self._settings.values())
 

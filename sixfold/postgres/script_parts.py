@@ -1,6 +1,7 @@
-"""Cuts a psql script into statements, psql's own commands, COPY data and what stands between them.
+"""Splits a psql script into statements, meta-commands, COPY data and the text between them.
 
-The parts, joined, are the script, byte for byte. Each part is given out as soon as its last line has arrived.
+Concatenated, the parts equal the script byte for byte. Each part is yielded as soon as its last line has
+arrived.
 """
 
 import re
@@ -12,15 +13,19 @@ from sixfold.client_programs import whole_lines
 
 
 class PartKind(Enum):
+    """The kinds of part in a psql script."""
+
     STATEMENT = auto()
     COMMAND = auto()
-    """One of psql, which begins with a backslash."""
+    """A psql meta-command, which begins with a backslash."""
     DATA = auto()
     BETWEEN = auto()
     """Space or a comment between statements."""
 
 
 class Part(NamedTuple):
+    """One part of a script."""
+
     kind: PartKind
     text: bytes
     code: bytes = b""
@@ -55,13 +60,15 @@ _TWO_BYTES: Final = {
 
 
 class Script:
+    """A streaming lexer that splits a psql script into parts."""
+
     def __init__(self, chunks: Iterable[bytes], encoding: bytes = b"") -> None:
         self._blocks = whole_lines(chunks)
         self._block, self._block_at = b"", 0
         self._text = bytearray()
-        """The lines that are being cut. They begin with the next part."""
+        """The buffered lines, starting at the next part."""
         self._code = bytearray()
-        """The same bytes; what is known to be no code is overwritten."""
+        """The same bytes, with known comments and quoted text blanked out."""
         self._backslash_escapes = False
         self._use_encoding(encoding)
 
@@ -91,7 +98,9 @@ class Script:
         return part
 
     def _end_of_command(self) -> int:
-        """SQL goes on behind an escaped semicolon or colon, and behind two backslashes."""
+        """Return the end of a meta-command. SQL continues after an escaped semicolon or colon, and after two
+        backslashes.
+        """
         found = re.match(rb"""\\[;:]|\\(?!!|copy)(?:'(?:\\.|[^'\\])*'|"[^"]*"|[^'"`|])*?\\\\""", self._code)
         return found.end() if found else len(self._code)
 
@@ -129,7 +138,10 @@ class Script:
         return end
 
     def _end_of(self, marks: re.Pattern[bytes], closing: bytes, at: int) -> int:
-        """Read on to the closing mark, or to the end of the script. Comments nest."""
+        """Read up to the closing delimiter or the end of the script, and return that offset.
+
+        Comments nest.
+        """
         depth = 1
         while depth:
             if found := marks.search(self._code, at):
