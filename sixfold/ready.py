@@ -1,4 +1,4 @@
-"""Waits until a new process or a new writer can be used. If that fails, shows why."""
+"""Waits until a new process or writer is ready, and shows the reason if it fails."""
 
 import sys
 import time
@@ -22,16 +22,18 @@ READY_S_MAX: Final = 60.0
 OTHERS_S_MAX: Final = 30.0
 LOOK_EVERY_S: Final = 0.25
 SILENCE_S_MAX: Final = 10.0
-"""How long a control plane that has answered before may be silent: it may be restarting."""
+"""How long a control plane that has responded before may be unreachable, because it may be restarting."""
 
 CRASHES_MAX: Final = 3
-"""A process that ends this many times in a row will not come up."""
+"""A process that crashes this many times in a row counts as failed."""
 
 LOG_LINES_SHOWN: Final = 8
 
 
 class StartDeadline:
-    """A time limit for starting instances. It does not run while an engine upgrades its data, which may take hours."""
+    """A deadline for starting instances. It is suspended while an engine upgrades its data, which may take
+    hours.
+    """
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
@@ -39,7 +41,7 @@ class StartDeadline:
         self._announced: set[str] = set()
 
     def watch(self, instances: Iterable[pb.Instance]) -> None:
-        """Announce each upgrade once, and restart the limit while one runs."""
+        """Announce each upgrade once, and reset the deadline while one runs."""
         for each in instances:
             if not each.report.HasField("upgrade"):
                 continue
@@ -60,7 +62,7 @@ class StartDeadline:
 
 
 def look(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.ClusterStatus:
-    """Ask for the status, and wait if the control plane is away for a moment."""
+    """Return the status, retrying while the control plane is briefly unreachable."""
     give_up_at = time.monotonic() + SILENCE_S_MAX
     while True:
         try:
@@ -85,7 +87,7 @@ def status_or_none(client: ControlClient) -> pb.ClusterStatus | None:
 def wait_until_ready(
     folder: ClusterFolder, id: str, control: ControlClient, cluster: str = MAIN_VOLUME
 ) -> pb.ClusterStatus:
-    """Return the status once a new process can be used. Raises CommandFailed if it does not start."""
+    """Return the status once a new process is ready. Raises CommandFailed if it does not start."""
     deadline = StartDeadline(READY_S_MAX)
     with console.status(f"waiting for {id}"):
         while True:
@@ -101,7 +103,9 @@ def wait_until_ready(
 
 
 def until_others_serve(folder: ClusterFolder, control: ControlClient) -> None:
-    """Wait for the writers of the folder's further clusters. A broken one is named, and stops nothing."""
+    """Wait for the writers of the clusters other than `main`. One that fails is reported, but is not an
+    error.
+    """
     deadline = StartDeadline(OTHERS_S_MAX)
     started = (each for each in folder.load().instances if each.wanted is not Wanted.STOPPED)
     for cluster in sorted({each.cluster for each in started} - {MAIN_VOLUME}):
@@ -126,7 +130,7 @@ def _instances(control: ControlClient, cluster: str) -> Sequence[pb.Instance]:
 
 
 def awake(control: ControlClient, cluster: str, who: str, *, with_readers: bool = False) -> pb.ClusterStatus:
-    """The status of a cluster that may pause, once its writer answers clients or has had its time for that."""
+    """Resume a paused cluster, and return its status once the writer serves or the deadline passes."""
     deadline = StartDeadline(OTHERS_S_MAX)
     while True:
         control.change_capacity(WakeRequest(cluster=cluster, who=who))
@@ -140,7 +144,7 @@ def awake(control: ControlClient, cluster: str, who: str, *, with_readers: bool 
 
 
 def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
-    """Return once the writer of this term, or a later one, answers clients. Returns its name."""
+    """Wait until the writer of this term, or of a later one, serves clients, and return its name."""
     deadline = StartDeadline(READY_S_MAX)
     while True:
         newest = control.writers(cluster)[0]
@@ -156,7 +160,7 @@ def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
 
 
 def problem_of(folder: ClusterFolder, process: pb.Process, found: pb.ClusterStatus) -> str:
-    """Why a process cannot be used yet; empty if it can. Raises CommandFailed if the process crashes again and again."""
+    """Return why a process is not ready, or "" if it is. Raises CommandFailed if it is in a crash loop."""
     problem = readiness_problem(process, found)
     if problem and process.crashes >= CRASHES_MAX:
         failures = (each.failure for each in found.instances if each.id == process.id)
@@ -165,7 +169,7 @@ def problem_of(folder: ClusterFolder, process: pb.Process, found: pb.ClusterStat
 
 
 def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
-    """Why a process cannot be used yet; empty if it can."""
+    """Return why a process is not ready, or "" if it is."""
     if process.role == "instance" and found.paused:
         return ""
     state = process.state

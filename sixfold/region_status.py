@@ -15,7 +15,9 @@ def follows(found: ClusterStatus) -> bool:
 
 
 def is_halted(found: ClusterStatus) -> bool:
-    """May the instances wait for an operator, or for a promoted region that has not begun?"""
+    """Return whether a secondary region's instances may be waiting for an operator, or for a promoted region
+    that does not serve yet.
+    """
     regions = found.regions
     return follows(found) and bool(
         regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun)
@@ -36,7 +38,7 @@ def regions_table(regions: GlobalStatus) -> Table:
 
 
 def backup_warning(regions: GlobalStatus) -> str:
-    """Empty unless the primary region has no backup."""
+    """Return a warning if the primary region has no backup, and otherwise an empty string."""
     if not any(each.name == regions.primary and each.lacks_backup for each in regions.members):
         return ""
     return (
@@ -72,7 +74,7 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
 
 
 def changes_of_primary(regions: GlobalStatus) -> list[tuple[float, str]]:
-    """The time of each, and a line about it."""
+    """Return the time and a description of each change of the primary region."""
     lines = []
     for each in regions.reigns:
         how = f"promoted with all commits up to {exact_time(each.cut_s)}" if each.cut_s else "a switchover"

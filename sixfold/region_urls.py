@@ -1,4 +1,4 @@
-"""The URL of a cluster, which says where other regions reach it."""
+"""Parses a cluster's URL into the addresses at which other regions reach it."""
 
 import re
 from typing import Final
@@ -15,7 +15,9 @@ _NO_PASSWORD: Final = "remove the password from the URL, and put it in SIXFOLD_P
 
 
 def parse_region(name: str, url: str) -> Region:
-    """Raises CommandFailed. The error never repeats the URL, which may have a password."""
+    """Parse a region's URL. Raises CommandFailed, which never quotes the URL because it may contain a
+    password.
+    """
     # A URL parser would take a `/`, `?` or `#` in a password for the end of the address.
     if re.match(r"[^:/@]*:.+@", re.sub(r"^\s*\w+://", "", url)):
         raise CommandFailed(_NO_PASSWORD)

@@ -52,7 +52,9 @@ def regions(
 
 
 def parse_limit(text: str) -> float:
-    """Seconds; 0 for no limit. A limit of zero is refused: it would promise that nothing can be lost."""
+    """Parse a lag limit into seconds; 0 means no limit. A limit of zero is rejected, because it would promise
+    no data loss.
+    """
     text = text.strip().lower()
     if text in _NO_LIMIT:
         return 0.0
@@ -116,7 +118,7 @@ def promote(
 
 
 def leave_region(client: ControlClient, region: str | None) -> None:
-    """Stop following, for good; or remove the follower of this name."""
+    """Permanently detach this region, or remove the named secondary region."""
     last = client.ask_region(pb.LeaveRequest(region=region or ""))
     if region and region != last.own:
         console.out(

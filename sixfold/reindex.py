@@ -1,4 +1,4 @@
-"""`sixfold reindex`: rebuilds the indexes that another version of the sorting rules has built."""
+"""`sixfold reindex`: rebuilds the indexes that were built with another collation version."""
 
 import time
 
@@ -41,7 +41,7 @@ def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = 
 
 
 def _rebuild(address: str, user: str, index: StaleIndex) -> bool:
-    import psycopg  # slow to import, and `sixfold --help` does without it
+    import psycopg  # slow to import, and `sixfold --help` does not need it
     from psycopg import sql
 
     (host, port), began_s, name = host_and_port(address), time.monotonic(), ".".join(index)

@@ -1,7 +1,8 @@
-"""`sixfold restore`: a new cluster from a snapshot or from a backup.
+"""`sixfold restore`: creates a cluster from a snapshot or a backup.
 
-In a folder without a cluster, the command starts the processes, and the restored cluster becomes the folder's first one.
-That folder's control plane never makes an empty volume, so an interrupted restore cannot look like a cluster.
+In an empty data directory, the command starts a deployment, and the restored cluster becomes its `main`. That
+deployment's control plane never creates an empty volume, so an interrupted restore cannot be mistaken for a
+cluster.
 """
 
 import asyncio
@@ -47,7 +48,7 @@ from volume.commit_stamps import wall_us
 from volume.ids import MAIN_VOLUME
 
 _STUCK_S: Final = 180.0
-"""The command waits for this long while a problem holds the restore. The restore itself goes on."""
+"""How long the command waits for a stalled restore. The restore itself continues afterwards."""
 
 _NO_SETTINGS: Final = Settings()
 
@@ -116,7 +117,9 @@ def restore_from(
     snapshot: str = "",
     key: KeySource | None = None,
 ) -> ClusterStatus:
-    """Return once the new cluster answers. `key` opens the backup, and encrypts a new folder."""
+    """Restore, and return once the new cluster serves. `key` opens the backup, and encrypts a new data
+    directory.
+    """
     check_name(new, "restore")
     folder, cluster = ClusterFolder(dir), new
     if key and control is None and folder.exists() and not folder.is_encrypted:
@@ -152,12 +155,12 @@ def restore_from(
             raise typer.Exit(INTERRUPTED) from None
         except CommandFailed:
             if control is None and look(client).restore.state == "failed":
-                stop(folder, folder.load())  # the folder has no cluster
+                stop(folder, folder.load())  # the deployment has no cluster
             raise
 
 
 async def _look_into(access: Access, time_us: int | None, snapshot: str) -> Recipe:
-    """Say what the backup has, and what would be restored."""
+    """Print the backup's contents and the restore point, and return the restore plan."""
     archive = Archive(open_objects(access))
     index = await archive.index()
     _tell_contents(access.url, index)
@@ -183,7 +186,7 @@ def _tell_contents(url: str, index: ArchiveIndex) -> None:
 
 
 def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) -> str:
-    """Start the folder's processes unless they run. Returns the name by which the control plane knows the new cluster."""
+    """Start the deployment unless it is running, and return the control plane's name for the new cluster."""
     engine = facts.engine
     if folder.exists():
         start_processes(folder, settings)
@@ -193,7 +196,7 @@ def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) ->
         if not spec.awaits_restore or found.HasField("volume") or found.restore.state == "preparing":
             fetch_for(folder, engine)
             return spec.cluster_called(new)
-        stop(folder, spec)  # an earlier restore has left nothing
+        stop(folder, spec)  # an earlier restore left no cluster
         spec = spec.with_engine(engine)
         folder.save(spec)
     else:
@@ -210,7 +213,7 @@ def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) ->
 
 
 def _check_empty(folder: ClusterFolder, spec: ClusterSpec) -> None:
-    """Old segments could have the number of the new volume."""
+    """Reject leftover files, because old segments could have the new volume's number."""
     for process in spec.processes:
         if any((folder.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
             raise CommandFailed(

@@ -1,4 +1,4 @@
-"""Undoes the options of a `sixfold up` that has failed, so that a plain `up` works as it did before."""
+"""Rolls back the options of a failed `sixfold up`, so that a plain `up` works as it did before."""
 
 import shutil
 from collections.abc import Iterator
@@ -27,11 +27,13 @@ _ENGINE_SAVED: Final = (
 
 
 class OptionRollback:
-    """The state of a data directory before one start. `upgrades_mysql`: the settings name newer binaries."""
+    """The state of a data directory before one start. `upgrades_mysql` means that the settings name newer
+    binaries.
+    """
 
     def __init__(self, folder: ClusterFolder, settings: Settings, *, upgrades_mysql: bool = False) -> None:
         self.has_started = False
-        """Processes have run with the new options, so the metadata may depend on them."""
+        """Whether processes have run with the new options, so that the metadata may depend on them."""
         self._folder = folder
         self._settings = settings
         self._upgrades_mysql = upgrades_mysql
@@ -57,7 +59,7 @@ class OptionRollback:
             raise
 
     def before_stop(self) -> None:
-        """Do the part that needs the control plane, if it still answers."""
+        """Do the part of the rollback that needs the control plane, if it still responds."""
         spec = self._folder.load()
         if spec.machine:
             return
@@ -71,7 +73,7 @@ class OptionRollback:
                         client.remove_instance(each.id)
 
     def undo(self) -> str:
-        """Returns a sentence for the user; empty if there was nothing to undo."""
+        """Roll back, and return a sentence for the user, or "" if there was nothing to undo."""
         folder, earlier = self._folder, self._earlier
         if not folder.exists() or not self.has_changes:
             return ""
@@ -102,7 +104,9 @@ class OptionRollback:
         return "No deployment was created."
 
     def _reverted(self, spec: ClusterSpec, earlier: ClusterSpec) -> ClusterSpec:
-        """Only the options of this command: another machine may have changed the others meanwhile."""
+        """Revert only this command's options, because another machine may have changed the others
+        meanwhile.
+        """
         given, before = self._settings, spec
         if given.base_port and not spec.machine:
             spec = moved(spec, earlier.base_port)

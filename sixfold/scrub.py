@@ -16,12 +16,12 @@ from volume.errors import VolumeError
 
 LOOK_EVERY_S: Final = 0.25
 SILENCE_S_MAX: Final = 15.0
-"""A node that has not answered for this long is given up, and so is the control plane."""
+"""The command stops waiting for a node, or for the control plane, that has not responded for this long."""
 
 _COLUMNS: Final = (TextColumn("{task.description:6}"), BarColumn(), TextColumn("{task.fields[note]}"))
 
 Replies = dict[str, NodeScrub]
-"""By node: how far its scrub is, or an error."""
+"""Each node's scrub progress or error."""
 
 
 def scrub(
@@ -59,7 +59,7 @@ def scrub(
 def _until_done(begun: Replies, control: ControlClient, bars: Progress) -> Replies:
     replies = dict(begun)
     tasks = {node: bars.add_task(node, note="") for node in sorted(begun)}
-    # When each node that is still busy has answered last.
+    # The time of the last response from each node that is still scrubbing.
     heard = {node: time.monotonic() for node, reply in begun.items() if reply.report.running}
     while heard:
         _show(replies, bars, tasks)
@@ -88,7 +88,7 @@ def _ask(control: ControlClient, nodes: Sequence[str]) -> Replies:
 
 
 def lines(replies: Replies) -> list[str]:
-    """The damage that was found and mended, and the nodes that did not answer."""
+    """Return lines about corruption found and repaired, and about nodes that did not respond."""
     told = []
     for node, reply in sorted(replies.items()):
         if reply.error:
@@ -100,7 +100,7 @@ def lines(replies: Replies) -> list[str]:
 
 
 def summary(replies: Replies) -> str:
-    """As in "scrubbed 12 layers, 340 frames, 1.2 GiB on 6 nodes: 1 damaged, 1 mended"."""
+    """Return a line such as "scrubbed 12 layers, 340 frames, 1.2 GiB on 6 nodes: 1 corrupt, 1 repaired"."""
     done = [reply.report for reply in replies.values() if not reply.error]
     layers, frames = sum(each.layers for each in done), sum(each.frames for each in done)
     found, mended = sum(len(each.found) for each in done), sum(len(each.mended) for each in done)

@@ -54,8 +54,10 @@ def certificate(
 
 
 def _certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) -> pb.CertifyReply:
-    """A key that is there stays, so that running processes never see a certificate that does not fit it."""
-    from runtime.certificates import make_key, make_request  # large
+    """Obtain a certificate. An existing key is kept, so that running processes never see a mismatched
+    certificate.
+    """
+    from runtime.certificates import make_key, make_request  # a large import
 
     key = (folder / KEY_FILE).read_text() if (folder / KEY_FILE).exists() else make_key()
     try:

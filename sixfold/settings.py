@@ -23,26 +23,26 @@ from volume.limits import SEGMENT_SIZE_BYTES
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The options of `sixfold up`. None keeps what the cluster has, or takes the default for a new one."""
+    """The options of `sixfold up`. None keeps the saved value, or takes the default in a new deployment."""
 
     segment_size: int | None = None
     base_port: int | None = None
     postgres: str | None = None
-    """The folder of PostgreSQL's binaries."""
+    """The directory of PostgreSQL's binaries."""
     engine_settings: tuple[str, ...] = ()
     """Each is NAME=VALUE. The cluster keeps a setting until NAME= removes it."""
     readers: int = 0
-    """The cluster gets at least this many."""
+    """The minimum number of readers."""
     locale: str | None = None
     local_cache_mib: int | None = None
     engine: EngineName | None = None
     mysql: str | None = None
-    """The folder of MySQL's binaries."""
+    """The directory of MySQL's binaries."""
     writers: int | None = None
     api: str | None = None
-    """Where the api process listens."""
+    """The API server's address."""
     listen: str | None = None
-    """This machine's IP address, in a cluster of several."""
+    """This machine's address, in a deployment of several machines."""
     az: str | None = None
 
     def bindir(self, engine: EngineName) -> str | None:
@@ -50,7 +50,7 @@ class Settings:
 
 
 def engine_for(folder: ClusterFolder, settings: Settings) -> EngineName:
-    """The engine of the folder's first cluster. Raises CommandFailed if the settings ask for another one."""
+    """Return the engine of `main`. Raises CommandFailed if the settings request another one."""
     if not folder.exists():
         only_mysql = (settings.mysql or (settings.writers or 1) > 1) and not settings.postgres
         return settings.engine or (EngineName.MYSQL if only_mysql else EngineName.POSTGRES)
@@ -64,9 +64,10 @@ def engine_for(folder: ClusterFolder, settings: Settings) -> EngineName:
 
 
 def check_engines(folder: ClusterFolder, settings: Settings) -> None:
-    """Raise CommandFailed if an engine would not start with these settings. The cluster remembers only valid ones.
+    """Raise CommandFailed if an engine would not start with these settings, so that only valid ones are
+    saved.
 
-    First fetches the engines that the folder's clusters need.
+    This first downloads the engines that the deployment's clusters need.
     """
     first = engine_for(folder, settings)
     check_writers(
@@ -88,7 +89,7 @@ def check_engines(folder: ClusterFolder, settings: Settings) -> None:
 
 
 def _check_programs(engine: EngineName, bindir: str, values: Iterable[str]) -> str:
-    """Returns the version if the engine is MySQL."""
+    """Check the binaries and the settings. Returns the version if the engine is MySQL."""
     words = [sys.executable, "-P", "-m", module_name(f"db_instance.engines.{engine}.binaries"), bindir]
     check = subprocess.run([*words, *values], capture_output=True, text=True)
     if check.returncode != 0:
@@ -103,7 +104,7 @@ def newer_mysql(folder: ClusterFolder, settings: Settings) -> str:
     try:
         old, new = (_check_programs(EngineName.MYSQL, it, ()) for it in (folder.load().mysql, settings.mysql))
     except CommandFailed:
-        return ""  # the saved binaries are gone, or were never fetched
+        return ""  # the saved binaries are gone, or were never downloaded
     old_series, new_series = ([int(part) for part in it.split(".")[:2]] for it in (old, new))
     return new if new_series > old_series else ""
 
@@ -114,7 +115,9 @@ def new_spec(engine: EngineName, settings: Settings) -> ClusterSpec:
 
 
 def prepare(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
-    """Write cluster.json: a new one, or the old one with all processes wanted again."""
+    """Create or update cluster.json, and reset the desired state of killed and frozen processes
+    to running.
+    """
     if not folder.exists():
         folder.make()
         spec = new_spec(engine_for(folder, settings), settings)
@@ -139,7 +142,9 @@ def changes(spec: ClusterSpec, settings: Settings) -> bool:
 
 
 def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
-    """The same processes, all of them wanted but those of stopped clusters, with the new settings."""
+    """Return the spec with the new settings, and all processes set to run, except those of
+    stopped clusters.
+    """
     writers = settings.writers or writers_of(before)
     here = before
     if not before.machine:  # else the control plane places instances
@@ -165,7 +170,7 @@ def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
 
 
 def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -> tuple[str, ...]:
-    """The engine's settings. The later value of a name counts, and NAME= removes it."""
+    """Merge engine settings. The later value of a name wins, and NAME= removes it."""
     values = {
         CLIENTS[engine].setting_name(setting.partition("=")[0]): setting for setting in (*before, *changed)
     }
@@ -182,7 +187,7 @@ def check_ports(spec: ClusterSpec, alive: Collection[str]) -> None:
 
 
 def check_api(folder: ClusterFolder, settings: Settings) -> None:
-    """Raise CommandFailed if the api process cannot listen where --api says. The cluster remembers only a good address."""
+    """Raise CommandFailed if the API server cannot listen at --api, so that only a valid address is saved."""
     if settings.api is None:
         return
     before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)

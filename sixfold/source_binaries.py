@@ -1,6 +1,7 @@
-"""Chooses the engine's binaries for a new deployment that begins as a backup.
+"""Chooses the engine's binaries for a new deployment that is restored from a backup.
 
-A backup does not name them: a path from an object store must not decide which program runs on this machine.
+A backup does not name them, because a path from an object store must not decide which program runs on this
+machine.
 """
 
 import os
@@ -31,7 +32,7 @@ def with_source_binaries(settings: Settings, engine: EngineName, url: str) -> Se
         LocalClusterError,
         VolumeError,
         OSError,
-    ):  # it is stopped, damaged or another user's
+    ):  # the deployment is stopped, corrupt or another user's
         return settings
     console.out(f"Using {engine.label} from {bindir}, as the deployment in {source.path} does.")
     return (

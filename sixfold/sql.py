@@ -63,7 +63,9 @@ def sql(
 def _server(
     folder: ClusterFolder, control: str | None, cluster: str, instance: str | None, *, reader: bool
 ) -> tuple[EngineName, str, Login]:
-    """The address of the cluster's writer, of one of its readers, or of the instance of this name."""
+    """Return the engine, address and login for the cluster's writer, one of its readers, or the named
+    instance.
+    """
     if control is not None or folder.load().machine:
         found = _served(folder, cluster, control, with_readers=reader or instance is not None)
         if found.control_plane == "down":
@@ -106,9 +108,10 @@ def _server(
 
 
 def _check_listener(folder: ClusterFolder, found: ClusterStatus, cluster: str, instance: str | None) -> None:
-    """Raise CommandFailed unless a process of this data directory is responsible for the SQL address.
+    """Raise CommandFailed unless a process of this data directory owns the SQL address.
 
-    The engine's client cannot name a deployment ID, and another deployment may have taken a port that ours has left.
+    The engine's client cannot send a deployment ID, and another deployment may have bound a port that this
+    one released.
     """
     spec = folder.load()
     if instance is not None:
@@ -128,7 +131,9 @@ def _check_listener(folder: ClusterFolder, found: ClusterStatus, cluster: str, i
 
 
 def _nearest(found: ClusterStatus, folder: ClusterFolder) -> str:
-    """The writer itself if it serves. Otherwise an endpoint, which waits for one or leads to the primary region."""
+    """Return the writer's address if it serves. Otherwise return an endpoint, which waits for a writer or
+    routes to the primary region.
+    """
     for each in found.instances:
         if each.id == found.writer and each.report.serves and not each.report.follows:
             return each.report.sql_address
@@ -142,7 +147,9 @@ def _nearest(found: ClusterStatus, folder: ClusterFolder) -> str:
 
 
 def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:
-    """Without a control plane, this machine's endpoint still leads to the last writer that it has heard of."""
+    """Complete the status from this machine. Without a control plane, its endpoint still routes to the last
+    known writer.
+    """
     spec = folder.load()
     if not any(each.pid for each in found.processes):
         raise CommandFailed(
@@ -155,7 +162,9 @@ def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:
 
 
 def _served(folder: ClusterFolder, cluster: str, control: str | None, *, with_readers: bool) -> ClusterStatus:
-    """Wakes the cluster if it is paused. Raises CommandFailed if it is stopped or has no instance."""
+    """Return the status, resuming the cluster if it is paused. Raises CommandFailed if it is stopped or has
+    no instance.
+    """
     found = status_of(folder, cluster, control)
     if found.idle:
         raise CommandFailed(found.trouble)

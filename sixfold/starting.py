@@ -1,4 +1,4 @@
-"""Starts the processes of a cluster's folder, and waits until they can be used."""
+"""Starts the processes of a data directory, and waits until they are ready."""
 
 import time
 from collections.abc import Callable
@@ -44,10 +44,15 @@ SQL_CONNECT_S_MAX: Final = 2
 
 
 class StartResult(NamedTuple):
+    """The outcome of starting a deployment."""
+
     is_new: bool
-    """False if the cluster ran already."""
+    """False if the deployment was already running."""
     missing: str = ""
-    """Why one of several machines is not ready, in words for the user. Its processes go on."""
+    """Why this machine, one of several, is not ready, as a message for the user.
+
+    Its processes keep running.
+    """
 
 
 def check_exists(folder: ClusterFolder) -> None:
@@ -68,21 +73,23 @@ def start(folder: ClusterFolder, settings: Settings) -> StartResult:
 
 
 def start_processes(folder: ClusterFolder, settings: Settings) -> None:
-    """Return once the control plane answers. A restore needs no more: the first cluster may be missing or lost."""
+    """Start the deployment, and return once the control plane responds. A restore needs no more, and `main`
+    may be missing or lost.
+    """
     if _already_runs(folder) and not changes(folder.load(), settings):
         settings = Settings()
     _start_alone(folder, settings, _wait_for_control)
 
 
 _Wait = Callable[[ClusterFolder, pids.Child | None], str | None]
-"""It may return what is still missing."""
+"""A function that waits for startup. It may return what is still missing."""
 
 
 def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResult:
     try:
         with (
             folder.lock("up.lock", wait=False),
-            # The supervisor must stay free to restart a control plane that this command only waits for.
+            # The supervisor must remain able to restart a control plane that this command only waits for.
             nullcontext() if _already_runs(folder) else folder.lock(CONTROL_LOCK),
         ):
             return _start(folder, settings, wait)
@@ -93,7 +100,7 @@ def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> Star
 
 
 def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResult:
-    engine_for(folder, settings)  # `sixfold down` would not help with another engine
+    engine_for(folder, settings)  # checked first, because `sixfold down` would not help with another engine
     before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
@@ -212,9 +219,10 @@ def _check_restored(folder: ClusterFolder, found: pb.ClusterStatus) -> None:
 
 
 def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None:
-    """Return when all processes can be used, and a statement runs. Raises CommandFailed if a process does not start.
+    """Wait until all processes are ready and the writer accepts connections. Raises CommandFailed if a
+    process does not start.
 
-    `control`: the control plane's process, if it was started just now.
+    `control` is the control plane's process, if it was just started.
     """
     spec = folder.load()
     deadline = StartDeadline(READY_S_MAX)
@@ -227,12 +235,13 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                 deadline.watch(found.instances)
                 if spec.awaits_restore:
                     _check_restored(folder, found)
-                CLIENTS[spec.engine].preload()  # this takes a moment, in which the other processes start
-                # The database works without the api process. `warnings` says if that does not start.
+                CLIENTS[spec.engine].preload()  # this slow import overlaps the start of the other processes
+                # The database works without the API server, whose crashes `warnings` reports.
                 started = (each for each in found.processes if each.wanted != Wanted.STOPPED)
                 needed = (each for each in started if each.role != "api" or not each.crashes)
                 problems = {each.id: problem_of(folder, each, found) for each in needed}
-            may_be_silent = found and (found.idle or follows(found))  # a follower's primary may be away
+            # a secondary's primary may be unreachable
+            may_be_silent = found and (found.idle or follows(found))
             if not any(problems.values()) and not may_be_silent:
                 spinner.update("waiting for the database to accept connections")
                 problems = {spec.instances[0].id: _sql_problem(spec, found)}
@@ -250,8 +259,8 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
 
 
 def _sql_problem(spec: ClusterSpec, found: pb.ClusterStatus | None) -> str:
-    """Why the writer does not answer yet; empty if it does."""
-    if found and found.capacity.HasField("pause_after_s"):  # a statement would wake it
+    """Return why the writer does not respond yet, or "" if it does."""
+    if found and found.capacity.HasField("pause_after_s"):  # a connection would resume the cluster
         answers = is_taken(spec.endpoint)
     else:
         answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)

@@ -1,4 +1,6 @@
-"""`sixfold status`: asks the control plane or, if that is down, looks at pid files and asks the instances."""
+"""`sixfold status`: queries the control plane or, if that is down, reads pid files and queries
+the instances.
+"""
 
 import json
 import math
@@ -58,7 +60,9 @@ def status_object(found: pb.ClusterStatus) -> dict[str, Any]:
 def status_of(
     folder: ClusterFolder, cluster: str = MAIN_VOLUME, address: str | None = None
 ) -> pb.ClusterStatus:
-    """If `control_plane` is "down", the status comes from pid files and from the instances. `address`: --control."""
+    """Return the status, from pid files and the instances if the control plane is down. `address` is
+    --control.
+    """
     if address is not None:
         with ControlClient(control_address(folder.path, address)) as control:
             return control.status(cluster)

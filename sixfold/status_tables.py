@@ -24,7 +24,7 @@ COLOURS: Final = {
     **dict.fromkeys(("stopped", "unknown", "drained"), "dim"),
     "draining": "cyan",
 }
-"""Of the states of processes and nodes. All other states are red."""
+"""The colours of process and node states. All other states are red."""
 
 
 def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -> Table:
@@ -130,7 +130,7 @@ def _segment(segment: pb.Segment) -> Text:
 
 
 def changes_table(changes: Sequence[pb.Change]) -> Table:
-    """Segments that are being replaced, and how far their layers have come."""
+    """Return the table of segments that are being replaced, with the progress of copying their layers."""
     headings = ("change", "from", "to", "reason", "source", "done", "rate", "left")
     table = Table(*headings, box=box.SIMPLE_HEAD)
     for each in changes[:CHANGES_SHOWN_MAX]:
@@ -154,7 +154,7 @@ def segment_name(segment: pb.Segment | pb.Change) -> str:
 
 
 def copied(change: pb.Change) -> str:
-    """How much of its layers a new segment has copied. Before and after that, the state of the segment."""
+    """Return a new segment's progress in copying its layers; before and after that, its state."""
     if not change.HasField("bytes_total"):
         return change.state
     return f"{size_text(change.bytes_done)} of {size_text(change.bytes_total)}"

@@ -1,4 +1,4 @@
-"""What `status`, `top` and `up` say about things that are wrong or under way."""
+"""The warnings and progress notes of `status`, `top` and `up`."""
 
 import shlex
 from collections import Counter
@@ -53,7 +53,7 @@ def _failures(found: pb.ClusterStatus) -> list[str]:
 
 
 def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
-    """Names the protection group with the fewest copies that answer."""
+    """Yield a warning about the protection group with the fewest available copies."""
     copies = Counter(dict.fromkeys((each.group for each in segments), 0))
     copies.update(each.group for each in segments if each.state in _AVAILABLE and not each.HasField("reason"))
     degraded = sorted((count, group) for group, count in copies.items() if count < COPIES)
@@ -126,7 +126,7 @@ def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
 
 
 def offer_of_restore(found: pb.ClusterStatus) -> list[str]:
-    """A line if copies are lost and there is a backup."""
+    """Return a line that recommends a restore if copies are lost and a backup exists."""
     backup = found.backup
     is_unfinished = backup.HasField("restorable") and not backup.restorable
     if is_unfinished or not backup.url or all(each.loss_accepted for each in found.without_read_quorum):

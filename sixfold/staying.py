@@ -1,4 +1,4 @@
-"""`sixfold up` and `join` without --detach: the command stays, and its end stops the processes."""
+"""Foreground mode of `sixfold up` and `join`: without --detach, the processes stop when the command exits."""
 
 import time
 
@@ -13,7 +13,7 @@ from sixfold.stop import running, stop
 
 
 def stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
-    """Show each change of a process, until Ctrl-C or another command stops the cluster."""
+    """Print each change of a process's state, until Ctrl-C or another command stops the deployment."""
     console.out("Running in the foreground; Ctrl-C stops it. Use --detach to run in the background.")
     try:
         _watch(folder, spec)
@@ -21,7 +21,7 @@ def stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
         console.out("Stopping.")
         stop(folder, folder.load())
     if spec.machine and running(folder, folder.load()):
-        stop(folder, folder.load())  # a container's runtime starts it again
+        stop(folder, folder.load())  # a container runtime restarts it
         raise did_not_start(folder, spec.ids[0], "it crashed, so all other processes were stopped")
     check_no_conflict(folder)
     console.out("Stopped.")

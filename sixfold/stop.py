@@ -1,4 +1,6 @@
-"""`sixfold down`: stops a local cluster, through its control plane if that answers, else process by process."""
+"""`sixfold down`: stops a local deployment, through its control plane if that responds, else process by
+process.
+"""
 
 import os
 import subprocess
@@ -19,7 +21,7 @@ from sixfold.output import console
 from volume.errors import NotAllowed, VolumeError
 
 END_S_MAX: Final = 10.0
-"""How long processes may take to end after SIGTERM before SIGKILL."""
+"""The grace period between SIGTERM and SIGKILL."""
 
 KILL_S_MAX: Final = 3.0
 LOOK_EVERY_S: Final = 0.02
@@ -65,7 +67,7 @@ def running(folder: ClusterFolder, spec: ClusterSpec) -> list[str]:
 
 
 def stop(folder: ClusterFolder, spec: ClusterSpec) -> None:
-    """Return when every process has ended. Raises CommandFailed if one does not end."""
+    """Stop all processes, and wait until they have exited. Raises CommandFailed if one does not exit."""
     kill_moved(folder, spec)
     control = pids.search(folder, spec.ids[0])
     if control is not None and not control.paused and not spec.machine:
@@ -75,8 +77,9 @@ def stop(folder: ClusterFolder, spec: ClusterSpec) -> None:
         except NotAllowed:
             raise
         except VolumeError:
-            pass  # the control plane hangs, or is ending already
-    # End all processes that still run. The first one would restart the others; a machine's process ends them in order.
+            pass  # the control plane hangs, or is already shutting down
+    # Stop the remaining processes. The control plane or the machine's agent goes first, because it would
+    # restart the others. An agent stops them in order.
     if spec.machine:
         _end(folder, spec.ids[:1], 3 * END_S_MAX)
     else:
@@ -92,7 +95,7 @@ def stop(folder: ClusterFolder, spec: ClusterSpec) -> None:
 
 
 def _end_control_plane(folder: ClusterFolder, id: str) -> None:
-    """The control plane and its supervisor restart each other, so one of them may be back when the other has exited."""
+    """Stop the control plane and its supervisor. They restart each other, so this may take several rounds."""
     for _ in range(_ROUNDS_MAX):
         if not pids.search_all(folder, [id, SUPERVISOR]):
             return
@@ -101,7 +104,9 @@ def _end_control_plane(folder: ClusterFolder, id: str) -> None:
 
 
 def kill_moved(folder: ClusterFolder, spec: ClusterSpec) -> None:
-    """Kill the processes that began before the folder was moved. Without their files, they cannot end in order."""
+    """Kill the processes that started before the data directory was moved. Without their files, they cannot
+    shut down cleanly.
+    """
     alive = pids.search_all(folder, [SUPERVISOR, *spec.ids])
     moved = [id for id, each in alive.items() if pids.has_moved(folder, id, each.pid)]
     for id in moved:
@@ -110,7 +115,7 @@ def kill_moved(folder: ClusterFolder, spec: ClusterSpec) -> None:
 
 
 def _unmount(instance: Path) -> None:
-    """Remove the mount that a killed instance has left. Nobody could delete the folder otherwise."""
+    """Remove the mount that a killed instance has left, which would prevent deleting the directory."""
     for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).splitlines():
         where = Path(line.split()[1].replace("\\040", " "))
         if where.is_relative_to(instance):
@@ -119,7 +124,7 @@ def _unmount(instance: Path) -> None:
 
 
 def _end(folder: ClusterFolder, ids: Sequence[str], within_s: float | None = None) -> None:
-    """Send SIGTERM to the processes, and SIGKILL to those that do not end in time."""
+    """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time."""
     for alive in _alive_after(0.0, folder, ids):
         pids.ask_to_end(alive)
     for alive in _alive_after(within_s or END_S_MAX, folder, ids):
@@ -128,7 +133,7 @@ def _end(folder: ClusterFolder, ids: Sequence[str], within_s: float | None = Non
 
 
 def _alive_after(seconds: float, folder: ClusterFolder, ids: Sequence[str]) -> list[pids.Alive]:
-    """Wait until the processes have ended, but not longer than this. Returns those that are still alive."""
+    """Wait up to `seconds` for the processes to exit, and return those that are still alive."""
     give_up_at = time.monotonic() + seconds
     while True:
         alive = [found for id in ids if (found := pids.find(folder, id)) is not None]

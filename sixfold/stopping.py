@@ -1,4 +1,4 @@
-"""`sixfold stop-cluster` and `start-cluster`: one cluster rests, and all others go on."""
+"""`sixfold stop-cluster` and `start-cluster`: stop or start one cluster while the others keep running."""
 
 import time
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""`sixfold take-over`: the way out when most machines with a control plane are lost for good."""
+"""`sixfold take-over`: recovers the control plane after a majority of its machines is permanently lost."""
 
 import time
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from sixfold.output import console
 from volume.errors import VolumeError
 
 ELECTION_S_MAX: Final = 10.0
-"""Control planes that have a majority find a leader sooner."""
+"""Control planes that have a quorum elect a leader within this time."""
 
 STEP_S_MAX: Final = 60.0
 _AGAIN_S: Final = 0.2
@@ -68,7 +68,7 @@ def _start_alone(folder: ClusterFolder, etcd: EtcdFolder, client: ControlClient)
     etcd.alone.touch()
     try:
         if alive := pids.search(folder, ETCD_ID):
-            pids.ask_to_end(alive)  # the machine starts it again
+            pids.ask_to_end(alive)  # the machine's agent restarts it
         if not _succeeds(client.status, STEP_S_MAX):
             raise CommandFailed(f"the control plane has no leader yet: see {folder.stderr_file(ETCD_ID)}")
     finally:
@@ -76,7 +76,7 @@ def _start_alone(folder: ClusterFolder, etcd: EtcdFolder, client: ControlClient)
 
 
 def _remove(client: ControlClient, name: str) -> None:
-    """The new leader first waits for the machine's report."""
+    """Remove a lost machine, with retries, because the new leader first waits for the machine's report."""
     request = LeaveRequest(machine=name, lost=True, stand_ins=True)
     if not _succeeds(lambda: client.leave(request), 2 * ELECTION_S_MAX):
         try:

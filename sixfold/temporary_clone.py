@@ -22,12 +22,12 @@ _RENEW_S: Final = 600.0
 """Each renewal is an event and an entry in the audit log, so renewals are rare."""
 
 _CLEANER: Final = 'trap "" HUP INT TERM; read -r line || exec "$@"'
-"""Runs its arguments if its input closes without a line."""
+"""A shell script that runs its arguments if its input closes without a line."""
 
 
 @contextmanager
 def deleted_at_exit(client: ControlClient, name: str, dir: Path, control: str | None) -> Iterator[None]:
-    """Within the block, create the clone of this name with the time to live TTL_S."""
+    """Delete the named clone when the block exits. The block must create it with the time to live TTL_S."""
     where = ["--control", control] if control else ["--dir", str(dir)]
     cleaner = subprocess.Popen(
         ["/bin/sh", "-c", _CLEANER, "sh", sys.executable, "-P", "-m", "sixfold", "delete", *where, name],

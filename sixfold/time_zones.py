@@ -1,4 +1,4 @@
-"""Time zones by their names, and the moments at which their clocks show a time."""
+"""Looks up time zones by name, and converts wall-clock times to instants."""
 
 import re
 import time
@@ -25,7 +25,7 @@ _ABBREVIATIONS: Final = {
     12: "NZST",
     13: "NZDT",
 }
-"""By hours ahead of UTC. Some have several meanings."""
+"""Zone abbreviations by UTC offset in hours. Some are ambiguous."""
 
 
 def zones_called(word: str) -> list[tzinfo]:
@@ -37,7 +37,7 @@ def zones_called(word: str) -> list[tzinfo]:
     if name in time.tzname and name not in (
         "UTC",
         "GMT",
-    ):  # an abbreviation of this machine has its local meaning
+    ):  # this machine's own abbreviations take their local meaning
         return [timezone(-timedelta(seconds=time.timezone if name == time.tzname[0] else time.altzone))]
     if "/" in word:
         try:
@@ -50,7 +50,10 @@ def zones_called(word: str) -> list[tzinfo]:
 
 
 def moments_of(shown: datetime, zone: tzinfo | None) -> set[datetime]:
-    """When the zone's clocks show this: twice as summer time ends, never as it begins. None is the local zone."""
+    """Return the instants of a wall-clock time: two when daylight saving time ends, none when it begins.
+
+    A `zone` of None is the local zone.
+    """
     found = set()
     for fold in (0, 1):
         moment = datetime.fromtimestamp(shown.replace(tzinfo=zone, fold=fold).timestamp(), UTC).astimezone(

@@ -1,7 +1,7 @@
-"""Times as people and programs write them: `10:05`, `yesterday 14:00`, `5 minutes ago`, ISO 8601, the output of `date`.
+"""Parses times and durations: `10:05`, `yesterday 14:00`, `5 minutes ago`, ISO 8601, the output of `date`.
 
-A time decides which data a backtrack discards. So nothing is guessed: each word must be understood, and a text with two
-meanings is refused.
+A time decides which data a backtrack discards, so nothing is guessed: every word must be recognized, and
+ambiguous input is rejected.
 """
 
 import re
@@ -43,7 +43,9 @@ _DATES: Final = (
 
 
 def parse_time(text: str, now: datetime) -> datetime:
-    """A text without a time zone means local time. Raises CommandFailed, also for a future time."""
+    """Parse a point in time; without a zone, it is local time. Raises CommandFailed, also for a
+    future time.
+    """
     out_of_range = CommandFailed(
         f"{text!r} is out of range: `sixfold window` shows the earliest restorable time"
     )
@@ -70,7 +72,7 @@ def parse_time(text: str, now: datetime) -> datetime:
 
 
 def parse_length(text: str) -> timedelta:
-    """As in "3 days" or "1h30m". A month has 30 days, a year 365. Raises CommandFailed."""
+    """Parse a duration such as "3 days" or "1h30m". A month has 30 days, a year 365. Raises CommandFailed."""
     try:
         return _length(text.strip().lower())
     except OverflowError:
@@ -80,7 +82,7 @@ def parse_length(text: str) -> timedelta:
 
 
 def length_in_words(seconds: int) -> str:
-    """As in "3 days": in the largest unit that gives a whole number."""
+    """Format a duration, as in "3 days", in the largest unit that gives a whole number."""
     unit = next(unit for unit in ("day", "hour", "minute", "second") if seconds % _SECONDS[unit] == 0)
     count = seconds // _SECONDS[unit]
     return f"{count} {unit}" if count == 1 else f"{count} {unit}s"
@@ -94,14 +96,14 @@ def _length(text: str) -> timedelta:
 
 
 def _meanings(text: str, now: datetime) -> set[datetime]:
-    """All moments that the text can mean. Raises ValueError or OverflowError."""
+    """Return all instants that the text can mean. Raises ValueError or OverflowError."""
     if text.lower() == "now":
         return {now}
     if text.lower() == "yesterday":  # PostgreSQL means the start of that day, `date` means 24 hours ago
         return _meanings("yesterday 0:00", now) | {now.replace(microsecond=0) - timedelta(days=1)}
     if text.lower().endswith(" ago"):
         return {now - _length(text.lower().removesuffix(" ago"))}
-    if _EPOCH_NUMBER.fullmatch(text):  # seconds, or their thousandths, millionths or billionths
+    if _EPOCH_NUMBER.fullmatch(text):  # seconds, milliseconds, microseconds or nanoseconds
         decimals = max(0, len(text) - 10) if text.isdigit() else 0
         return {_EPOCH + timedelta(seconds=float(text.removeprefix("@")) / 10**decimals)}
     try:
@@ -112,7 +114,7 @@ def _meanings(text: str, now: datetime) -> set[datetime]:
 
 
 def _from_words(text: str, now: datetime) -> set[datetime]:
-    """A day, a time of day and a zone, in any order."""
+    """Parse a day, a time of day and a zone, in any order."""
     clock, rest = _take_clock(text)
     words = rest.replace(",", " ").split()
     zone = next((word for word in words if zones_called(word)), "")
@@ -143,7 +145,7 @@ def _take_clock(text: str) -> tuple[time | None, str]:
 
 
 def _last(clock: time, zone: tzinfo | None, now: datetime) -> set[datetime]:
-    """A time of day means its last occurrence: at 0:10, 23:50 was yesterday."""
+    """Return the latest occurrence of a time of day: at 0:10, 23:50 was yesterday."""
     today = datetime.combine(now.astimezone(zone).date(), clock)
     found = moments_of(today, zone)
     if found and min(found) > now:

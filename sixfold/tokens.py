@@ -1,4 +1,4 @@
-"""`sixfold token`: makes, lists and revokes people's tokens."""
+"""`sixfold token`: creates, lists and revokes access tokens."""
 
 import json
 from typing import Annotated, Final

@@ -1,4 +1,4 @@
-"""`sixfold top`: the cluster's status, drawn anew every second."""
+"""`sixfold top`: the cluster's status, redrawn every second."""
 
 import time
 from contextlib import suppress
@@ -33,7 +33,7 @@ def top(dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control
     ):
         while True:
             found, now_s = status_of(folder, cluster, control), time.monotonic()
-            # A volume that is opened anew may have a lower VDL than before.
+            # A reopened volume may have a lower VDL than before.
             grown = max(0, found.vdl - before) if before and found.vdl else 0
             live.update(picture(found, grown / (now_s - before_s)), refresh=True)
             before_s, before = now_s, found.vdl

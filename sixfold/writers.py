@@ -1,4 +1,4 @@
-"""Several writers on the command line: what `up --writers` accepts, and their lines in `status`."""
+"""Multi-writer clusters on the command line: the checks of `up --writers`, and the lines in `status`."""
 
 from collections.abc import Sequence
 
@@ -21,7 +21,9 @@ def writers_of(spec: ClusterSpec) -> int:
 
 
 def check_writers(spec: ClusterSpec, writers: int | None, readers: int) -> None:
-    """Raise CommandFailed unless the first cluster can have so many. None keeps the present number of writers."""
+    """Raise CommandFailed unless `main` can have this many writers and readers. None keeps the number of
+    writers.
+    """
     before, instances = writers_of(spec), len(spec.instances_of(MAIN_VOLUME))
     if (writers := writers or before) < before:
         raise CommandFailed(
@@ -50,7 +52,9 @@ def check_writers(spec: ClusterSpec, writers: int | None, readers: int) -> None:
 
 
 def check_tables(client: ControlClient) -> None:
-    """Raise CommandFailed unless a writer group could change every table of the first cluster, which has one writer."""
+    """Raise CommandFailed unless multi-writer mode could modify every table of `main`, which still has one
+    writer.
+    """
     try:
         found = client.status()
         writer = next(
