@@ -1,4 +1,4 @@
-"""A running cluster or clone, as a test sees it: connect, copy, crash, go back in time."""
+"""The test API of a running cluster or clone: connect, clone, crash and backtrack."""
 
 import json
 import os
@@ -21,12 +21,14 @@ _LOOK_EVERY_S: Final = 0.05
 
 
 class Cluster:
+    """A running cluster or clone, controlled through `sixfold` commands."""
+
     def __init__(self, commands: Commands, name: str, url: str) -> None:
         self._commands = commands
         self.folder: Final = commands.folder
         self.name: Final = name
         self.url: Final = url
-        """Leads to the writer, also after a failover or a backtrack."""
+        """The cluster endpoint, which routes to the writer even after a failover or a backtrack."""
         parts = urlsplit(url)
         self.engine: Final = EngineName.MYSQL if parts.scheme == "mysql" else EngineName.POSTGRES
         """Equal to "postgres" or "mysql"."""
@@ -37,7 +39,7 @@ class Cluster:
         self.database: Final = unquote(parts.path[1:])
 
     def connect(self) -> Any:
-        """A new connection to the writer, in autocommit mode: of psycopg, or of PyMySQL."""
+        """Return a new psycopg or PyMySQL connection to the writer, in autocommit mode."""
         return self._driver.connect(self.url)
 
     def run(self, command: str, *arguments: str, stdin: str = "") -> str:
@@ -50,7 +52,7 @@ class Cluster:
 
     @contextmanager
     def clone(self) -> Iterator["Cluster"]:
-        """A running copy with all committed data. It is deleted at the end of the block."""
+        """Yield a running clone with all committed data, and delete it at the end of the block."""
         name = f"test-{secrets.token_hex(4)}"
         url = url_in(self.run("clone", name))
         try:
@@ -59,13 +61,16 @@ class Cluster:
             self.run("delete", name)
 
     def now(self) -> datetime:
-        """A moment for `backtrack`. It includes every commit that has returned."""
+        """Return a point in time for `backtrack`. It includes every commit that has returned."""
         return datetime.now(UTC)
 
     def backtrack(self, to: datetime | str) -> None:
-        """Go back to a moment, or forward again. Open connections break. Returns when the writer answers."""
+        """Backtrack to a point in time, or forward again, and wait for the writer. Open connections are
+        closed.
+        """
         self.run("backtrack", to if isinstance(to, str) else to.astimezone(UTC).isoformat())
-        # A backtrack counts from the next full second. Until then, `now` would name the state that was left.
+        # A backtrack takes effect at the next full second. Until then, `now` would refer to the state before
+        # it.
         time.sleep(-time.time() % 1)
 
     def writer(self) -> dict[str, Any]:
@@ -77,9 +82,10 @@ class Cluster:
         raise CommandFailed(f"{self.name} has no writer now")
 
     def kill_writer(self, *, wait: bool = True) -> None:
-        """Crash the writer with SIGKILL. A reader takes over; without a reader, the writer starts again.
+        """Crash the writer with SIGKILL. A reader is promoted; without a reader, the writer restarts.
 
-        Returns when the next writer answers; with `wait=False`, as soon as the old one has stopped answering.
+        Returns when the next writer responds, or with `wait=False` as soon as the old one has stopped
+        responding.
         """
         self.wait_for_writer()
         with self.connect() as session:
@@ -89,7 +95,7 @@ class Cluster:
             self.wait_for_writer()
 
     def wait_for_writer(self) -> None:
-        """Return when a writer answers, and `status` shows it."""
+        """Wait until a writer responds and `status` shows it."""
 
         def serves() -> bool:
             with suppress(*self._driver.no_writer), self.connect() as session:
@@ -108,7 +114,7 @@ class Cluster:
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
-    """Raises CommandFailed if the condition does not come true."""
+    """Poll until the condition holds. Raises CommandFailed on timeout."""
     give_up_at = time.monotonic() + _WAIT_S_MAX
     while not condition():
         if time.monotonic() > give_up_at:

@@ -1,4 +1,4 @@
-"""Runs `sixfold` commands for one cluster folder, as a user would. This package has no other way into Sixfold."""
+"""Runs `sixfold` commands as a user would. This package has no other interface to Sixfold."""
 
 import os
 import re
@@ -16,9 +16,11 @@ FIRST_CLUSTER: Final = "main"
 
 @dataclass(frozen=True, slots=True)
 class Commands:
+    """A runner of `sixfold` commands for one data directory."""
+
     folder: Path
     in_use_fd: int
-    """Each command inherits this pipe, so the folder is not removed while the command runs."""
+    """Each command inherits this pipe, so the directory is not removed while the command runs."""
 
     def run(self, *words: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
         """Return what the command prints. Raises CommandFailed with its output if it fails."""

@@ -19,13 +19,13 @@ from sixfold.testing.commands import FIRST_CLUSTER, Commands, url_in
 
 _PORT: Final = 5440
 _CLONE_PORTS: Final = {f"127.0.{clone}.1": 5500 + clone for clone in range(1, 9)}
-"""By the address of the clone's writer inside the container."""
+"""The container's port for each clone, by the address of the clone's writer inside the container."""
 
 _RIGHTS: Final = {"devices": "/dev/fuse", "cap_add": "SYS_ADMIN", "security_opt": "apparmor=unconfined"}
 
 
 class SixfoldContainer(DockerContainer):
-    """Takes the place of testcontainers' PostgresContainer. Without a password, it makes a random one."""
+    """A replacement for testcontainers' PostgresContainer. Without a password, it generates a random one."""
 
     def __init__(
         self,
@@ -46,7 +46,9 @@ class SixfoldContainer(DockerContainer):
             self._kwargs[option] = list({*self._kwargs.get(option, ()), right})
 
     def start(self) -> Self:
-        """Return when clients can connect. Raises CommandFailed with the container's errors if it ends before."""
+        """Start, and wait until clients can connect. Raises CommandFailed with the container's stderr if it
+        exits first.
+        """
         super().start()
         wait_until(self._is_ready, "the container")
         return self
@@ -59,7 +61,7 @@ class SixfoldContainer(DockerContainer):
         return b"Sixfold runs:" in output
 
     def get_connection_url(self, *, driver: str | None = None, port: int = _PORT) -> str:
-        """`driver`: for SQLAlchemy, such as "psycopg"."""
+        """Return the connection URL. `driver` is for SQLAlchemy, such as "psycopg"."""
         user, password, database = (
             quote(each, safe="") for each in (self.username, self.password, self.dbname)
         )
@@ -75,6 +77,8 @@ class SixfoldContainer(DockerContainer):
 
 @dataclass(frozen=True, slots=True)
 class _ContainedCommands(Commands):
+    """A runner of `sixfold` commands inside the container."""
+
     container: SixfoldContainer
 
     def run(self, *words: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
@@ -91,6 +95,8 @@ class _ContainedCommands(Commands):
 
 
 class _ContainedCluster(Cluster):
+    """A cluster or clone inside the container, reached through its published port."""
+
     def __init__(self, container: SixfoldContainer, name: str, port: int) -> None:
         commands = _ContainedCommands(Path("/data/cluster"), in_use_fd=-1, container=container)
         super().__init__(commands, name, container.get_connection_url(port=port))
@@ -108,7 +114,7 @@ class _ContainedCluster(Cluster):
             self.run("delete", name)
 
     def now(self) -> datetime:
-        """Docker may run on another machine, with another clock."""
+        """Return the container's time, because Docker may run on another machine with another clock."""
         return datetime.fromisoformat(self._container.exec(["date", "-Ins"]).output.decode().strip())
 
     def kill_writer(self, *, wait: bool = True) -> None:

@@ -13,13 +13,15 @@ _CONNECT_S_MAX: Final = 30
 
 
 class Driver(NamedTuple):
+    """The engine-specific parts of a DB-API driver."""
+
     connect: Callable[[str], Any]
-    """Takes a URL. The connection is in autocommit mode."""
+    """Opens an autocommit connection to a URL."""
     error: type[Exception]
     no_writer: tuple[type[Exception], ...]
     """The errors of a connection that is refused or lost, or that leads to a reader."""
     is_reader: str
-    """A query."""
+    """A query that returns true on a reader."""
 
 
 def _connect_to_postgres(url: str) -> Any:

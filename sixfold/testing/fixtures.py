@@ -1,4 +1,4 @@
-"""Fixtures for pytest. Switch them on in conftest.py: `pytest_plugins = ["sixfold.testing.fixtures"]`."""
+"""Fixtures for pytest. Enable them in conftest.py: `pytest_plugins = ["sixfold.testing.fixtures"]`."""
 
 from collections.abc import Iterator
 

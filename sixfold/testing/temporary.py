@@ -1,4 +1,4 @@
-"""Starts a cluster in a temporary folder on free ports, and removes it however its owner ends."""
+"""Starts a deployment in a temporary directory on free ports, and removes it however its owner exits."""
 
 import fcntl
 import os
@@ -15,12 +15,14 @@ from sixfold.testing.cluster import Cluster
 from sixfold.testing.commands import FIRST_CLUSTER, SIXFOLD, Commands, url_in
 
 _BASE_PORTS: Final = range(13_000, 20_000, 50)
-"""Below the ports that the kernel gives to clients. The ports of one cluster fit between two of these."""
+"""These lie below the kernel's ephemeral ports. All ports of one deployment fit between two of them."""
 
 _PREFIX: Final = "sixfold-temporary-"
 
 _CLEANER: Final = 'trap "" HUP INT TERM; read -r line; "$@" down --dir "$0" && rm -rf -- "$0"'
-"""Waits for a line or the end of its input. Then it stops the cluster in the folder $0, and deletes the folder."""
+"""A shell script that waits for a line or EOF, then stops the deployment in the directory $0 and
+deletes it.
+"""
 
 
 @contextmanager
@@ -35,7 +37,9 @@ def temporary_cluster(*options: str) -> Iterator[Cluster]:
 
 @contextmanager
 def temporary_folder() -> Iterator[Commands]:
-    """A separate process cleans up, so that this also happens after `kill -9` or a second Ctrl-C."""
+    """Yield a temporary data directory. A separate process removes it, even after `kill -9` or a second
+    Ctrl-C.
+    """
     _remove_abandoned()
     folder = Path(tempfile.mkdtemp(prefix=_PREFIX)).resolve()
     with _opened(folder) as lock:
@@ -53,7 +57,7 @@ def temporary_folder() -> Iterator[Commands]:
 
 
 def _start_cleaner(folder: Path, lock: int) -> "subprocess.Popen[bytes]":
-    """The cleaner shares the folder's lock."""
+    """Start the cleanup process, which shares the directory's lock."""
     return subprocess.Popen(
         ["/bin/sh", "-c", _CLEANER, folder, *SIXFOLD],
         stdin=subprocess.PIPE,
@@ -64,10 +68,12 @@ def _start_cleaner(folder: Path, lock: int) -> "subprocess.Popen[bytes]":
 
 
 def _remove_abandoned() -> None:
-    """Remove this user's temporary clusters whose owner and cleaner have both died, as in a reboot or a cancelled CI job."""
+    """Remove this user's temporary deployments whose owner and cleanup process have both died, as in a reboot
+    or a cancelled CI job.
+    """
     for folder in Path(tempfile.gettempdir()).resolve().glob(f"{_PREFIX}*"):
         with suppress(OSError), _opened(folder) as lock:
-            # An empty folder may be new, and not locked yet.
+            # An empty directory may be new, and not locked yet.
             if os.fstat(lock).st_uid == os.geteuid() and os.listdir(lock):
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 _start_cleaner(folder, lock).communicate(b"\n")
@@ -84,7 +90,7 @@ def _opened(folder: Path) -> Iterator[int]:
 
 @contextmanager
 def reserved_ports() -> Iterator[int]:
-    """A base port with free ports after it. No other temporary cluster gets it meanwhile."""
+    """Reserve a base port with free ports after it, which no other temporary deployment gets meanwhile."""
     for base in _BASE_PORTS:
         with socket.socket(socket.AF_UNIX) as reservation:
             try:
