@@ -47,7 +47,14 @@ from sixfold.stop import stop
 from volume.database import EngineName, Login
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
-from volume.limits import GIB, LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB, PAGE_SIZE_BYTES
+from volume.limits import (
+    GIB,
+    LOCAL_CACHE_BYTES,
+    LOCAL_CACHE_BYTES_MAX,
+    MIB,
+    PAGE_SIZE_BYTES,
+    SEGMENT_BYTES_MAX,
+)
 from volume.writer_group import MEMBERS_MAX
 
 SEGMENT_BYTES_MIN: Final = 64 * 1024
@@ -67,6 +74,8 @@ def _segment_size(text: str) -> int:
         raise typer.BadParameter(
             f"invalid size {text}: it must be at least {SEGMENT_BYTES_MIN} bytes, and a multiple of {PAGE_SIZE_BYTES}"
         )
+    if size > SEGMENT_BYTES_MAX:
+        raise typer.BadParameter(f"invalid size {text}: it must be less than 16TiB")
     return size
 
 

@@ -4,8 +4,11 @@
     ------  ----  -----
          0     8  size          in bytes
          8     4  extents       how many there are
-        12     4  extent_pages  0: the extents follow here; else the numbers of the pages that hold them
+        12     2  extent_pages  0: the extents follow here; else the numbers of the pages that hold them
+        14     2  is_wide       1 if one of these numbers needs more than 32 bits, else 0
         16     n  extents, or page numbers of 4 bytes each, or the target of a symbolic link
+
+If `is_wide`, one more byte for each page number follows: its upper bits.
 
 An extent page begins with the four bytes "6EXT"; 341 extents follow.
 
@@ -20,11 +23,11 @@ from typing import Final
 
 from db_instance.files.extents import EXTENT_BYTES, Extents
 from db_instance.files.free_space import FreeSpace
-from db_instance.files.pages import PAGE, Pages, Run, get_all
+from db_instance.files.pages import LOW_BITS, PAGE, Pages, Run, get_all
 from volume.errors import CorruptPage
 from volume.ids import PageNumber
 
-_HEAD: Final = struct.Struct("<QII")
+_HEAD: Final = struct.Struct("<QIHH")
 assert _HEAD.size == 16
 
 BODY_BYTES: Final = PAGE - 56
@@ -37,8 +40,10 @@ _EXTENT_PAGE: Final = b"6EXT"
 _PER_PAGE: Final = (PAGE - len(_EXTENT_PAGE)) // EXTENT_BYTES
 assert _PER_PAGE == 341
 
-EXTENTS_MAX: Final = PAYLOAD_BYTES // 4 * _PER_PAGE
-"""A file cannot be in more pieces than this: 343,000 extents."""
+
+def extents_max(space: FreeSpace) -> int:
+    """A file cannot be in more pieces than this: 343,000 extents, or 274,000 in a volume beyond 8 TiB."""
+    return PAYLOAD_BYTES // (5 if space.is_wide else 4) * _PER_PAGE
 
 
 class Body:
@@ -57,13 +62,14 @@ class Body:
     @classmethod
     def load(cls, stored: bytes, pages: Pages) -> "Body":
         """Read a file's or directory's body; its extents may be in pages of their own."""
-        size, count, extent_pages = _HEAD.unpack_from(stored)
-        if extent_pages * 4 > PAYLOAD_BYTES or count > (extent_pages * _PER_PAGE or _INLINE):
+        size, count, extent_pages, is_wide = _HEAD.unpack_from(stored)
+        numbers_bytes = extent_pages * (4 + is_wide)
+        if is_wide > 1 or numbers_bytes > PAYLOAD_BYTES or count > (extent_pages * _PER_PAGE or _INLINE):
             raise CorruptPage(f"read inode: {count} extents in {extent_pages} pages")
         payload = memoryview(stored)[_HEAD.size :]
         if extent_pages:
-            end = _HEAD.size + extent_pages * 4
-            numbers = [PageNumber(page) for page in struct.unpack_from(f"<{extent_pages}I", payload)]
+            end = _HEAD.size + numbers_bytes
+            numbers = _decode_numbers(payload[:numbers_bytes], extent_pages)
             encoded = _join_extent_pages(get_all(pages, numbers))[: count * EXTENT_BYTES]
         else:
             end = _HEAD.size + count * EXTENT_BYTES
@@ -77,7 +83,7 @@ class Body:
 
     @classmethod
     def of_link(cls, target: bytes) -> "Body":
-        return cls(_HEAD.pack(len(target), 0, 0) + target)
+        return cls(_HEAD.pack(len(target), 0, 0, 0) + target)
 
     @property
     def target(self) -> bytes:
@@ -107,8 +113,8 @@ class Body:
         for index in range(changed_from // _PER_PAGE, needed):
             encoded = _EXTENT_PAGE + extents.encode(index * _PER_PAGE, (index + 1) * _PER_PAGE)
             changed[self._extent_pages[index]] = encoded.ljust(PAGE, b"\0")
-        payload = struct.pack(f"<{needed}I", *self._extent_pages) if needed else extents.encode(0, count)
-        self.stored = _HEAD.pack(self.size, count, needed) + payload
+        payload = _encode_numbers(self._extent_pages) if needed else extents.encode(0, count)
+        self.stored = _HEAD.pack(self.size, count, needed, len(payload) == 5 * needed > 0) + payload
         space.free(self.dropped)
         self.dropped = []
         extents.changed_from = count
@@ -129,6 +135,18 @@ class Body:
         else:
             space.free(Run(page, 1) for page in numbers[needed:])
             del numbers[needed:]
+
+
+def _encode_numbers(numbers: Sequence[PageNumber]) -> bytes:
+    if max(numbers) <= LOW_BITS:
+        return struct.pack(f"<{len(numbers)}I", *numbers)
+    lows = struct.pack(f"<{len(numbers)}I", *(page & LOW_BITS for page in numbers))
+    return lows + bytes(page >> 32 for page in numbers)
+
+
+def _decode_numbers(data: memoryview, count: int) -> list[PageNumber]:
+    lows, highs = struct.unpack_from(f"<{count}I", data), data[4 * count :] or bytes(count)
+    return [PageNumber(high << 32 | low) for low, high in zip(lows, highs, strict=True)]
 
 
 def _join_extent_pages(found: Sequence[bytes]) -> bytes:

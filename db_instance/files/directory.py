@@ -7,8 +7,8 @@ A page of a directory holds entries one after the other. A name never moves to a
          0     4  magic   "6DIR"
          4     2  used    bytes of this page that are in use, with these six
     then for each entry:
-         0     4  ino
-         4     1  type    the upper four bits of the mode
+         0     4  ino     the lower 32 bits
+         4     1  type    bits 0 to 3: the upper four bits of the mode; bits 4 to 7: the upper bits of `ino`
          5     1  length  of the name, at least 1
          6     n  name
 """
@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from db_instance.files.body import Body
 from db_instance.files.free_space import FreeSpace
-from db_instance.files.pages import PAGE, Pages, get_all
+from db_instance.files.pages import LOW_BITS, PAGE, Pages, get_all
 from volume.errors import CorruptPage
 from volume.ids import PageNumber
 
@@ -118,20 +118,26 @@ def decode_page(data: bytes) -> dict[bytes, Entry]:
     entries = {}
     at = _HEAD.size
     while at + _ENTRY.size < used:
-        ino, kind, length = _ENTRY.unpack_from(data, at)
+        low, kind, length = _ENTRY.unpack_from(data, at)
+        ino = kind >> 4 << 32 | low
         at += _ENTRY.size
         name = data[at : at + length]
         at += length
         if not ino or not length or name in entries:
             raise CorruptPage(f"read directory: entry {name!r} of {length} bytes leads to inode {ino}")
-        entries[name] = Entry(name, ino, kind << 12)
+        entries[name] = Entry(name, ino, (kind & 15) << 12)
     if at != used:
         raise CorruptPage(f"read directory: entries end at byte {at}, not {used}")
     return entries
 
 
 def _encode_page(entries: dict[bytes, Entry]) -> bytes:
-    body = b"".join([_ENTRY.pack(ino, mode >> 12, len(name)) + name for name, ino, mode in entries.values()])
+    body = b"".join(
+        [
+            _ENTRY.pack(ino & LOW_BITS, ino >> 32 << 4 | mode >> 12, len(name)) + name
+            for name, ino, mode in entries.values()
+        ]
+    )
     return (_HEAD.pack(_MAGIC, _HEAD.size + len(body)) + body).ljust(PAGE, b"\0")
 
 

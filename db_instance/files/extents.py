@@ -7,8 +7,9 @@ it reads as zeros. A gigabyte that was written in sequence needs only a few exte
     offset  size  field
     ------  ----  -----
          0     4  block   of the file, from 0
-         4     4  page    of the volume
-         8     4  count   at least 1
+         4     4  page    of the volume: the lower 32 bits
+         8     2  count   at least 1; a bitmap page ends each extent after at most 32767 pages
+        10     2  page    the upper bits
 """
 
 import struct
@@ -17,11 +18,11 @@ from collections.abc import Iterator
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from db_instance.files.pages import Run
+from db_instance.files.pages import LOW_BITS, Run
 from volume.errors import CorruptPage
 from volume.ids import PageNumber
 
-_EXTENT: Final = struct.Struct("<III")
+_EXTENT: Final = struct.Struct("<IIHH")
 EXTENT_BYTES: Final = _EXTENT.size
 assert EXTENT_BYTES == 12
 
@@ -109,13 +110,15 @@ class Extents:
 
     def encode(self, first: int, last: int) -> bytes:
         """The bytes of the extents with these indices."""
-        return b"".join([_EXTENT.pack(*extent) for extent in self._extents[first:last]])
+        pack, extents = _EXTENT.pack, self._extents[first:last]
+        return b"".join([pack(block, page & LOW_BITS, count, page >> 32) for block, page, count in extents])
 
     @classmethod
     def decode(cls, data: bytes) -> "Extents":
         extents = cls()
         end = 0
-        for block, page, count in _EXTENT.iter_unpack(data):
+        for block, low, count, high in _EXTENT.iter_unpack(data):
+            page = high << 32 | low
             if block < end or not page or not count:
                 raise CorruptPage(f"read extents: block {block} in page {page}, {count} long, after {end}")
             end = block + count

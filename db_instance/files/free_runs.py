@@ -27,7 +27,7 @@ _AHEAD_MAX: Final = 64
 _TRIES: Final = 64
 """How many runs an allocation examines before it takes a long one."""
 
-ABOVE_ALL_PAGES: Final = 1 << 32
+ABOVE_ALL_PAGES: Final = 1 << 62
 
 _PAGE: Final = itemgetter(0)
 

@@ -5,13 +5,14 @@ first) is 1 while page n of the group is used. The bit of the bitmap page itself
 pages of the group are empty.
 
 A bitmap page is read when an operation needs its group, to find free pages or to free one. The others are read in the
-background. All of them stay in memory: 4 KiB for each 128 MiB.
+background. Those of partly used groups stay in memory: 4 KiB for each 128 MiB. For full groups, see full_groups.py.
 
 What always holds:
 - A page has one user at a time. `allocate` sets its bit, and the next commit contains the bitmap.
 - The next commit clears the bit of a freed page. Another file can get the page when that commit is durable.
 - A page that a file gets is no longer stale, so it is not made empty.
 - No page from TEMPORARY_FIRST on is given out, however large the volume is.
+- A commit that uses a page beyond 8 TiB contains or follows a superblock of format 2.
 - `allocate` and `free` never fail. `need` and `load` make sure of that before.
 """
 
@@ -22,6 +23,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from db_instance.files.free_runs import ABOVE_ALL_PAGES, FreeRuns
+from db_instance.files.full_groups import TABLE, FullGroups
 from db_instance.files.pages import (
     GROUP_PAGES,
     PAGE,
@@ -34,15 +36,20 @@ from db_instance.files.pages import (
     split,
 )
 from db_instance.files.stale_pages import StalePages
-from volume.ids import Lsn, PageNumber
+from db_instance.files.superblock import encode_superblock
+from volume.ids import WIDE_FIRST, Lsn, PageNumber
 
 ROOT: Final = PageNumber(1)
 SUPERBLOCK: Final = PageNumber(2)
 _BITMAP: Final = 3
 ORPHANS: Final = PageNumber(4)
 
-_FIXED: Final = 0b11111
-"""Page 0 (there is none), the root, the superblock, the first bitmap, the orphans."""
+_FIXED: Final = {0: 0b11111, TABLE.page // GROUP_PAGES: (1 << TABLE.end % GROUP_PAGES) - 1}
+"""By group. In the first: page 0 (there is none), the root, the superblock, the bitmap, the orphans. In the first one beyond
+8 TiB: all pages up to the end of the table of full groups."""
+
+_FULL: Final = b"\xff" * PAGE
+_EMPTY: Final = (1 << _BITMAP).to_bytes(PAGE, "little")
 
 _LOAD_GROUPS: Final = 16
 """How many bitmap pages are read at once when free pages run out."""
@@ -66,7 +73,7 @@ def bitmap_page(group: int) -> PageNumber:
 
 def used_bits(group: int, data: bytes) -> int:
     """The bitmap of a group as a number. The pages of the format itself are always used."""
-    return int.from_bytes(data, "little") | (1 << _BITMAP if group else _FIXED)
+    return int.from_bytes(data, "little") | _FIXED.get(group, 1 << _BITMAP)
 
 
 def free_runs(group: int, bits: int) -> Iterator[Run]:
@@ -89,10 +96,14 @@ class FreeSpace:
         self._durable = durable
         self.unsaved = Unsaved()
         self._size = 0
-        self._bits: dict[int, bytearray] = {}
-        """The bitmaps that were read, with all changes since."""
+        self._bits: dict[int, bytes | bytearray] = {}
+        """The bitmaps that were read, with all changes since, except for those of `_full`."""
+        self._full = FullGroups()
+        self._has_new_format = False
+        """A commit of this instance has contained the superblock of format 2."""
         self._uses: dict[int, Use] = {}
-        """A cache for `use`. It lacks the groups that have changed since."""
+        """A cache for `use`: the partly used groups. It is out of date for those in `_uncounted`."""
+        self._uncounted: set[int] = set()
         self._runs = FreeRuns()
         self._free = 0
         """The number of pages in `_runs`."""
@@ -118,9 +129,13 @@ class FreeSpace:
         pages = min(pages, TEMPORARY_FIRST - 1)
         assert pages >= self._size
         before, self._size = self._size, pages
-        for group in range((before + 1) // GROUP_PAGES, pages // GROUP_PAGES + 1):
-            if group in self._bits:
-                self._add_free(group, PageNumber(before + 1))
+        for group in sorted(group for group in self._bits if group >= (before + 1) // GROUP_PAGES):
+            self._add_free(group, PageNumber(before + 1))
+
+    @property
+    def is_wide(self) -> bool:
+        """Does the volume reach so far beyond 8 TiB that files may get pages there?"""
+        return self._size >= TABLE.end
 
     def need(self, pages: int) -> None:
         """Make sure that there are this many free pages, besides those for content that is not committed yet."""
@@ -150,13 +165,18 @@ class FreeSpace:
 
     def is_loaded_bitmap(self, page: PageNumber) -> bool:
         group, within = divmod(page, GROUP_PAGES)
-        return within == _BITMAP and group in self._bits
+        return within == _BITMAP and self._is_loaded(group)
+
+    def _is_loaded(self, group: int) -> bool:
+        return group in self._bits or group in self._full
 
     def load_more(self) -> bool:
         """Read the next bitmaps. False if all of them are in memory. Raises PagesMissing."""
-        while self._next_group in self._bits:
-            self._next_group += 1
-        last = min(self._next_group + _LOAD_GROUPS, (self._size - _BITMAP) // GROUP_PAGES + 1)
+        self._load(())
+        while self._is_loaded(self._next_group):
+            self._next_group = self._full.skip(self._next_group + 1)
+        size = self._size if self.is_wide else min(self._size, WIDE_FIRST)
+        last = min(self._next_group + _LOAD_GROUPS, (size - _BITMAP) // GROUP_PAGES + 1)
         self._load(range(self._next_group, last))
         return self._next_group < last
 
@@ -180,9 +200,16 @@ class FreeSpace:
             self._freed.append(run)
 
     def take_bitmaps(self) -> dict[PageNumber, bytes]:
-        """The bitmaps that have changed since the last call."""
-        changed = {bitmap_page(group): self._encode(group) for group in self.changed}
+        """The bitmaps that have changed since the last call, and the pages that depend on them."""
+        changed = {}
+        for group in self.changed:
+            changed[bitmap_page(group)] = self._encode(group)
+            self._keep(group, self._bits[group])
         self.changed.clear()
+        if self._full.is_loaded:
+            changed.update(self._full.take())
+            if not self._has_new_format:
+                changed[SUPERBLOCK], self._has_new_format = encode_superblock(is_wide=True), True
         return changed
 
     def take_freed(self) -> list[Run]:
@@ -221,12 +248,31 @@ class FreeSpace:
 
     def use(self) -> Use:
         """The pages that files use, in the groups whose bitmaps are in memory."""
-        for group in self._bits.keys() - self._uses.keys():
-            self._uses[group] = _use_of(group, int.from_bytes(self._bits[group], "little"))
-        uses = self._uses.values()
-        return Use(
-            sum(use.pages for use in uses), max((use.last_page for use in uses), default=PageNumber(0))
-        )
+        while self._uncounted:
+            group = self._uncounted.pop()
+            self._uses.pop(group, None)
+            if (bits := self._bits.get(group, _EMPTY)) != _EMPTY:
+                self._uses[group] = _use_of(group, int.from_bytes(bits, "little"))
+        uses = [*self._uses.values(), Use(self._full.count * GROUP_PAGES, self._full.last_page)]
+        return Use(sum(use.pages for use in uses), max(use.last_page for use in uses))
+
+    def _keep(self, group: int, bits: bytes | bytearray) -> None:
+        """Keep a bitmap that no commit needs. Those of full and of empty groups take no memory of their own."""
+        self._uncounted.add(group)
+        if bits == _FULL:
+            self._bits.pop(group, None)
+            self._unclean.discard(group)
+            self._full.mark(group, is_full=True)
+        else:
+            self._bits[group] = _EMPTY if bits == _EMPTY else bits
+
+    def _changeable(self, group: int) -> bytearray:
+        """The bitmap of a loaded group, for a change."""
+        bits = _FULL if group in self._full else self._bits[group]
+        if not isinstance(bits, bytearray):
+            bits = self._bits[group] = bytearray(bits)
+            self._full.mark(group, is_full=False)
+        return bits
 
     def _encode(self, group: int) -> bytes:
         bits = self._bits[group]
@@ -243,10 +289,14 @@ class FreeSpace:
                 self._runs.add(run)
 
     def _load(self, groups: Iterable[int]) -> None:
-        wanted = [group for group in groups if group not in self._bits]
+        if self.is_wide and not self._full.is_loaded:
+            self._full.load(self._pages)
+        wanted = [group for group in groups if not self._is_loaded(group)]
         found = get_all(self._pages, [bitmap_page(group) for group in wanted])
         for group, data in zip(wanted, found, strict=True):
-            self._bits[group] = bytearray(used_bits(group, data).to_bytes(PAGE, "little"))
+            self._keep(group, used_bits(group, data).to_bytes(PAGE, "little"))
+            if group in self._full:
+                continue
             free = self._add_free(group, PageNumber(0))
             if data[0] & 1 << _BITMAP:
                 self._unclean.add(group)
@@ -265,14 +315,14 @@ class FreeSpace:
 
     def _mark(self, run: Run, *, used: bool) -> None:
         for group, first, count in split(run):
-            bits = self._bits[group]
+            bits = self._changeable(group)
             low, high = first >> 3, (first + count + 7) >> 3
             mask = ((1 << count) - 1) << (first & 7)
             before = int.from_bytes(bits[low:high], "little")
             assert before & mask == (0 if used else mask), f"{run} is used twice or freed twice"
             bits[low:high] = (before ^ mask).to_bytes(high - low, "little")
             self.changed.add(group)
-            self._uses.pop(group, None)
+            self._uncounted.add(group)
             if used:
                 self._stale.remove(group, first, count)
             else:
@@ -280,6 +330,6 @@ class FreeSpace:
 
 
 def _use_of(group: int, bits: int) -> Use:
-    if bits == 1 << _BITMAP:  # only the bitmap itself
+    if group and bits == _FIXED.get(group):  # only the pages of the format itself
         return Use(0, PageNumber(0))
     return Use(bits.bit_count(), PageNumber(group * GROUP_PAGES + bits.bit_length() - 1))

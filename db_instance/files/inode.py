@@ -10,8 +10,9 @@ The number of an inode is the number of the page that holds it.
         12     4  uid
         16     4  gid
         20     4  rdev
-        24     4  parent     of a directory: the directory that contains it; else 0
-        28     4  flags      bit 0: a temporary file
+        24     4  parent     of a directory: the directory that contains it; else 0. The lower 32 bits.
+        28     2  flags      bit 0: a temporary file
+        30     2  parent     the upper bits
         32     8  atime_ns   nanoseconds since 1970, signed
         40     8  mtime_ns
         48     8  ctime_ns
@@ -29,10 +30,10 @@ from db_instance.files.body import BODY_BYTES, Body
 from db_instance.files.directory import Directory
 from db_instance.files.file import RegularFile
 from db_instance.files.file_names import Purpose
-from db_instance.files.pages import PAGE
+from db_instance.files.pages import LOW_BITS, PAGE
 from volume.errors import CorruptPage
 
-_INODE: Final = struct.Struct("<4sIIIIIIIqqq")
+_INODE: Final = struct.Struct("<4sIIIIIIHHqqq")
 assert _INODE.size == PAGE - BODY_BYTES
 
 _MAGIC: Final = b"6INO"
@@ -97,18 +98,20 @@ class Inode:
         return Attributes(self.ino, *owner, size, blocks * (PAGE // 512), *times)
 
     def encode(self) -> bytes:
-        owner = (self.mode, self.links, self.uid, self.gid, self.rdev, self.parent)
+        owner = (self.mode, self.links, self.uid, self.gid, self.rdev, self.parent & LOW_BITS)
         flags = _TEMPORARY if self.is_temporary else 0
-        head = _INODE.pack(_MAGIC, *owner, flags, self.atime_ns, self.mtime_ns, self.ctime_ns)
+        head = _INODE.pack(
+            _MAGIC, *owner, flags, self.parent >> 32, self.atime_ns, self.mtime_ns, self.ctime_ns
+        )
         stored = b"" if self.is_temporary else self.body.stored
         return (head + stored).ljust(PAGE, b"\0")
 
     @classmethod
     def decode(cls, ino: int, data: bytes) -> "Inode":
         """An inode whose `content` is the stored body. The caller replaces it for files and directories."""
-        magic, mode, links, uid, gid, rdev, parent, flags, atime, mtime, ctime = _INODE.unpack_from(data)
+        magic, mode, links, uid, gid, rdev, low, flags, high, atime, mtime, ctime = _INODE.unpack_from(data)
         if magic != _MAGIC or flags & ~_TEMPORARY:
             raise CorruptPage(f"read inode {ino}: the page begins with {magic!r}, flags {flags:#x}")
         content = Body(data[_INODE.size :])
-        is_temporary = bool(flags & _TEMPORARY)
+        parent, is_temporary = high << 32 | low, bool(flags & _TEMPORARY)
         return cls(ino, mode, links, uid, gid, atime, mtime, ctime, content, rdev, parent, is_temporary)

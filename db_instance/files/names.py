@@ -40,7 +40,7 @@ class Names:
             inode = self._new_inode(ino, stat.S_IFDIR | 0o700, uid, gid)
             inode.parent = ino
             self._inodes.add(inode)
-        self._inodes.other_pages[SUPERBLOCK] = encode_superblock()
+        self._inodes.other_pages[SUPERBLOCK] = encode_superblock(is_wide=False)
 
     def lookup(self, parent: int, name: bytes) -> int:
         directory = self._tree.directory(parent)

@@ -11,6 +11,9 @@ PAGE: Final = PAGE_SIZE_BYTES
 GROUP_PAGES: Final = PAGE * 8
 """Pages that one bitmap page stands for: 128 MiB."""
 
+LOW_BITS: Final = (1 << 32) - 1
+"""The formats store these bits of a page number in one field, and the upper bits in another, which is zero in format 1."""
+
 TEMPORARY_FIRST: Final = PageNumber(VOLUME_BYTES_MAX // PAGE)
 """Pages from here on are on this instance's local disk. No commit contains them."""
 

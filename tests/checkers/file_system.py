@@ -5,15 +5,18 @@ It shares the codecs with db_instance/files/, but none of its state. It reads ev
 
 import stat
 from collections import Counter
+from collections.abc import Sequence
 from itertools import count
 from typing import Final
 
 from db_instance.files.body import Body
 from db_instance.files.directory import Entry, decode_page
 from db_instance.files.free_space import ORPHANS, ROOT, SUPERBLOCK, bitmap_page, used_bits
+from db_instance.files.full_groups import FullGroups
 from db_instance.files.inode import Inode
 from db_instance.files.pages import GROUP_PAGES, PAGE, Pages, Run, get_all, split
 from db_instance.files.superblock import is_formatted
+from tests.harness.sparse_volume import filler_bits
 from volume.errors import VolumeError
 from volume.ids import PageNumber
 from volume.page import ZERO_PAGE
@@ -21,12 +24,13 @@ from volume.page import ZERO_PAGE
 _COMPLAINTS_MAX: Final = 100
 
 
-def check(pages: Pages) -> list[str]:
+def check(pages: Pages, usable: Sequence[Run] = ()) -> list[str]:
     """What is wrong, a sentence each. Raises PagesMissing: read those pages, then call again.
 
-    It may ask for one page after the volume's end: answer with zeros.
+    It may ask for one page after the volume's end: answer with zeros. `usable`: of a sparse volume
+    (tests/harness/sparse_volume.py).
     """
-    examination = _Examination(pages)
+    examination = _Examination(pages, usable)
     try:
         if is_formatted(get_all(pages, [SUPERBLOCK])[0]):
             examination.run()
@@ -36,7 +40,8 @@ def check(pages: Pages) -> list[str]:
 
 
 class _Examination:
-    def __init__(self, pages: Pages) -> None:
+    def __init__(self, pages: Pages, usable: Sequence[Run]) -> None:
+        self._filler = filler_bits(usable)
         self.complaints: list[str] = []
         self._pages = pages
         self._used: dict[int, int] = {}
@@ -53,7 +58,10 @@ class _Examination:
             self._walk(inode)
         for inode in self._inodes.values():
             self._check_links(inode)
-        self._check_bitmaps()
+        if self._filler:
+            self._check_sparse_bitmaps()
+        else:
+            self._check_bitmaps()
 
     def _walk(self, top: Inode) -> None:
         to_do = [top]
@@ -134,10 +142,25 @@ class _Examination:
             (data,) = get_all(self._pages, [bitmap_page(group)])
             if group > last and data == ZERO_PAGE:
                 return
-            expected = used_bits(group, bytes(PAGE)) | self._used.get(group, 0)
-            found = used_bits(group, data)
-            self._expect_none(group, expected & ~found, "used and free")
-            self._expect_none(group, found & ~expected, "used by nothing")
+            self._check_bitmap(group, data)
+
+    def _check_sparse_bitmaps(self) -> None:
+        full = FullGroups()
+        full.load(self._pages)
+        self._expect(self._used.keys() <= {0, *self._filler}, "files have pages in groups that were full")
+        bitmaps = get_all(self._pages, [bitmap_page(group) for group in self._filler])
+        for (group, filler), data in zip(self._filler.items(), bitmaps, strict=True):
+            taken = filler & self._used.get(group, 0) & ~used_bits(group, bytes(PAGE))
+            self._expect_none(group, taken, "used twice")
+            self._check_bitmap(group, data)
+            is_full = used_bits(group, data).bit_count() == GROUP_PAGES
+            self._expect(is_full or group not in full, f"group {group} has free pages, and counts as full")
+
+    def _check_bitmap(self, group: int, data: bytes) -> None:
+        expected = used_bits(group, bytes(PAGE)) | self._used.get(group, 0) | self._filler.get(group, 0)
+        found = used_bits(group, data)
+        self._expect_none(group, expected & ~found, "used and free")
+        self._expect_none(group, found & ~expected, "used by nothing")
 
     def _use(self, runs: list[Run]) -> None:
         for run in runs:

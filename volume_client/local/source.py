@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from volume.errors import VolumeError
-from volume.ids import GroupId, Lsn, PageNumber
+from volume.ids import GroupId, Lsn, PageNumber, page_base
 from volume.read_point import ReadPoint
 from volume_client.control_client import VolumeLayout
 from volume_client.local.index import CacheStamp
@@ -34,7 +34,9 @@ class CacheSource:
         return None if None in answers else set().union(*filter(None, answers))
 
     async def _ask(self, group: GroupId, since: Lsn, point: ReadPoint) -> list[PageNumber] | None:
+        base = page_base(group, self.layout.pages_per_group)
         for each in sorted(self.candidates(group), key=lambda each: (not each.connected, -each.scl)):
             with suppress(VolumeError):  # the node is down or behind, lacks the log, or runs an older release
-                return await self.calls.changed_pages(each.member.address, group, since, point)
+                changed = await self.calls.changed_pages(each.member.address, group, since, point)
+                return [PageNumber(base + page) for page in changed]
         return None

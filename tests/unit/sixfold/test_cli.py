@@ -57,6 +57,7 @@ class Run:
         ["fly"],
         ["up", "--segment-size", "big"],
         ["up", "--segment-size", "5000"],
+        ["up", "--segment-size", "16384GiB"],
         ["up", "--set", "work_mem"],
         ["up", "--base-port", "65530"],
         ["up", "--readers", "-1"],
