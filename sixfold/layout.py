@@ -1,12 +1,12 @@
-"""The processes of a new local cluster, and their addresses. Pure.
+"""The processes of a new local deployment, and their addresses. Pure.
 
 127.0.0.1   base + 0         cluster endpoint: the writer            5440
 127.0.0.1   base + 1         reader endpoint                         5441
-127.0.0.1   base + 2..9      endpoints that users add                5442..5449
+127.0.0.1   base + 2..9      custom endpoints                        5442..5449
 127.0.0.1   base + 10        control plane                           5450
 127.0.0.1   base + 11..16    storage nodes s1..s6                    5451..5456
 127.0.0.1   base + 17        API and console                         5457
-127.0.0.1   base + 21..29    several writers, among themselves       5461..5469
+127.0.0.1   base + 21..29    multi-writer group communication        5461..5469
 127.0.0.1   base + 30..36    metrics: 20 above the address           5470..5476
 127.0.0.1   base + 38, 39    the gateway: metrics, its own port      5478, 5479
 127.0.0.1   base + 41 on     storage nodes that were added: the next two free ports after all others

@@ -33,6 +33,8 @@ _REFUSALS: Final = (1044, 1045, 1049, 1102, 1130, 1820, 1862, 3118, 3159, 3955)
 
 
 class _Connection(aiomysql.Connection):  # type: ignore[misc]
+    """aiomysql's connection, with a limit on the size of a packet."""
+
     async def _read_bytes(self, num_bytes: int) -> Any:
         if num_bytes > MAX_MESSAGE_BYTES:
             raise row_too_large()

@@ -58,9 +58,8 @@ async def find_target(plane: Plane, given: Fields) -> CallTarget:
         )
     if "\0" in given.get("database", ""):
         raise ApiError("BadRequestException", "The name of a database cannot hold U+0000.")
-    secret = await find_secret(
-        plane, given["secretArn"]
-    )  # first: a rotation that it shows is in the cluster, too
+    # The secret is read first, so that the cluster's state includes any rotation that the secret shows.
+    secret = await find_secret(plane, given["secretArn"])
     cluster = await _cluster(plane, given["resourceArn"])
     key = arn("cluster", cluster.name)
     if not (await get_records(plane, key)).get(key, Kept(key)).fields.get("HttpEndpointEnabled"):
