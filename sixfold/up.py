@@ -1,4 +1,4 @@
-"""`sixfold up`: starts a local cluster, and waits until it can run a statement."""
+"""`sixfold up`: starts a deployment, and waits until its writer accepts connections."""
 
 import shlex
 import signal
@@ -141,7 +141,7 @@ Api = Annotated[
 
 
 def engine_options(set: list[str] | None, postgres: str | None, mysql: str | None) -> Settings:
-    """The options that `restore` and `follow` have, too."""
+    """Parse the options that `up` shares with `restore` and `follow`."""
     for setting in set or []:
         name, equals, _ = setting.partition("=")
         if not equals or not name.strip():
@@ -277,8 +277,8 @@ def _check_wish(wish: Capacity | None, folder: ClusterFolder, writers: int) -> N
 
 
 def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
-    """Start the folder's processes, say what to type next, and stay unless `detach`."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # it ends this command as Ctrl-C does
+    """Start the deployment, print the next steps, and stay in the foreground unless `detach` is set."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
     folder = ClusterFolder(dir)
     started, missing = start(folder, settings)
     if capacity is not None:
@@ -286,7 +286,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     spec = folder.load()
     found = status_of(folder)
     notes = warnings(found)
-    if spec.machine and not found.machines:  # no control plane answers
+    if spec.machine and not found.machines:  # no control plane responds
         found.endpoint = spec.endpoint
         found.machines.add(host=spec.machine.host)
     state = "running" if started else f"already running in {folder.path}"
@@ -320,7 +320,7 @@ def _give_capacity(folder: ClusterFolder, capacity: Capacity, *, started: bool) 
 def what_next(
     spec: ClusterSpec, folder: ClusterFolder, login: Login, found: pb.ClusterStatus | None = None
 ) -> list[str]:
-    """What to type now, ready to copy."""
+    """Return the commands to try next, ready to copy."""
     where = "" if folder.path == DEFAULT_DIR.resolve() else f" --dir {shlex.quote(str(folder.path))}"
     return [
         *(
