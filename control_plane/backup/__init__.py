@@ -1,1 +1,1 @@
-"""Continuous backup: fetches log and layers from storage nodes, and writes them into archives."""
+"""Continuous backup: fetches log and layers from storage nodes, and uploads them to backup locations."""

@@ -39,6 +39,8 @@ _USUAL_PACE: Final = Pace()
 
 
 class Backups:
+    """The controller of all clusters' backups."""
+
     def __init__(
         self,
         metadata: Metadata,
@@ -50,7 +52,7 @@ class Backups:
         pace: Pace = _USUAL_PACE,
         configured: Callable[[], Facts] = lambda: Facts(0),
     ) -> None:
-        """`configured`: the facts that the metadata does not have, such as the engine's settings."""
+        """`configured` returns the properties that the metadata lacks, such as the engine's settings."""
         marks = Marks(metadata, Points(metadata, agents))
         history = (clock if isinstance(clock, DeploymentClock) else DeploymentClock(clock, metadata)).history
         self.parts: Final = BackupParts(
@@ -67,7 +69,7 @@ class Backups:
         self._turn = asyncio.Lock()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run an uploader for each enabled backup, until cancelled."""
         try:
             while True:
                 async with self._turn:
@@ -77,13 +79,16 @@ class Backups:
             await asyncio.gather(*map(self._end, list(self._tasks)))
 
     async def turn_on(self, cluster: str, access: Access, bytes_per_s: int = 0, keep_s: int = 0) -> None:
-        """Begin or continue a backup, or give it new keys. If the place is refused, the present backup goes on."""
+        """Start or resume a backup, or replace its access key.
+
+        If the location is rejected, nothing is stopped.
+        """
         async with self._turn:
             state = await self._metadata.state()
             volume, objects = state.volume(cluster).id, self._keyring.connect(access)
             check_place(state, cluster, access.url)
             old = backup_of(state, cluster) or Backup(cluster, f"{self._dice.getrandbits(128):032x}")
-            await self._put(old)  # before the claim: after a crash, the archive must still be ours
+            await self._put(old)  # before the claim, so that the location is still ours after a crash
             try:
                 async with asyncio.timeout(_CLAIM_S):
                     await self._claim(objects, old.identity, cluster)
@@ -111,7 +116,7 @@ class Backups:
             ) from error
 
     async def turn_off(self, cluster: str) -> None:
-        """The archive stays."""
+        """Upload the last log, and stop the backup. Its objects are kept."""
         await self.write_last_log(cluster)
         async with self._turn:
             if (old := backup_of(await self._metadata.state(), cluster)) and old.on:
@@ -120,7 +125,7 @@ class Backups:
                 events.info("backup.off", cluster=cluster, url=old.url)
 
     async def write_last_log(self, cluster: str | None = None) -> None:
-        """Try for a few seconds to archive all that is acknowledged, of one cluster or of all."""
+        """Try for a few seconds to upload all acknowledged log, of one cluster or of all."""
 
         async def write(uploader: Uploader) -> None:
             with suppress(TimeoutError, VolumeError):
@@ -131,7 +136,7 @@ class Backups:
         )
 
     def floor(self, volume: VolumeId) -> Lsn:
-        """From where on the nodes must keep the history of a volume that a backup needs."""
+        """Return the LSN from which the nodes must keep the history of a volume that a backup needs."""
         return max((each.floor(volume) for each in self.uploaders.values()), default=LSN_ZERO)
 
     async def _put(self, backup: Backup) -> None:
@@ -141,7 +146,7 @@ class Backups:
         wanted = {each.cluster: each for each in (await self._metadata.state()).backups if each.on}
         for cluster, task in list(self._tasks.items()):
             if task.done():
-                task.result()  # only a bug ends it: raise its error
+                task.result()  # only a bug ends the task, so raise its error
             if cluster not in wanted:
                 await self._end(cluster)
         with suppress(StoreUnavailable):  # the next round tries again

@@ -1,4 +1,6 @@
-"""Copies a base into an archive: for each group those layers of one node that the archive lacks, then their list."""
+"""Uploads a base backup: for each group, those of one node's layers that the backup lacks, then their
+list.
+"""
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -16,15 +18,18 @@ from volume.page import checksum, extend_checksum
 
 @dataclass(slots=True)
 class BaseProgress:
+    """The progress of a base backup, in bytes."""
+
     bytes_total: int = 0
     bytes_done: int = 0
 
 
 @dataclass(slots=True)
 class _Stock:
-    """The layers that a new base may use: those of bases in the index, and those of the present generation.
+    """The uploaded layers that a new base backup may reuse.
 
-    Retention may delete all others at any moment.
+    These are the layers of base backups in the index, and those of the current generation. Pruning may delete
+    all others at any time.
     """
 
     generation: int
@@ -42,18 +47,20 @@ class _Stock:
 
 
 class BaseCopier:
+    """The uploader of the base backups of one backup location."""
+
     def __init__(self, archive: Archive, nodes: BackupNodes, clock: Clock, bytes_per_s: int) -> None:
         self._archive = archive
         self._nodes = nodes
         self._clock = clock
         self._bytes_per_s = bytes_per_s
         self._failures: dict[tuple[GroupId, str], int] = {}
-        """By group and node: how often a copy from there has failed since the last base."""
+        """By group and node: how often a copy from there has failed since the last base backup."""
         self.progress = BaseProgress()
         self.written_bytes = 0
 
     async def copy(self, volume: VolumeId, mark: Mark, index: ArchiveIndex) -> BaseEntry:
-        """Store the volume as of a commit. The caller enters it into the index. Raises LsnCollected."""
+        """Upload the volume as of a commit. The caller adds the result to the index. Raises LsnCollected."""
         span = next((each for each in reversed(index.spans) if each.bases), None)
         last = await self._archive.base(span.bases[-1]) if span else Base(mark, ())
         continues = span is not None and span.volume == volume and span == index.spans[-1]
@@ -90,13 +97,16 @@ class BaseCopier:
         return BaseEntry(name, base.mark.lsn, base.mark.time_us)
 
     async def _choose(self, suppliers: list[Supplier], usual: str, mark: Mark) -> tuple[Supplier, int]:
-        """A node, and the size of its layers. Each node has other layers, so a change of node copies the group again."""
+        """Choose a source node, and return it with the size of its layers.
+
+        Each node has different layers, so a change of node copies the whole group again.
+        """
 
         def rank(each: Supplier) -> tuple[int, bool]:
             return self._failures.get((each.group, each.node), 0) // 3, each.node != usual
 
         errors: list[VolumeError] = []
-        for each in sorted(reversed(suppliers), key=rank):  # the first nodes send the log
+        for each in sorted(reversed(suppliers), key=rank):  # the first nodes supply the log
             try:
                 listed = await self._nodes.layers_at(each, mark)
                 return each, sum(layer.size_bytes for layer in listed.values())
@@ -114,7 +124,7 @@ class BaseCopier:
     async def _copy_group(self, supplier: Supplier, mark: Mark, there: _Stock) -> tuple[ArchivedLayer, ...]:
         stream = self._nodes.open_files(supplier)
         try:
-            # Listed again: a node keeps listed files only for minutes.
+            # The layers are listed again, because a node keeps listed files only for minutes.
             listed = await self._nodes.layers_at(supplier, mark)
             files = {file: there.placed(layer) for file, layer in listed.items()}
             for file, layer in files.items():
@@ -131,7 +141,10 @@ class BaseCopier:
         return tuple(files.values())
 
     async def _copy_layer(self, layer: ArchivedLayer, chunks: AsyncIterator[bytes]) -> None:
-        """The last part is written only if the whole file matches its checksum. So a layer with all its parts is sound."""
+        """Upload a layer.
+
+        The last part is written only if the file's checksum matches, so a complete layer is intact.
+        """
         names, waiting, crc = layer.parts, bytearray(), 0
         differing: dict[str, bytes] = {}
         began_s = self._clock.monotonic()
@@ -146,7 +159,7 @@ class BaseCopier:
                     await self._put(name, part)
                 except ObjectExists:
                     if await self._archive.objects.get(name) != part:
-                        differing[name] = part  # this try or an earlier one has read a damaged file
+                        differing[name] = part  # this attempt or an earlier one has read a corrupt file
             await self._clock.sleep(
                 max(0, began_s + len(chunk) / self._bytes_per_s - self._clock.monotonic())
             )

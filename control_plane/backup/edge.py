@@ -1,4 +1,4 @@
-"""Answers `sixfold backup`, and describes backups for `status` and for Prometheus."""
+"""The RPC handler of `sixfold backup`, and the status and Prometheus metrics of backups."""
 
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -20,10 +20,12 @@ from volume.limits import MIB
 
 
 class BackupEdge:
+    """The RPC handler and metrics collector for backups."""
+
     def __init__(
         self, backups: Backups, absence_of: Callable[[str], Appointment | None] = lambda _: None
     ) -> None:
-        """`absence_of`: as in Clusters."""
+        """`absence_of` is `Clusters.absence_of`."""
         self._absence_of = absence_of
         self.backups: Final = backups
 
@@ -104,6 +106,6 @@ def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
         # A time in the future comes from a clock that was ahead.
         known = (each for each in (uploader.current_at_s, status.last_commit_s) if each <= now_s + JUMP_S)
         status.behind_s = max(0, now_s - max(known, default=now_s))
-    elif usable[-1].whole:  # the first base after a backtrack is being copied
+    elif usable[-1].whole:  # the first base backup after a backtrack is being uploaded
         status.behind_s = max(0, now_s - spans[spans.index(usable[-1]) + 1].since_us / 1e6)
     return status

@@ -1,4 +1,4 @@
-"""Runs beside an uploader: copies the cluster's snapshots into the archive, and removes what has become too old."""
+"""Runs beside an uploader: copies the cluster's snapshots into the backup, and prunes expired data."""
 
 from functools import partial
 from typing import Final
@@ -17,10 +17,12 @@ from runtime.events import get_logger
 events = get_logger("control.backup")
 
 _RETRY_SHARE: Final = 0.1
-"""After a failure, tidying waits for this share of its usual pause."""
+"""After a failure, pruning waits for this fraction of its usual interval."""
 
 
 class Keeper:
+    """The controller of one backup's snapshots and retention."""
+
     def __init__(self, uploader: Uploader, parts: BackupParts) -> None:
         self._uploader = uploader
         self._parts = parts
@@ -28,18 +30,19 @@ class Keeper:
         self._attempts = 0
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Copy snapshots and prune, until cancelled."""
         clock = self._parts.clock
         while True:
             await clock.sleep(until_tick(self._parts.pace.round_s))
-            # Without the end of its log, the archive may be damaged, or belong to a copy of this cluster.
+            # While the end of its log is unknown, the backup may be corrupt, or belong to a copy of this
+            # cluster.
             if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
                 await self._uploader.attempt("snapshot", self._copy_next_snapshot)
                 if clock.monotonic() >= self._tidy_at_s:
                     await self._uploader.attempt("retention", self._tidy)
 
     async def _copy_next_snapshot(self) -> None:
-        """Snapshots take turns, so one that cannot be read delays no other."""
+        """Copy one pending snapshot, chosen round-robin so that an unreadable one delays no other."""
         state, uploader = await self._parts.metadata.state(), self._uploader
         if waiting := snapshots_to_archive(state, uploader.backup.cluster, uploader.index):
             self._attempts += 1
@@ -57,7 +60,7 @@ class Keeper:
         uploader, clock, pause_s = self._uploader, self._parts.clock, self._parts.pace.tidy_s
         archive, backup = uploader.archive, uploader.backup
         self._tidy_at_s = clock.monotonic() + _RETRY_SHARE * pause_s
-        async with uploader.copying:  # a new generation would make a running copy useless
+        async with uploader.copying:  # a new generation would invalidate a running upload
             history = self._parts.clock_history()
             skipped_s = history.skipped_s(backup.keep_s)
             trim = partial(
@@ -67,7 +70,7 @@ class Keeper:
             if (kept := trim(index)).bases != index.bases:
                 await confirm_stored(archive, kept, await archive.objects.sizes())
             await uploader.change(trim)
-        freed = await delete_unused(archive, backup.identity)  # first: a full store cannot join
+        freed = await delete_unused(archive, backup.identity)  # first, because merging fails in a full store
         if joined := await join_old_pieces(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
             freed += await delete_unused(archive, backup.identity)
         await uploader.measure()

@@ -1,6 +1,7 @@
-"""Continues the log of one archive, piece by piece and span by span.
+"""Appends to the log of one backup, chunk by chunk and span by span.
 
-Nothing here needs to survive: after a start, and when another uploader was quicker, the archive says how far it is.
+No state here has to be persistent. After a restart, or after losing a race with another uploader, the
+position is read from the backup.
 """
 
 from collections.abc import Callable
@@ -28,15 +29,15 @@ from volume.timeline import Timeline
 events = get_logger("control.backup")
 
 _MISSES_MAX: Final = 4
-"""Log counts as lost if the nodes lack it in this many rounds in a row."""
+"""Log counts as lost if the nodes lack it in this many consecutive rounds."""
 
 _INDEX_S: Final = 60.0
-"""While log is written, the index is read this often. So an archive that somebody has deleted is noticed."""
+"""While log is written, the index is read this often, so that a deleted backup is noticed."""
 
 
 @dataclass(frozen=True, slots=True)
 class BackupParts:
-    """What all uploaders use."""
+    """The dependencies that all uploaders share."""
 
     metadata: Metadata
     nodes: BackupNodes
@@ -49,13 +50,15 @@ class BackupParts:
 
 @dataclass(slots=True)
 class ChainEnd:
+    """The current end of a backup's log."""
+
     span: int
     mark: Mark
     commit: Mark
-    """The last end of a piece that is also the end of a commit. A base can be made there."""
+    """The last end of a log chunk that is also the end of a commit. A base backup can be taken there."""
     log_bytes: int = 0
     pieces: int = 0
-    """These two count from the last base on."""
+    """These two count from the last base backup."""
 
     def add(self, piece: Piece) -> None:
         self.mark = piece.head.end
@@ -66,6 +69,8 @@ class ChainEnd:
 
 
 class LogChain:
+    """The writer of one backup's log, with its copy of the index."""
+
     def __init__(self, backup: Backup, archive: Archive, parts: BackupParts) -> None:
         self._backup = backup
         self._archive = archive
@@ -74,7 +79,7 @@ class LogChain:
         self.end: ChainEnd | None = None
         self.written_bytes = 0
         self.is_gone = False
-        """Somebody has deleted the archive, or its disk is not mounted."""
+        """The backup was deleted, or its disk is not mounted."""
         self._index_s = 0.0
         self._misses = 0
 
@@ -95,9 +100,9 @@ class LogChain:
         )
 
     async def advance(self, *, exactly: bool) -> bool:
-        """Take the next step. True if the archive then has all that was durable when the step began.
+        """Take the next step. Returns True if the backup then has all that was durable when the step started.
 
-        `exactly`: also the last second's commits, of which the segments may not know yet that they are durable.
+        `exactly` includes the last second's commits, which the segments may not know to be durable yet.
         """
         if self.end is None or self.is_gone:
             await self.change(lambda index: index)
@@ -123,9 +128,9 @@ class LogChain:
             self.end = None
         except (LsnCollected, CorruptRecord, VolumeBusy) as error:
             if await self._is_overtaken(self.end) or await self._archive.piece(span, self.end.mark.lsn):
-                self.end, self._misses = None, 0  # the nodes have dropped this log because it is archived
+                self.end, self._misses = None, 0  # the nodes have dropped this log because it is backed up
                 return False
-            # No writer will ever settle the end of a volume that the cluster has left.
+            # No writer will ever make the end of a volume durable after the cluster has left it.
             self._misses += left is not None or not isinstance(error, VolumeBusy)
             if self._misses < _MISSES_MAX:
                 raise
@@ -156,7 +161,7 @@ class LogChain:
             self._misses = 0
 
     async def _is_overtaken(self, end: ChainEnd) -> bool:
-        """Has another uploader begun a later span, or stored a later base?"""
+        """Has another uploader started a later span, or stored a later base backup?"""
         if not await self._archive.is_newest(self.index):
             await self.change(lambda index: index)
         span = self.index.spans[-1]
@@ -169,7 +174,7 @@ class LogChain:
             end.add(piece)
         if (
             checked
-            and end.commit.time_us != span.since_us  # that may only stand for the time of a fork's origin
+            and end.commit.time_us != span.since_us  # that time may be a placeholder for a fork's origin
             and await self._parts.marks.contradicts(span.volume, end.commit)
             and not await is_collected(self._parts.nodes, span.volume, end.commit)
         ):
@@ -183,7 +188,7 @@ class LogChain:
         )
 
     async def _finish(self, span: Span, end: ChainEnd, until_s: float, following: VolumeId) -> None:
-        """After a backtrack: complete the old volume's log, and go on where the fork begins."""
+        """After a backtrack, complete the old volume's log, and start a new span at the fork's origin."""
         clock, since_us = self._parts.clock, round(1e6 * until_s)
         await clock.sleep(min(max(until_s - clock.now(), 0), 1))  # the time was rounded up
         await self._write(span, end, *await self._goal(span, end, exactly=True))
@@ -204,7 +209,7 @@ class LogChain:
         def add(index: ArchiveIndex) -> ArchiveIndex:
             if not index.spans:
                 return index.with_span(span)
-            if index.spans[-1].number >= span.number:  # another uploader was quicker
+            if index.spans[-1].number >= span.number:  # another uploader has won the race
                 return index
             return index.with_span(replace(index.spans[-1], whole=whole)).with_span(span)
 

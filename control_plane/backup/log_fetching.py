@@ -1,4 +1,4 @@
-"""Fetches the log for one piece from the storage nodes."""
+"""Fetches the log for one log chunk from the storage nodes."""
 
 from archive.contents import Mark
 from archive.drafts import PieceDraft
@@ -29,13 +29,13 @@ async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: Mark) -> bool
 async def fetch_piece(
     nodes: BackupNodes, volume: VolumeId, start: Mark, vdl: Lsn, timeline: Timeline, piece_bytes: int
 ) -> bytes:
-    """The piece from `start` to the VDL, or about `piece_bytes` of it.
+    """Build the log chunk from `start` to the VDL, or about `piece_bytes` of it.
 
-    Raises LsnCollected or CorruptRecord if the nodes that answer do not have this log.
+    Raises LsnCollected or CorruptRecord if the reachable nodes do not have this log.
     """
     if not timeline.counts(start.lsn):
         raise LsnCollected(f"the volume has lost lsn {start.lsn}")
-    # Asked after the VDL is known: then one of any three segments has the group's log up to there.
+    # The segments are queried after the VDL is known, so one of any three has the group's log up to there.
     groups = [
         [each for each in group if each.timeline.epoch >= timeline.epoch]
         for group in await nodes.suppliers(volume)
@@ -52,7 +52,10 @@ async def fetch_piece(
 
 
 async def _fetch_more(nodes: BackupNodes, draft: PieceDraft, group: int, suppliers: list[Supplier]) -> None:
-    """Prefer a node that still has the log in memory: the others must decode a layer. One that fails is asked no more."""
+    """Fetch more of a group's log. A node that fails is removed from `suppliers`.
+
+    Nodes that still have the log in memory are preferred, because the others must decode a layer.
+    """
     lsn = draft.reached(group)
     errors: list[VolumeError] = []
     for each in sorted(

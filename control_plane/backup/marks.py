@@ -1,4 +1,4 @@
-"""Asks a volume's segments for places in its log: where a span begins or ends, and whether an archive is the volume's."""
+"""Finds positions in a volume's log: where a span starts or ends, and whether a backup matches the volume."""
 
 from contextlib import suppress
 
@@ -12,12 +12,17 @@ from volume.ids import LSN_ZERO, VolumeId
 
 
 class Marks:
+    """The lookup of durable log positions at a volume's segments."""
+
     def __init__(self, metadata: Metadata, points: Points) -> None:
         self._metadata = metadata
         self._points = points
 
     async def newest(self, id: VolumeId) -> Mark:
-        """Includes all that was acknowledged, even if no segment has heard of that. Raises VolumeBusy, QuorumLost."""
+        """Return the position after all acknowledged log, even if no segment knows yet that it is durable.
+
+        Raises VolumeBusy or QuorumLost.
+        """
         volume = await self._volume(id)
         landing, end = await self._points.find(volume, None)
         if not landing.point.lsn or len((await self._volume(id)).groups) != len(volume.groups):
@@ -26,7 +31,10 @@ class Marks:
         return Mark(landing.point.lsn, landing.commit_us, end.timeline, ends)
 
     async def origin(self, id: VolumeId, time_us: int) -> Mark:
-        """Where a fork begins. `time_us` stands for the time of that commit if the segments cannot tell it."""
+        """Return the position at which a fork starts.
+
+        `time_us` is used if the segments cannot tell its time.
+        """
         volume = await self._volume(id)
         assert volume.origin is not None
         with suppress(LsnCollected, VolumeBusy):
@@ -35,7 +43,10 @@ class Marks:
         return Mark(volume.origin.lsn, time_us, volume.origin.timeline, ends)
 
     async def contradicts(self, id: VolumeId, mark: Mark) -> bool:
-        """Has the volume another commit there? A copy of a cluster's folder uses the same LSNs for other log."""
+        """Does the volume have a different commit there?
+
+        A copied data directory reuses LSNs for other log.
+        """
         try:
             landing, _ = await self._points.find(await self._volume(id), Bound(mark.lsn, ANY_TIME))
         except LsnCollected:

@@ -1,4 +1,7 @@
-"""What a backup asks storage nodes. It uses the requests with which they fill each other, so no commit waits for it."""
+"""A backup's requests to storage nodes.
+
+They are the peers' gossip and copy RPCs, so no commit waits for them.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -27,12 +30,12 @@ _SLOW_S: Final = 20.0
 """A node may have to write or fetch a layer first."""
 
 _ANY: Final = 2**32 - 1
-"""A backup needs no news about members, and takes layers of every format."""
+"""A backup needs no membership updates, and accepts layers of every format."""
 
 
 @dataclass(frozen=True, slots=True)
 class Supplier:
-    """A segment that votes, and how far it is."""
+    """A voting segment that a backup can read from, with its progress."""
 
     volume: VolumeId
     group: GroupId
@@ -45,12 +48,14 @@ class Supplier:
 
 
 class BackupNodes:
+    """The backup's client for storage nodes."""
+
     def __init__(self, metadata: Metadata, transport: Transport) -> None:
         self._metadata = metadata
         self._transport = transport
 
     async def suppliers(self, volume: VolumeId) -> list[list[Supplier]]:
-        """By group: the segments that answer. Raises QuorumLost."""
+        """Return the reachable segments of each group. Raises QuorumLost."""
         state = await self._metadata.state()
         groups = state.live_record(volume).volume.groups
         held = {
@@ -93,7 +98,7 @@ class BackupNodes:
         ]
 
     async def frames_after(self, supplier: Supplier, lsn: Lsn) -> bytes:
-        """About a megabyte of log. Raises LsnCollected."""
+        """Fetch about a megabyte of log. Raises LsnCollected."""
         ask = pb.GossipAsk(volume=supplier.volume, group=supplier.group, scl=lsn, membership_epoch=_ANY)
         client = StorageClient(self._transport, supplier.address)
         reply = await client.ask(pb.GossipRequest(ask=[ask]), pb.GossipReply)
@@ -119,7 +124,7 @@ class BackupNodes:
         return {each.name: _layer_of(each) for each in listed.layer}
 
     def open_files(self, supplier: Supplier) -> Stream:
-        """A stream for `chunks_of`. The node keeps its layers until the stream is cancelled."""
+        """Open a stream for `chunks_of`. The node keeps its layers until the stream is cancelled."""
         return StorageClient(self._transport, supplier.address).open_stream(pb.CopyLayerRequest)
 
 

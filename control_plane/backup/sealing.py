@@ -1,4 +1,4 @@
-"""Encrypts the backups of an encrypted cluster, and keeps the wrapped key in each of them current."""
+"""Encrypts the backups of an encrypted deployment, and keeps the wrapped key in each of them current."""
 
 from contextlib import suppress
 from typing import Final
@@ -16,6 +16,8 @@ _LOOK_S: Final = 2.0
 
 
 class BackupSealing:
+    """The encryption of a deployment's backups."""
+
     def __init__(self, key: ClusterKey) -> None:
         self._key = key
         self.master_ids: Final[dict[str, str]] = {}
@@ -25,7 +27,7 @@ class BackupSealing:
         return Archive(SealedObjects(objects, archive_key(self._key)))
 
     async def claim(self, objects: Objects, identity: str, cluster: str) -> None:
-        """As Archive.claim. The key is stored only when the place is ours."""
+        """Like `Archive.claim`. The key is stored only once the location is ours."""
         try:
             await self.archive(objects).claim(identity, cluster)
         except ArchiveDamaged as error:
@@ -38,12 +40,15 @@ class BackupSealing:
         await self._renew(objects, self._key.wrapped())
 
     async def keep_current(self, objects: Objects, uploader: Uploader, clock: Clock) -> None:
-        """Until cancelled. The store is asked only at the start, and after a change of the master key."""
+        """Keep the backup's wrapped key current, until cancelled.
+
+        The object store is accessed only at the start, and after a rotation of the master key.
+        """
         renewed = None
         while True:
             try:
                 if (own := self._key.wrapped()) != renewed:
-                    await uploader.archive.index()  # the archive is still there, and has our key
+                    await uploader.archive.index()  # checks that the backup still exists, and has our key
                     await self._renew(objects, own)
                     renewed = own
                 uploader.troubles.pop("key", None)
@@ -52,9 +57,11 @@ class BackupSealing:
             await clock.sleep(until_tick(_LOOK_S))
 
     async def _renew(self, objects: Objects, own: WrappedKey) -> None:
-        """A newer key stays: another machine has changed its master key already."""
+        """Store our wrapped key, unless the stored one is newer: another machine has rotated its
+        master key.
+        """
         found = None
-        with suppress(InvalidRequest):  # a damaged key is replaced
+        with suppress(InvalidRequest):  # a corrupt key is replaced
             found = await stored_key(objects)
         if found is None or found.changed_us <= own.changed_us:
             if found != own:

@@ -1,4 +1,7 @@
-"""Keeps one cluster's archive up to date. One task writes the log, another the bases, so a long copy delays no log."""
+"""Keeps one cluster's backup up to date.
+
+One task writes the log and another the base backups, so a long upload does not delay the log.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -24,6 +27,8 @@ _STEPS_MAX: Final = 8
 
 
 class Uploader:
+    """The uploader of one cluster's log and base backups."""
+
     def __init__(self, backup: Backup, archive: Archive, parts: BackupParts) -> None:
         self.backup: Final = backup
         self.archive: Final = archive
@@ -31,11 +36,11 @@ class Uploader:
         self.change: Final = self.log.change
         self.bases: Final = BaseCopier(archive, parts.nodes, parts.clock, backup.bytes_per_s)
         self.copying: Final = asyncio.Lock()
-        """Held while layers are written that the index does not name yet."""
+        """Held while layers are written that the index does not refer to yet."""
         self.troubles: Final[dict[str, str]] = {}
         """By task: why its last round has failed."""
         self.current_at_s = 0.0
-        """The archive has all that was durable at this time; 0 before the first round."""
+        """The backup has all that was durable at this time; 0 before the first round."""
         self._parts = parts
         self._writing = asyncio.Lock()
         self._round_ended = asyncio.Event()
@@ -53,12 +58,14 @@ class Uploader:
         return (self._found_bytes or 0) + self.log.written_bytes + self.bases.written_bytes
 
     async def measure(self) -> None:
-        """Find out the archive's size. From then on it is counted."""
+        """Measure the backup's size from a listing. Later uploads are added to it."""
         size = sum((await self.archive.objects.sizes()).values())
         self._found_bytes = size - self.log.written_bytes - self.bases.written_bytes
 
     def floor(self, volume: VolumeId) -> Lsn:
-        """From where on the nodes must keep the volume's history for this backup; 0 if that is not known."""
+        """Return the LSN from which the nodes must keep the volume's history for this backup; 0 if
+        unknown.
+        """
         end, span = self.log.end, self.index.spans[-1] if self.index.spans else None
         if end is None or span is None or (span.number, span.volume) != (end.span, volume):
             return LSN_ZERO
@@ -67,7 +74,7 @@ class Uploader:
         return self._base_at[1] if self._base_at and self._base_at[0] == volume else end.commit.lsn
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Upload log and base backups until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._make_bases())
             while True:
@@ -133,7 +140,7 @@ class Uploader:
     async def store_base(
         self, volume: VolumeId, mark: Mark, enter: Callable[[ArchiveIndex, BaseEntry], ArchiveIndex]
     ) -> None:
-        """Copy a base, and let `enter` put it into the index."""
+        """Upload a base backup, and add it to the index with `enter`."""
 
         def rule(index: ArchiveIndex) -> ArchiveIndex:
             if index.generation != began.generation:  # its layers may be deleted
@@ -146,7 +153,7 @@ class Uploader:
             await self.change(rule)
 
     async def attempt(self, task: str, work: Callable[[], Awaitable[None]]) -> None:
-        """Do one round of a task. If it fails, `status` says why."""
+        """Run one round of a task. If it fails, `status` says why."""
         try:
             await work()
         except VolumeError as error:
