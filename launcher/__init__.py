@@ -1,1 +1,3 @@
-"""The processes of a cluster on one machine: which ones should run, which ones do, and how to start and end them."""
+"""Process supervision on one machine: which processes should run, which do, and how to start and stop
+them.
+"""

@@ -63,7 +63,7 @@ def _process(wanted: pb.AddInstanceRequest, options: list[str], options_engine: 
         "instance",
         wanted.az,
         *addresses,
-        TIER_USUAL,  # only the control plane needs the tier, and a new one must not end the process
+        TIER_USUAL,  # only the control plane needs the tier, and a change must not restart the process
         wanted.cluster,
         tuple(options),
         engine=engine,

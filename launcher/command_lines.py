@@ -1,4 +1,4 @@
-"""The command line that starts each process of a cluster's folder."""
+"""Builds the command line of each process of a data directory."""
 
 import sys
 
@@ -26,12 +26,12 @@ def supervisor_command_line(folder: ClusterFolder) -> list[str]:
 
 
 def _first_words(folder: ClusterFolder, module: str, id: str) -> list[str]:
-    # -P: do not import from the current folder.
+    # -P: do not import from the current directory.
     return [sys.executable, "-P", "-m", module_name(module), "--id", id, "--dir", str(folder.data_dir(id))]
 
 
 def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
-    """The command line that starts a process. It contains the process's name and folder, by which pids.py recognises it."""
+    """Return a process's command line. It contains the name and directory by which pids.py recognises it."""
     words, machine = _first_words(folder, MODULES[process.role], process.id), spec.machine
     control = ["--control", str(folder.control_planes_file) if machine else spec.control.address]
     listening = ["--listen", process.address, "--metrics", process.metrics]
@@ -69,7 +69,7 @@ def _instance_words(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSp
         words += ["--password-file", str(folder.password_file), "--keep-password"]
     elif endpoint := spec.endpoint_of(process.cluster):
         words += ["--endpoint", endpoint]
-    if not spec.machine and folder.password_file.exists():  # it follows a region on other machines
+    if not spec.machine and folder.password_file.exists():  # a secondary of a region on several machines
         words += ["--password-file", str(folder.password_file)]
     words += ["--volume", process.cluster]
     if spec.local_cache_mib is not None:

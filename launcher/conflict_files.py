@@ -1,8 +1,8 @@
-"""The files in which a machine's data directory records an address conflict (control_plane/address_conflicts.py).
+"""The files that record an address conflict in a data directory (control_plane/address_conflicts.py).
 
-deployment.provisional   `up --listen` has created the deployment in an empty directory, and a claim can still stop it
-conflict.txt             the host whose claim has stopped it. Nothing starts while this file exists
-foreign-hosts.txt        hosts of our control planes at which another deployment has answered, while none of ours did
+deployment.provisional   `up --listen` created the deployment in an empty directory, and a claim can stop it
+conflict.txt             the host whose claim has stopped it; nothing starts while this file exists
+foreign-hosts.txt        our control planes' hosts at which another deployment responded while none of ours did
 """
 
 from collections.abc import Iterable
@@ -32,7 +32,10 @@ class ConflictFiles:
         self._provisional.unlink(missing_ok=True)
 
     def record_conflict(self, host: str) -> None:
-        """An operator who deletes the file keeps the deployment, so no second claim may stop it."""
+        """Record the claim.
+
+        An operator who deletes the file keeps the deployment, so no later claim may stop it.
+        """
         write_privately(self.conflict, f"{host}\n".encode())
         self.mark_established()
 

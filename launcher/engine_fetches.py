@@ -1,4 +1,4 @@
-"""Fetches an engine in the background when the first instance of it comes to this machine."""
+"""Downloads an engine in the background when its first instance is placed on this machine."""
 
 import subprocess
 import sys
@@ -8,12 +8,17 @@ from volume.database import EngineName
 
 
 class EngineFetches:
+    """The running downloads of engines."""
+
     def __init__(self) -> None:
         self._running: dict[EngineName, subprocess.Popen[bytes]] = {}
 
     def is_busy_with(self, engine: EngineName) -> bool:
-        """Begins a fetch if the engine is missing. After one has failed, this is False once: the instance then starts, and
-        reports what is missing."""
+        """Is the engine being downloaded? Starts a download if it is missing.
+
+        After a failed download this returns False once, so that the instance starts and reports what is
+        missing.
+        """
         if (fetch := self._running.get(engine)) is not None:
             if fetch.poll() is not None:
                 del self._running[engine]

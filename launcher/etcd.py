@@ -29,7 +29,7 @@ _END_S: Final = 3.0
 _VERSION_EVERY_S: Final = 5.0
 
 _OPTIONS: Final = (
-    "--pre-vote",  # otherwise a member that comes back deposes the leader
+    "--pre-vote",  # otherwise a member that reconnects deposes the leader
     "--heartbeat-interval=100",
     "--election-timeout=500",  # an election must fit into a control plane's lease
     f"--max-txn-ops={OPERATIONS_MAX}",
@@ -57,7 +57,7 @@ async def start_etcd(program: EtcdProgram, folder: EtcdFolder, seat: OwnSeat) ->
         f"--initial-cluster-state={'new' if seat.founds else 'existing'}",
     ]
     with suppress(FileNotFoundError):
-        folder.alone.unlink()  # first, since a later start must not give up the members of that time
+        folder.alone.unlink()  # first, so that a later start does not discard the members added since
         words.append("--force-new-cluster")
     return await asyncio.create_subprocess_exec(
         program.path, *words, env=program.environment, preexec_fn=linux.end_with_parent
@@ -65,7 +65,9 @@ async def start_etcd(program: EtcdProgram, folder: EtcdFolder, seat: OwnSeat) ->
 
 
 async def _cluster_minor(folder: EtcdFolder, seat: OwnSeat) -> int | None:
-    """The etcd cluster's minor version before this member starts; None if any supported one will do."""
+    """Return the etcd cluster's minor version before this member starts; None if any supported one
+    will do.
+    """
     if (noted := folder.cluster_minor()) is not None:
         return noted
     folder.write_tls_files(seat)
@@ -76,7 +78,10 @@ async def _cluster_minor(folder: EtcdFolder, seat: OwnSeat) -> int | None:
 
 
 async def _note_cluster_minor(folder: EtcdFolder, seat: OwnSeat, program: EtcdProgram) -> None:
-    """Follow the etcd cluster's version until it has reached this member's. It rises when the last member is upgraded."""
+    """Record the etcd cluster's version until it reaches this member's.
+
+    It rises when the last member is upgraded.
+    """
     pause_s = _AGAIN_S
     while folder.cluster_minor() != program.minor:
         await asyncio.sleep(pause_s)
@@ -87,7 +92,7 @@ async def _note_cluster_minor(folder: EtcdFolder, seat: OwnSeat, program: EtcdPr
 
 
 async def _as_numbers(address: str) -> str:
-    """etcd does not listen at a DNS name."""
+    """Resolve the address, because etcd cannot listen at a DNS name."""
     host, port = host_and_port(address)
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     host = str(found[0][4][0])
@@ -126,7 +131,7 @@ async def _end(etcd: asyncio.subprocess.Process) -> None:
 
 
 async def hold_seat(folder: EtcdFolder, tls: Tls, control: str) -> None:
-    """Returns when etcd has ended. If cancelled, it ends etcd."""
+    """Run this machine's etcd member until it exits or is replaced. Cancellation stops etcd."""
     found, seat = await find_etcd_programs(folder), folder.seat()
     if seat is None or not folder.has_data():
         seat = await _ask_for_seat(tls, control, None)
@@ -148,7 +153,7 @@ async def hold_seat(folder: EtcdFolder, tls: Tls, control: str) -> None:
     noting = asyncio.create_task(_note_cluster_minor(folder, seat, program))
     try:
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        await asyncio.wait(waits[:1], timeout=_END_S)  # the others may have dismissed this member
+        await asyncio.wait(waits[:1], timeout=_END_S)  # the others may have removed this member
         is_outdated = waits[0].done()
     finally:
         for task in (*waits, noting):

@@ -1,12 +1,12 @@
-"""What a machine with a seat in the council keeps for etcd.
+"""The files of a machine that is a member of the etcd cluster.
 
 metadata-in-etcd    once this file exists, no control plane of this machine uses SQLite
 etcd-program        optional: the operator's link to the etcd that this machine runs
-etcd/seat.json      the seat: addresses, and etcd's certificates with their key
+etcd/seat.json      the member's addresses, and etcd's certificates with their key
 etcd/tls/           the same certificates as files, for etcd
-etcd/data/          etcd's own
+etcd/data/          etcd's data directory
 etcd/minor-version  4 if the etcd cluster had version 3.4 when this member last asked
-etcd/alone          asks the next start to give up all other members
+etcd/alone          marker file: the next start discards all other members
 """
 
 import json
@@ -25,12 +25,15 @@ ETCD_ID: Final = "etcd"
 
 OPERATIONS_MAX: Final = 100_000
 REQUEST_BYTES_MAX: Final = 64 * MIB
-"""Of one transaction. The whole metadata moves in one, so etcd's own limits of 128 and 1.5 MiB are too low."""
+"""The limits of one transaction.
+
+The metadata migrates in one, so etcd's defaults of 128 and 1.5 MiB are too low.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class OwnSeat:
-    """TakeSeatReply of proto/council.proto, with the certificate's key."""
+    """This machine's etcd membership: `TakeSeatReply` of proto/council.proto, with the certificate's key."""
 
     number: int
     name: str
@@ -44,6 +47,8 @@ class OwnSeat:
 
 
 class EtcdFolder:
+    """The etcd files in a machine's data directory."""
+
     def __init__(self, machine: Path) -> None:
         self.path: Final = machine / ETCD_ID
         self.data: Final = self.path / "data"
@@ -57,7 +62,7 @@ class EtcdFolder:
         return self._in_charge.exists()
 
     def put_in_charge(self) -> None:
-        """Durably, and for good."""
+        """Make etcd the authoritative store, durably and permanently."""
         write_privately(
             self._in_charge, b"The metadata of this cluster is in etcd. Do not delete this file.\n"
         )
@@ -70,7 +75,7 @@ class EtcdFolder:
         shutil.rmtree(self.data, ignore_errors=True)
 
     def cluster_minor(self) -> int | None:
-        """None if it is not noted yet; older releases noted none. Raises UnknownFormat."""
+        """Return the recorded minor version, or None; older releases recorded none. Raises UnknownFormat."""
         try:
             return int(self._minor.read_bytes())
         except FileNotFoundError:
@@ -83,7 +88,7 @@ class EtcdFolder:
             write_privately(self._minor, b"%d\n" % minor)
 
     def write_tls_files(self, seat: OwnSeat) -> dict[str, Path]:
-        """Returns the files, by the word that names each in etcd's flags."""
+        """Write the TLS files, and return them keyed by the word that names each in etcd's flags."""
         texts = {"cert": seat.certificate, "key": seat.key, "trusted-ca": seat.authority}
         for kind, text in texts.items():
             write_privately(self.tls_file(kind), text.encode())
@@ -93,7 +98,7 @@ class EtcdFolder:
         return self.path / "tls" / f"{kind}.pem"
 
     def seat(self) -> OwnSeat | None:
-        """Raises UnknownFormat."""
+        """Return the stored membership, if any. Raises UnknownFormat."""
         try:
             found = json.loads(self._seat.read_bytes())
             if found.pop("format") != FORMAT:
@@ -111,5 +116,5 @@ class EtcdFolder:
         write_privately(self._seat, json.dumps({"format": FORMAT, **asdict(seat)}).encode())
 
     def forget_seat(self) -> None:
-        """The next start deletes the data, and asks for a seat."""
+        """Delete the stored membership, so that the next start deletes the data and asks to join again."""
         self._seat.unlink()

@@ -1,7 +1,8 @@
 """Finds the etcd program of a machine, and checks that its version fits the etcd cluster.
 
-An etcd cluster has the minor version of its oldest member, and never goes back. A member must run that minor version or
-the next one. Nothing is upgraded by itself: the operator chooses a newer program with the link `etcd-program`.
+An etcd cluster has the minor version of its oldest member, and is never downgraded. A member must run that
+minor version or the next one. Upgrades are not automatic: the operator chooses a newer program with the link
+`etcd-program`.
 """
 
 import asyncio
@@ -40,7 +41,10 @@ class EtcdProgram(NamedTuple):
 
     @property
     def environment(self) -> dict[str, str]:
-        """All of it: the user's variables ETCD_* would be options, and a proxy would come between the members."""
+        """etcd's whole environment.
+
+        Inherited ETCD_* variables would be options, and a proxy would intercept peers.
+        """
         # etcd has announced the removal of this option. An unknown variable is ignored, but an unknown flag is fatal.
         variables = {"ETCD_SNAPSHOT_COUNT": "1000"}
         if self.minor == 4 and platform.machine() == "aarch64":
@@ -49,12 +53,12 @@ class EtcdProgram(NamedTuple):
 
     @property
     def any_peer_address_flag(self) -> str:
-        """Lets a host call from another of its addresses."""
+        """The flag that lets a peer connect from any of its host's addresses."""
         return f"--{'experimental-' if self.minor < 6 else ''}peer-skip-client-san-verification"
 
 
 async def find_etcd_programs(folder: EtcdFolder | None = None) -> list[EtcdProgram]:
-    """The operator's choice alone, or else the default programs, the preferred one first. Raises InvalidRequest."""
+    """Return only the operator's choice, or else the default programs, best first. Raises InvalidRequest."""
     if folder is not None and (folder.program.is_symlink() or folder.program.exists()):
         return [await inspect_program(folder.program)]
     found, problems = [], []
@@ -100,7 +104,10 @@ def _printed_version(path: Path) -> str:
 
 
 def choose_program(found: Sequence[EtcdProgram], cluster_minor: int | None, link: Path) -> EtcdProgram:
-    """The first program that fits the etcd cluster; None stands for a new one. Raises InvalidRequest."""
+    """Return the first program that fits the cluster's version; None means a new cluster.
+
+    Raises InvalidRequest.
+    """
     for each in found:
         if cluster_minor is None or each.minor in (cluster_minor, cluster_minor + 1):
             return each
@@ -117,7 +124,7 @@ def choose_program(found: Sequence[EtcdProgram], cluster_minor: int | None, link
 async def ask_cluster_minor(folder: EtcdFolder, seat: OwnSeat, urls: Sequence[str]) -> int | None:
     """The etcd cluster's minor version, from the peer ports of these members. None if none of them knows it."""
     context = ssl.create_default_context(cadata=seat.authority)
-    context.check_hostname = False  # only members have a certificate of this authority
+    context.check_hostname = False  # only members have a certificate of this CA
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.load_cert_chain(folder.tls_file("cert"), folder.tls_file("key"))
     told = await asyncio.gather(*(asyncio.to_thread(_ask_member, url, context) for url in urls))
@@ -125,7 +132,7 @@ async def ask_cluster_minor(folder: EtcdFolder, seat: OwnSeat, urls: Sequence[st
 
 
 def _ask_member(url: str, context: ssl.SSLContext) -> int:
-    """0 if the member does not answer, or if the members have not agreed on a version yet."""
+    """Return the cluster's minor version, or 0 if the member is unreachable or no version is agreed yet."""
     host, port = host_and_port(url.removeprefix("https://"))
     try:
         with closing(http.client.HTTPSConnection(host, port, timeout=_ANSWER_S, context=context)) as member:

@@ -1,19 +1,20 @@
-"""The folder of a cluster on one machine: which processes should run, and where their files are.
+"""A deployment's data directory on one machine: which processes should run, and where their files are.
 
-    cluster.json      the processes: names, zones, addresses, and what each of them should be doing
+    cluster.json      the processes: names, zones, addresses and desired states
     deployment.id     random text from which the deployment ID is derived
     run/ID.pid        the process that was last started under that name
     ID/               its data
     ID/log/           its events in ID.log, and everything else that it has printed in ID.stderr
 
-cluster.json alone says what is wanted. The command line and the control plane both change it: they replace the whole file
-while they hold a lock.
+cluster.json alone defines the desired processes. The command line and the control plane both change it, by
+replacing the whole file while they hold a lock.
 
-In a cluster of several machines, cluster.json is a copy of what the control plane wants here, and there is more:
+In a deployment of several machines, cluster.json is a copy of this machine's assignment, and there are more
+files:
 
-    control-planes    their addresses
-    password          of the engines' user `sixfold`
-    tls/              the machine's key and certificate, and the certificate of the cluster's authority
+    control-planes    the addresses of the control planes
+    password          the password of the engines' user `sixfold`
+    tls/              the machine's key and certificate, and the CA's certificate
 """
 
 import fcntl
@@ -40,13 +41,17 @@ from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 
 FORMAT: Final = 6
-"""Format 5 knows only loopback. Format 4 has no api process and no stopped clusters. Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints of clones."""
+"""Format 5 knows only loopback. Format 4 has no api process and no stopped clusters.
+
+Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints
+of clones.
+"""
 
 AWAITS_RESTORE: Final = "--awaits-restore"
-"""An option of the control plane: the first cluster comes from a backup."""
+"""An option of the control plane: `main` is restored from a backup."""
 
 MACHINE: Final = "machine"
-"""The process that runs all others on one of several machines."""
+"""The machine's agent: the process that runs all others on one of several machines."""
 
 SUPERVISOR: Final = "control.supervisor"
 """The process that restarts the control plane on loopback. No instance can have this name."""
@@ -55,7 +60,7 @@ CONTROL_LOCK: Final = "control.lock"
 """Whoever starts the control plane on loopback holds this lock."""
 
 CONTROL_PORTS: Final = (10, 30)
-"""Counted from the base port: the control plane's ports for the cluster and for metrics."""
+"""The control plane's ports for RPCs and for metrics, as offsets from the base port."""
 
 MODULES: Final = {
     "control": "control_plane",
@@ -65,15 +70,17 @@ MODULES: Final = {
     "api": "api",
     "instance": "db_instance",
 }
-"""The module of each role. A cluster's processes are listed in this order."""
+"""The module of each role. A deployment's processes are listed in this order."""
 
 
 class LocalClusterError(Exception):
-    """The folder does not contain what was asked for, or is damaged. The message is meant for a human."""
+    """The data directory lacks what was asked for, or is corrupt. The message is meant for the user."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProcessSpec:
+    """The configuration and desired state of one process."""
+
     id: str
     role: str
     az: str
@@ -82,28 +89,32 @@ class ProcessSpec:
     sql: str = ""
     """Instances only: where clients reach this instance, whether it is the writer or a reader."""
     tier: int = TIER_USUAL
-    """Instances only: when the writer is lost, the lowest tier takes over."""
+    """Instances only: the promotion tier. In a failover, the lowest tier is promoted first."""
     cluster: str = MAIN_VOLUME
     """Instances only: the cluster that this instance belongs to. All clusters share the other processes."""
     options: tuple[str, ...] = ()
-    """More words for the command line."""
+    """Extra command-line arguments."""
     wanted: Wanted = Wanted.RUNNING
     endpoint: str = ""
     """Instances of clones only: the clone's cluster endpoint, if it is on this machine."""
     engine: EngineName = EngineName.POSTGRES
-    """Instances only: that of the instance's cluster."""
+    """Instances only: the engine of the instance's cluster."""
 
 
 class Stage(StrEnum):
+    """A machine's stage of membership in its deployment."""
+
     FOUNDING = "founding"
-    """The first machine, before its first orders: the addresses are still those of loopback, and only the control plane runs."""
+    """The first machine before its first assignment: it has loopback addresses, and only the control plane
+    runs.
+    """
     MEMBER = "member"
     LEFT = "left"
 
 
 @dataclass(frozen=True, slots=True)
 class MachineSpec:
-    """This machine, in a cluster that listens beyond loopback."""
+    """This machine's identity, in a deployment that listens beyond loopback."""
 
     name: str
     az: str
@@ -120,6 +131,8 @@ class MachineSpec:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSpec:
+    """The content of cluster.json: the deployment's settings, and its processes on this machine."""
+
     name: str
     segment_size: int
     base_port: int
@@ -127,25 +140,25 @@ class ClusterSpec:
     """The cluster endpoint: the writer also listens here."""
     processes: tuple[ProcessSpec, ...]
     postgres: str = ""
-    """The folder of PostgreSQL's binaries; empty: those that come with Sixfold."""
+    """The directory of PostgreSQL's binaries; empty for those that come with Sixfold."""
     settings: tuple[str, ...] = ()
     """The settings for every instance of `engine`. Each is NAME=VALUE."""
     locale: str = ""
-    """What `up --locale` has chosen when the cluster was made."""
+    """The value of `up --locale` when the deployment was created."""
     local_cache_mib: int | None = None
-    """What `up --local-cache` has chosen for every instance; None: the default."""
+    """The value of `up --local-cache`, for every instance; None for the default."""
     engine: EngineName = EngineName.POSTGRES
-    """Of the first cluster. `settings` and `locale` are only for instances of this engine."""
+    """The engine of `main`. `settings` and `locale` apply only to instances of this engine."""
     mysql: str = ""
-    """The folder of MySQL's binaries; empty: those that Sixfold fetches."""
+    """The directory of MySQL's binaries; empty for those that Sixfold downloads."""
     is_group: bool = False
-    """All instances of the first cluster write."""
+    """Whether `main` is a multi-writer cluster."""
     machine: MachineSpec | None = None
     """None on loopback. Otherwise `processes` are only those of this machine, perhaps without a control plane."""
 
     @property
     def ids(self) -> list[str]:
-        """Of all processes. The first one runs the others."""
+        """The names of all processes. The first one runs the others."""
         return [*([MACHINE] if self.machine else []), *(process.id for process in self.processes)]
 
     def process(self, id: str) -> ProcessSpec:
@@ -172,12 +185,15 @@ class ClusterSpec:
 
     @property
     def group_addresses(self) -> dict[str, str]:
-        """By member of the writer group: where the other members' engines reach it. MySQL accepts only 127.0.0.1."""
+        """By multi-writer member: the address at which the other engines reach it.
+
+        MySQL accepts only 127.0.0.1.
+        """
         members = self.instances_of(MAIN_VOLUME) if self.is_group else ()
         return {each.id: f"127.0.0.1:{self.base_port + 21 + at}" for at, each in enumerate(members)}
 
     def cluster_called(self, name: str) -> str:
-        """The first cluster is `main`, and also has the name that its restore gave it."""
+        """Resolve a cluster's name. `main` is also known by the name that its restore gave it."""
         return MAIN_VOLUME if name == self.name and not self.instances_of(name) else name
 
     def instances_of(self, cluster: str) -> tuple[ProcessSpec, ...]:
@@ -187,7 +203,7 @@ class ClusterSpec:
         return next((process.engine for process in self.instances_of(cluster)), self.engine)
 
     def with_engine(self, engine: EngineName) -> "ClusterSpec":
-        """The first cluster gets this engine. It must not have a volume yet."""
+        """Set the engine of `main`, which must not have a volume yet."""
         first = self.instances_of(MAIN_VOLUME)
         changed = (replace(each, engine=engine) if each in first else each for each in self.processes)
         return replace(self, engine=engine, processes=tuple(changed))
@@ -218,7 +234,10 @@ class ClusterSpec:
         )
 
     def for_faults(self, target: str) -> tuple[ProcessSpec, ...]:
-        """As `matching`, without the instances of stopped clusters. Raises LocalClusterError if the target is one."""
+        """Like `matching`, without the instances of stopped clusters.
+
+        Raises LocalClusterError if the target is one.
+        """
         for each in self.instances:
             if each.id == target and each.wanted is Wanted.STOPPED:
                 raise LocalClusterError(
@@ -228,7 +247,7 @@ class ClusterSpec:
         return tuple(each for each in self.matching(target) if each.wanted is not Wanted.STOPPED)
 
     def with_process(self, added: ProcessSpec) -> "ClusterSpec":
-        """The new process stands behind the others of its role."""
+        """Add a process after the others of its role."""
         roles = list(MODULES)
         processes = sorted((*self.processes, added), key=lambda each: roles.index(each.role))
         return replace(self, processes=tuple(processes))
@@ -283,8 +302,10 @@ def _process_from(found: dict[str, Any]) -> ProcessSpec:
 
 
 class ClusterFolder:
+    """The data directory of a deployment on this machine."""
+
     def __init__(self, path: Path) -> None:
-        # The command lines of our processes contain the folder's name, so it must always be the same.
+        # The processes' command lines contain this path, so it must be canonical.
         self.path = path.resolve()
 
     @property
@@ -328,7 +349,7 @@ class ClusterFolder:
 
     @property
     def is_encrypted(self) -> bool:
-        """Also if encryption.json is lost: then no process may begin to store plain data."""
+        """True even if encryption.json is lost, so that no process starts to store unencrypted data."""
         return os.path.lexists(self.encryption_file) or any(map(is_sealed, self.path.glob("*/node")))
 
     def data_dir(self, id: str) -> Path:
@@ -374,7 +395,10 @@ class ClusterFolder:
 
     @contextmanager
     def lock(self, name: str, *, wait: bool = True) -> Iterator[None]:
-        """Hold a lock file of this folder. Without `wait`, raises BlockingIOError if another process holds it."""
+        """Hold a lock file of this directory.
+
+        Without `wait`, raises BlockingIOError if another process holds it.
+        """
         self.make()
         with (self.path / "run" / name).open("w") as file:
             fcntl.flock(file, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,4 +1,4 @@
-"""The name, zone and addresses of the next db instance in a local cluster. Pure.
+"""Chooses the name, zone and addresses of the next instance of a loopback deployment. Pure.
 
 Every instance has its own loopback address, so all instances use the same ports (sixfold/layout.py).
 """
@@ -18,7 +18,7 @@ INSTANCES_MAX: Final = 16
 CLONES_MAX: Final = 254
 
 OWN_PORTS: Final = (20, 40)
-"""Counted from the base port: an instance's ports for the cluster and for metrics."""
+"""An instance's ports for RPCs and for metrics, as offsets from the base port."""
 
 
 def next_instance(
@@ -31,7 +31,8 @@ def next_instance(
     id: str = "",
     endpoint: str = "",
 ) -> ProcessSpec:
-    """One more instance of a cluster, on the first free host. Raises LocalClusterError if the cluster is full.
+    """Plan a new instance of a cluster, on the first free host. Raises LocalClusterError if the cluster is
+    full.
 
     By default it has the first free name, and the cluster's engine and endpoint.
     """

@@ -1,7 +1,7 @@
-"""Runs the processes of a local cluster: starts, pauses, resumes and kills them as cluster.json wants.
+"""Supervises the processes of a data directory: starts, freezes, resumes and kills them as cluster.json says.
 
-The processes outlive the control plane. After a restart, the control plane finds them again through their pid files.
-`step` looks at all processes, plans what to do (plan.py), and does it.
+The processes outlive the control plane. After a restart, the control plane finds them again through their pid
+files. `step` observes all processes, plans the actions (plan.py), and executes them.
 """
 
 import asyncio
@@ -34,25 +34,25 @@ from volume.errors import InvalidRequest, VolumeBusy
 events = get_logger("control.processes")
 
 SETTLE_S_MAX: Final = 3.0
-"""How long processes may take to do what is wanted. Signals work in milliseconds."""
+"""How long processes may take to reach their desired state. Signals take effect in milliseconds."""
 
 END_S_MAX: Final = 10.0
-"""How long a process may take to end after SIGTERM before SIGKILL."""
+"""How long a process may take to exit after SIGTERM before it gets SIGKILL."""
 
 LOOK_EVERY_S: Final = 0.01
 
 _LOOK_S: Final = 1.0
-"""The longest time between two looks at the processes: an operator may have paused one by hand, or edited cluster.json."""
+"""The poll interval. An operator may have frozen a process by hand, or edited cluster.json."""
 
 _BEGIN_S: Final = 0.02
-"""How often the nursery is asked whether it is ready to start processes."""
+"""The poll interval while the fork server is starting."""
 
 CommandLine = Callable[[ClusterFolder, ClusterSpec, ProcessSpec], list[str]]
 
 
 @dataclass(slots=True)
 class _Watched:
-    """What we remember about a process between two looks."""
+    """The state that is kept about a process between two polls."""
 
     pid: int | None = None
     child: pids.Child | None = None
@@ -63,10 +63,12 @@ class _Watched:
     start_at: float = 0.0
     last_exit: str = ""
     searched: bool = False
-    """The process was searched for among all processes, in case its pid file is missing."""
+    """All of /proc was searched for the process, in case its pid file is missing."""
 
 
 class LocalProcesses:
+    """The supervisor that reconciles this machine's processes with cluster.json."""
+
     def __init__(
         self,
         folder: ClusterFolder,
@@ -84,7 +86,7 @@ class LocalProcesses:
         self._spec = folder.load()
         self._spec_version: tuple[int, int] | None = None
         self.ending = False
-        """An operator stops the cluster, so all processes are being ended."""
+        """True while all processes are being stopped."""
         self._news = asyncio.Event()
 
     def spec(self) -> ClusterSpec:
@@ -96,15 +98,15 @@ class LocalProcesses:
         return self._spec
 
     def facts(self) -> list[ProcessFacts]:
-        """The present state of each process. This also notes which processes have ended since the last look."""
+        """Return the current state of each process, and record which ones have exited since the last poll."""
         return [self._look_at(process) for process in self._ours()]
 
     def crashes(self) -> dict[str, int]:
-        """How often in a row each process ended soon after its start, as of the last look."""
+        """Return each process's number of consecutive crashes soon after its start, as of the last poll."""
         return {id: watched.crashes for id, watched in self._watched.items()}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reconcile the processes until cancelled."""
         complaint = ""
         while True:
             try:
@@ -126,7 +128,7 @@ class LocalProcesses:
                 self._signal(id, pids.SIGNALS[action])
 
     async def until_news(self) -> None:
-        """Return when a process has ended, after `wake`, or when it is time to look again."""
+        """Return when a process has exited, after `wake`, or when the next poll is due."""
         now = self._clock.monotonic()
         restarts = [each.start_at - now for each in self._watched.values() if each.start_at > now]
         begins = self._nursery is not None and not self._nursery.is_ready()
@@ -137,17 +139,17 @@ class LocalProcesses:
         self._news.clear()
 
     def _rests(self) -> bool:
-        """Whether rare looks are enough. The exit of a process is noticed at once in any case."""
+        """Are rare polls enough? The exit of a process is noticed at once in any case."""
         return {each.wanted for each in self._spec.instances} == {Wanted.STOPPED}
 
     def wake(self) -> None:
-        """Let `until_news` return at once, since cluster.json has changed."""
+        """Make `until_news` return at once, because cluster.json has changed."""
         self._news.set()
 
     async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
-        """Change what a process or a zone should be doing, and wait until it does that. Returns the processes.
+        """Set the desired state of a process or a zone, and wait until it is reached. Returns the processes.
 
-        Raises VolumeBusy while the cluster is being stopped.
+        Raises VolumeBusy while the deployment is stopping.
         """
         if self.ending:
             raise VolumeBusy(f"{target}: the deployment is stopping")
@@ -178,7 +180,7 @@ class LocalProcesses:
         self._watch(id).start_at = 0.0
 
     async def stop(self, ids: Collection[str]) -> None:
-        """End these processes cleanly, and do not start them again. Raises VolumeBusy if one does not end."""
+        """Stop these processes cleanly, and do not restart them. Raises VolumeBusy if one does not exit."""
         ours = [process for process in self._ours() if process.id in ids]
         if any(process.wanted is not Wanted.STOPPED for process in ours):
             self._change(lambda spec: spec.with_wanted(set(ids), Wanted.STOPPED))
@@ -186,7 +188,7 @@ class LocalProcesses:
         if not self._all_dead(list(ids)):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
         for process in ours:
-            self._watched[process.id] = _Watched()  # at its next start, it is not a lost one
+            self._watched[process.id] = _Watched()  # so that it does not count as lost at its next start
 
     def has(self, role: str, id: str) -> bool:
         return any((process.role, process.id) == (role, id) for process in self._ours())
@@ -195,11 +197,14 @@ class LocalProcesses:
         self._change(lambda spec: spec.with_process(process))
 
     def engine_lives(self, id: str) -> bool:
-        """Does a process of the instance's database engine still live?"""
+        """Is any process of the instance's database engine still alive?"""
         return engine_lock.is_held(self._folder.data_dir(id))
 
     async def remove(self, id: str) -> None:
-        """End a process for good, and delete its folder. Raises VolumeBusy if the process does not end; then try again."""
+        """Kill a process permanently, and delete its directory.
+
+        Retry after VolumeBusy: it has not exited yet.
+        """
         if all(process.id != id for process in self._ours()):
             return
         await self._want({id}, Wanted.KILLED)
@@ -215,7 +220,7 @@ class LocalProcesses:
         events.info("process.removed", id=id)
 
     async def end_all(self) -> None:
-        """End all processes, and start none again. Instances end first, because they need the others."""
+        """Stop all processes, and restart none. Instances stop first, because they need the others."""
         ours = self._ours()
         self.ending = True
         await self._end([process for process in ours if process.role == "instance"])
@@ -265,7 +270,8 @@ class LocalProcesses:
     def _find(self, id: str, watched: _Watched) -> pids.Alive | None:
         if watched.child is not None and (alive := pids.look_at_child(watched.child)) is not None:
             return alive
-        # A new process ends at once if another process of its name runs already. Then we watch the other one.
+        # A new process exits at once if another process of its name is running. Then the other one is
+        # watched.
         find = pids.search if watched.pid is not None or not watched.searched else pids.find
         watched.searched = True
         return find(self._folder, id)
@@ -305,7 +311,7 @@ class LocalProcesses:
         try:
             process = linux.pidfd_open(pid)
         except OSError:
-            self._news.set()  # it has exited already, or the kernel has no pidfds and polling must do
+            self._news.set()  # it has already exited, or the kernel has no pidfds and polling must suffice
             return
         loop = asyncio.get_running_loop()
 

@@ -32,7 +32,7 @@ from volume.errors import MachineRemoved, VolumeError
 log = events.get_logger("machine")
 
 _ANSWER_S: Final = 4.0
-"""The control plane answers after a second at the latest."""
+"""The timeout of a report. The control plane responds within a second."""
 
 _AGAIN_S: Final = 0.25
 _PROBE_EVERY_S: Final = 1.0
@@ -40,8 +40,11 @@ _FAILURES: Final = (VolumeError, OSError, LocalClusterError)
 
 
 class Reporter:
-    """Reports, and carries out the answers. These are two loops: a process may take seconds to end, and a machine that
-    does not report for so long counts as silent."""
+    """The machine's agent: it reports to the control plane, and applies the assignments in the responses.
+
+    These are two loops, because a process may take seconds to exit, and a machine that does not report for so
+    long counts as unreachable.
+    """
 
     def __init__(self, folder: ClusterFolder, processes: MachineProcesses, transport: Transport) -> None:
         self._folder = folder
@@ -59,7 +62,7 @@ class Reporter:
         return self._orders.end
 
     async def report(self) -> None:
-        """Until cancelled."""
+        """Report to the control plane until cancelled."""
         while True:
             try:
                 was_fresh = self._is_fresh
@@ -73,7 +76,9 @@ class Reporter:
                 await asyncio.sleep(_AGAIN_S * random.uniform(0.5, 1.0))
 
     async def probe_control_planes(self, tls: Tls) -> None:
-        """Until cancelled. While no control plane answers, no leader looks for another deployment at our addresses."""
+        """Probe the control planes' addresses for another deployment while no leader responds, until
+        cancelled.
+        """
         while True:
             await asyncio.sleep(until_tick(_PROBE_EVERY_S))
             if "machine.without_orders" not in self._complaints:
@@ -86,7 +91,7 @@ class Reporter:
                 self._complain("machine.probe_failed", error)
 
     async def obey(self) -> None:
-        """Return when the machine has to end."""
+        """Apply the assignments. Returns when the machine has to stop."""
         while True:
             await self._has_orders.wait()
             self._has_orders.clear()
@@ -155,7 +160,7 @@ async def _serve(folder: ClusterFolder, nursery: Nursery, stopping: asyncio.Even
         obeying.add_done_callback(lambda _: stopping.set())
         await stopping.wait()
         obeying.cancel()
-        # Reports go on meanwhile, so another machine takes over the writer at once.
+        # Reports continue in the meantime, so that the writer fails over to another machine at once.
         await processes.end_in_order(with_all_machines=reporter.cluster_stops)
         for task in others:
             task.cancel()

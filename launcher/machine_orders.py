@@ -1,4 +1,4 @@
-"""Between a machine's cluster.json and the messages of proto/machines.proto. Pure."""
+"""Translates between a machine's cluster.json and the messages of proto/machines.proto. Pure."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -16,7 +16,7 @@ def running_of(processes: Iterable[ProcessFacts]) -> list[pb.Running]:
 
 
 def settings_of(spec: ClusterSpec) -> pb.Settings:
-    """Those that `sixfold up` can change."""
+    """Return the settings that `sixfold up` can change."""
     return pb.Settings(engine_settings=spec.settings, local_cache_mib=spec.local_cache_mib)
 
 
@@ -36,7 +36,7 @@ def with_settings(spec: ClusterSpec, settings: pb.Settings) -> ClusterSpec:
 
 
 def as_ordered(spec: ClusterSpec, orders: pb.ReportReply) -> ClusterSpec:
-    """The machine's cluster.json once it has carried out an answer of the control plane."""
+    """Return the machine's cluster.json with an assignment of the control plane applied."""
     assert spec.machine is not None
     before = {each.id: each for each in spec.processes}
     return replace(
@@ -47,7 +47,10 @@ def as_ordered(spec: ClusterSpec, orders: pb.ReportReply) -> ClusterSpec:
 
 
 def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
-    """The machine keeps what only it knows: options, where its API listens, and faults of its control plane and etcd."""
+    """Convert an assigned process, and keep what only the machine knows.
+
+    That is its options, the API's address, and whether the control plane or etcd was killed or frozen.
+    """
     process = ProcessSpec(
         told.id,
         told.role,
@@ -70,12 +73,15 @@ def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
 
 
 def must_end(before: ClusterSpec, after: ClusterSpec) -> list[str]:
-    """The processes that go, that are stopped, or that need another command line."""
+    """Return the processes that are removed, are stopped, or need another command line."""
     kept = {each.id: each for each in after.processes if each.wanted is not Wanted.STOPPED}
     return [each.id for each in before.processes if each.id not in kept or not _is_same(each, kept[each.id])]
 
 
 def _is_same(one: ProcessSpec, other: ProcessSpec) -> bool:
-    """The addresses of a control plane follow from those of its machine, whatever cluster.json said on loopback."""
+    """Is the command line unchanged?
+
+    A control plane's addresses come from its machine, not from cluster.json.
+    """
     names = ("address", "metrics", "sql", "cluster", "engine")
     return one.role == "control" or all(getattr(one, name) == getattr(other, name) for name in names)

@@ -15,10 +15,12 @@ from runtime.clock import RealClock
 from volume.database import EngineName
 
 _LAST_WORDS_S: Final = 5.0
-"""When the whole cluster stops: how long the leading control plane has to tell all machines, and the operator."""
+"""When the whole deployment stops: how long the leader has to notify all machines and the operator."""
 
 
 class MachineProcesses(LocalProcesses):
+    """The process supervisor of a machine's agent."""
+
     def __init__(self, folder: ClusterFolder, nursery: Nursery | None) -> None:
         super().__init__(folder, RealClock(), random.Random(), nursery=nursery)
         self._fetches = EngineFetches()
@@ -26,7 +28,10 @@ class MachineProcesses(LocalProcesses):
         self._waiter: asyncio.Future[None] | None = None
 
     def next_change(self) -> asyncio.Future[None]:
-        """Done when a process has started, ended or paused. An earlier future is forgotten."""
+        """Return a future that completes when a process starts, exits or is frozen.
+
+        It replaces any earlier one.
+        """
         self._waiter = asyncio.get_running_loop().create_future()
         return self._waiter
 
@@ -35,7 +40,7 @@ class MachineProcesses(LocalProcesses):
         self._note_changes()
 
     async def carry_out(self, orders: pb.ReportReply) -> None:
-        """Make cluster.json and the processes agree with an answer. Safe to repeat. Raises VolumeBusy."""
+        """Make cluster.json and the processes match an assignment. Idempotent. Raises VolumeBusy."""
         before = self.spec()
         if (after := as_ordered(before, orders)) == before:
             return
@@ -51,7 +56,7 @@ class MachineProcesses(LocalProcesses):
         self._note_changes()
 
     async def end_in_order(self, *, with_all_machines: bool) -> None:
-        """Each role needs the next one while it ends."""
+        """Stop all processes role by role, because each role needs the later ones while it shuts down."""
         self.ending = True
         self._fetches.close()
         ours = self._ours()

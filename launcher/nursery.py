@@ -1,10 +1,10 @@
-"""Starts the processes of a local cluster as forks of one process that has imported all their modules: the nursery.
+"""The fork server: starts a machine's processes as forks of one process that has imported all their modules.
 
-Importing a service takes Python half a second of processor time, and a cluster on one machine has ten processes. A fork is
-ready in milliseconds, and all forks share memory.
+Importing a service takes Python half a second of CPU time, and a deployment on one machine has ten processes.
+A fork is ready in milliseconds, and all forks share memory.
 
-A fork shows the command line of the service that it runs, so pids.py recognises the fork. The nursery ends with the control
-plane; the forks go on.
+A fork shows the command line of the service that it runs, so pids.py recognises it. The fork server exits
+with its parent; the forks keep running.
 """
 
 import gc
@@ -37,7 +37,9 @@ _REQUEST_BYTES_MAX: Final = 65536
 
 
 class Born:
-    """A process that the nursery has started, with the methods of subprocess.Popen that we need (pids.Child)."""
+    """A process that the fork server has started, with the needed methods of `subprocess.Popen`
+    (`pids.Child`).
+    """
 
     def __init__(self, pid: int, nursery: "Nursery") -> None:
         self.pid = pid
@@ -46,19 +48,19 @@ class Born:
 
     def poll(self) -> int | None:
         if pids.has_ended(self.pid):
-            return self.wait()  # the nursery reports the status in a moment
+            return self.wait()  # the fork server reports the status in a moment
         self._nursery.hear()
         return self.returncode
 
     def wait(self) -> int | None:
-        """The exit status; None if nobody knows it, because the nursery was killed."""
+        """Return the exit status, or None if it is unknown because the fork server was killed."""
         while self.returncode is None and self._nursery.knows(self) and self._nursery.hear(None):
             pass
         return self.returncode
 
 
 class Nursery:
-    """The nursery, as the control plane sees it."""
+    """The parent's handle on the fork server."""
 
     def __init__(self) -> None:
         self._begin()
@@ -69,7 +71,7 @@ class Nursery:
         self._newest: Born | None = None
         self._socket, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with its:
-            # The last word makes room: a fork overwrites this command line with its own.
+            # The last argument is padding: a fork overwrites this command line with its own.
             words = [*_NURSERY, str(its.fileno()), " " * _COMMAND_LINE_BYTES]
             self._process = subprocess.Popen(words, stdin=subprocess.DEVNULL, pass_fds=[its.fileno()])
 
@@ -78,12 +80,12 @@ class Nursery:
         return self._process.pid
 
     def close(self) -> None:
-        """End the nursery. The processes that it has started go on."""
+        """Stop the fork server. The processes that it has started keep running."""
         self._socket.close()
         self._process.wait()
 
     def is_ready(self) -> bool:
-        """Has the nursery imported everything? If it was killed, this starts another one."""
+        """Has the fork server imported everything? If it was killed, this starts another one."""
         if self._process.poll() is not None:
             self._socket.close()
             self._begin()
@@ -100,11 +102,11 @@ class Nursery:
         return self._newest
 
     def knows(self, born: Born) -> bool:
-        """Will the nursery report the end of this process?"""
+        """Will the fork server report the exit of this process?"""
         return self._born.get(born.pid) is born
 
     def hear(self, longest_s: float | None = 0.0) -> bool:
-        """Read the nursery's next message. False if there is none."""
+        """Read the fork server's next message. Returns False if there is none."""
         if not select.select([self._socket], [], [], longest_s)[0]:
             return False
         try:
@@ -134,16 +136,16 @@ def main() -> None:
     try:
         wanted = _serve(control)
     except ConnectionError:
-        return  # the control plane has ended
+        return  # the parent has exited
     if wanted is not None:
         _become(*wanted)
 
 
 def _serve(control: socket.socket) -> tuple[str, list[str], int] | None:
-    """Fork whenever the control plane asks for a process.
+    """Fork whenever the parent requests a process.
 
-    In each fork, this returns what the fork must run: folder, command line and output. In the nursery itself it returns
-    None when the control plane has ended.
+    In each fork, this returns what the fork must run: directory, command line and output file. In the fork
+    server itself, it returns None when the parent has exited.
     """
     ended, wake = os.pipe()
     os.set_blocking(wake, False)

@@ -1,8 +1,8 @@
 """Finds the process that runs under a name, through pid files and /proc, and sends signals to it.
 
-A pid alone proves nothing, since the system uses pids again. A process counts as ours only if its command line contains
-the `--id` and `--dir` that we would start it with. If the cluster's folder was moved meanwhile, `--dir` is outdated; then
-the process must have the folder as its working directory, which moves along.
+A pid alone proves nothing, since the system reuses pids. A process counts as ours only if its command line
+contains the `--id` and `--dir` that we would start it with. If the data directory was moved since, `--dir` is
+outdated; then the process must have the data directory as its working directory, which moves along.
 """
 
 import os
@@ -34,6 +34,8 @@ STOPPED_STATES: Final = "Tt"
 
 @dataclass(frozen=True, slots=True)
 class Alive:
+    """A live process: its pid, and whether it is frozen."""
+
     pid: int
     paused: bool
 
@@ -68,7 +70,7 @@ def search(folder: ClusterFolder, id: str) -> Alive | None:
 def search_all(folder: ClusterFolder, ids: Iterable[str]) -> dict[str, Alive]:
     """Like `find`, but if a pid file is missing or wrong, search among all processes of the machine.
 
-    A pid file is missing if the program that started the process has died before it could write the file.
+    A pid file is missing if the program that started the process died before it could write the file.
     """
     found = {id: find(folder, id) for id in ids}
     missing = {id: _id_words(id) for id, alive in found.items() if alive is None}
@@ -92,7 +94,7 @@ def look_at(folder: ClusterFolder, id: str, pid: int) -> Alive | None:
 
 
 def has_moved(folder: ClusterFolder, id: str, pid: int) -> bool:
-    """Whether this is our process, started when the folder had another path."""
+    """Whether this is our process, started when the data directory had another path."""
     words = _command_line(pid)
     dirs = [Path(os.fsdecode(value)) for option, value in words if option == b"--dir"]
     if _id_words(id) not in words or not any(each.name == id and each.parent != folder.path for each in dirs):
@@ -132,7 +134,7 @@ def _state(pid: int) -> str:
 
 
 def _marks(folder: ClusterFolder, id: str) -> set[tuple[bytes, bytes]]:
-    """The pairs of words by which we recognise the process of this name."""
+    """The argument pairs that identify the process of this name."""
     return {_id_words(id), (b"--dir", os.fsencode(folder.data_dir(id)))}
 
 
@@ -141,7 +143,7 @@ def _id_words(id: str) -> tuple[bytes, bytes]:
 
 
 def _command_line(pid: int) -> set[tuple[bytes, bytes]]:
-    """All pairs of neighbouring words in a process's command line."""
+    """All pairs of adjacent arguments in a process's command line."""
     try:
         return set(pairwise((PROC / str(pid) / "cmdline").read_bytes().split(b"\0")))
     except _NOT_OUR_PROCESS:
@@ -156,7 +158,7 @@ def write_pid(folder: ClusterFolder, id: str, pid: int) -> None:
 
 
 def run(words: list[str], folder: Path, output: int) -> "subprocess.Popen[bytes]":
-    """Start a program in a session of its own, in this folder. `output`: the open file that it prints to."""
+    """Start a program in its own session, in this directory. `output` is the descriptor that it prints to."""
     return subprocess.Popen(
         words,
         stdin=subprocess.DEVNULL,
@@ -170,7 +172,7 @@ def run(words: list[str], folder: Path, output: int) -> "subprocess.Popen[bytes]
 
 def start(folder: ClusterFolder, id: str, words: list[str], run: Run = run) -> Child:
     """Start a process that outlives us, and write its pid file."""
-    if not folder.exists():  # a storage node would begin without its data at the old path
+    if not folder.exists():  # a storage node would start without its data at the old path
         raise FileNotFoundError(f"{folder.path} was moved or deleted")
     folder.make()
     path = folder.stderr_file(id)
@@ -187,7 +189,7 @@ def start(folder: ClusterFolder, id: str, words: list[str], run: Run = run) -> C
 
 
 def _environment() -> dict[str, str]:
-    """Our environment. If Sixfold runs from a source tree, PYTHONPATH leads there."""
+    """Return our environment. If Sixfold runs from a source tree, PYTHONPATH includes that tree."""
     if IMPORT_ROOT.name in ("site-packages", "dist-packages"):
         return dict(os.environ)
     before = os.environ.get("PYTHONPATH")
@@ -195,13 +197,13 @@ def _environment() -> dict[str, str]:
 
 
 def send(pid: int, what: signal.Signals) -> None:
-    """Signal a process, unless it has ended already."""
+    """Signal a process, unless it has already exited."""
     with suppress(ProcessLookupError):
         os.kill(pid, what)
 
 
 def ask_to_end(alive: Alive) -> None:
-    """Send SIGTERM. A paused process must go on, or it could not react."""
+    """Send SIGTERM, and SIGCONT to a frozen process so that it can react."""
     send(alive.pid, signal.SIGTERM)
     if alive.paused:
         send(alive.pid, signal.SIGCONT)

@@ -1,6 +1,6 @@
-"""Plans which processes of the local cluster must be started, paused, resumed or killed. Pure.
+"""Plans which local processes must be started, frozen, resumed or killed. Pure.
 
-Carrying out a plan twice does no harm.
+Executing a plan is idempotent.
 """
 
 from collections.abc import Iterable
@@ -10,25 +10,25 @@ from typing import Final
 
 RESTART_DELAY_S: Final = 0.2
 RESTART_DELAY_S_MAX: Final = 5.0
-"""The longest pause between two tries. It is short, because the user of a local cluster waits for it."""
+"""The longest back-off between restarts. It is short, because the user of a local deployment waits for it."""
 
 STEADY_AFTER_S: Final = 10.0
-"""After a process has lived for this long, its crashes are counted from the beginning again."""
+"""After a process has run for this long, its crash count is reset."""
 
 
 class Wanted(StrEnum):
-    """What a process of the local cluster should be doing."""
+    """The desired state of a process."""
 
     RUNNING = "running"
     PAUSED = "paused"
     KILLED = "killed"
     STOPPED = "stopped"
-    """Its cluster is stopped. Only the control plane sets this, and ends the process cleanly."""
+    """Its cluster is stopped. Only the control plane sets this, and it shuts the process down cleanly."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProcessFacts:
-    """One process of the local cluster: what it should be doing, and what the operating system says about it."""
+    """A process's desired state, and its state as the operating system reports it."""
 
     id: str
     role: str
@@ -41,12 +41,14 @@ class ProcessFacts:
     age_s: float = 0.0
     """How long ago the process was started, or found for the first time."""
     crashes: int = 0
-    """How many times in a row the process has ended by itself soon after its start."""
+    """How many times in a row the process has exited by itself soon after its start."""
     restart_in_s: float = 0.0
     last_exit: str = ""
 
 
 class Action(Enum):
+    """An action that brings a process to its desired state."""
+
     START = auto()
     PAUSE = auto()
     RESUME = auto()
@@ -54,7 +56,7 @@ class Action(Enum):
 
 
 def plan_processes(processes: Iterable[ProcessFacts]) -> dict[str, Action]:
-    """By process: what must be done to it. Processes that already do what is wanted are left out."""
+    """Return the action for each process that is not in its desired state."""
     actions = {facts.id: _action_for(facts) for facts in processes}
     return {id: action for id, action in actions.items() if action is not None}
 
@@ -75,9 +77,9 @@ def _action_for(facts: ProcessFacts) -> Action | None:
 
 
 def restart_delay_s(crashes: int, dice: float) -> float:
-    """How long to wait before the next start: not at all after one crash, since clients wait.
+    """Return the back-off before the next start. There is none after one crash, since clients are waiting.
 
-    `dice` in [0, 1) keeps processes from starting in step.
+    `dice` is a random number in [0, 1), whose jitter keeps processes from restarting in step.
     """
     assert crashes >= 1
     if crashes == 1:

@@ -23,7 +23,7 @@ from runtime import events, lifecycle
 from runtime.clock import RealClock
 
 _GRACE_S: Final = 1.0
-"""The wait before a restart. A signal to all processes of a service reaches one after the other."""
+"""The delay before a restart, because a signal to all processes of a service reaches them one by one."""
 
 
 class SupervisorProcess(LocalProcesses):
