@@ -1,4 +1,4 @@
-"""Reads back everything that an index names, and collects what is damaged or missing."""
+"""Verifies a backup: reads back everything that its index refers to, and lists what is corrupt or missing."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +16,8 @@ from volume.redo_record import HEADER
 
 @dataclass(slots=True)
 class ArchiveFindings:
+    """The result of a verification: what was read, and the problems found."""
+
     bases: int = 0
     layers: int = 0
     pieces: int = 0
@@ -24,6 +26,8 @@ class ArchiveFindings:
 
 
 class ArchiveCheck:
+    """One verification run over a backup."""
+
     def __init__(self, archive: Archive) -> None:
         self.found = ArchiveFindings()
         self._archive = archive
@@ -31,13 +35,13 @@ class ArchiveCheck:
         self._layers: set[str] = set()
 
     async def run(self, index: ArchiveIndex) -> ArchiveFindings:
-        """Raises StoreUnavailable."""
+        """Verify all base backups and the log. Raises StoreUnavailable."""
         for entry in index.bases:
             with self._noting(entry.name):
                 await self._read_base(entry)
         for span in index.spans:
             marks = [self._marks[entry] for entry in span.bases if entry in self._marks]
-            while marks:  # after damage, go on at the next base
+            while marks:  # after corruption, continue at the next base backup
                 with self._noting(span.folder):
                     await self._read_log(span, marks.pop(0), marks)
         return self.found
@@ -73,7 +77,10 @@ class ArchiveCheck:
         self.found.layers += 1
 
     async def _read_log(self, span: Span, mark: Mark, ahead: list[Mark]) -> None:
-        """Follow the chain from the mark on. Each base that it reaches is taken from `ahead`."""
+        """Verify the chain of log chunks from `mark` on.
+
+        Each base backup that it reaches is removed from `ahead`.
+        """
         async for piece in pieces_from(self._archive, span, mark.lsn):
             with self._noting(piece.name):
                 await self._read_piece(mark, piece)
@@ -82,7 +89,7 @@ class ArchiveCheck:
                 del ahead[0]
 
     async def _read_piece(self, before: Mark, piece: Piece) -> None:
-        """Each group's records must follow each other, and together they must have each LSN that counts."""
+        """Verify that each group's records are contiguous, and that together they cover every valid LSN."""
         end, sections, count = piece.head.end, piece.sections, 0
         gap = ArchiveDamaged(f"read {piece.name}: its records do not continue the log")
         for group in map(GroupId, range(len(end.ends))):

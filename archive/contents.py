@@ -1,13 +1,13 @@
-"""What an archive contains, and under which names. Pure.
+"""The objects of a backup, and their names. Pure.
 
-    index/NUMBER                   the index; the highest number counts
-    log/SPAN/LSN                   a piece: the log of all groups above this LSN (pieces.py)
-    joined/SPAN-END/LSN            a piece that was made of many small ones (joining.py)
-    bases/GENERATION/VOLUME-LSN-*  a base: the list of layers that hold the volume as of one commit
-    layers/GENERATION/IDENTITY.N   a part of a layer file; bases share layers
+    index/NUMBER                   the index; the highest number is current
+    log/SPAN/LSN                   a log chunk: the log of all groups above this LSN (pieces.py)
+    joined/SPAN-END/LSN            a log chunk that was merged from many small ones (joining.py)
+    bases/GENERATION/VOLUME-LSN-*  a base backup: the list of layers that hold the volume as of one commit
+    layers/GENERATION/IDENTITY.N   a part of a layer file; base backups share layers
 
-An object is written after everything that it names, and only if its name is free. So of two uploaders one wins, and the
-other goes on from there.
+An object is written after everything that it refers to, and only if its name is free. So of two uploaders one
+wins, and the other continues from there.
 """
 
 from dataclasses import dataclass, replace
@@ -20,12 +20,12 @@ from volume.options import NO_OPTIONS, Options
 from volume.timeline import Timeline
 
 PART_BYTES: Final = 16 * MIB
-"""A layer is stored in parts of this size, so an upload needs little memory and can be continued."""
+"""A layer is stored in parts of this size, so an upload needs little memory and can be resumed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """A durable place in a volume's log."""
+    """A durable position in a volume's log."""
 
     lsn: Lsn
     time_us: int
@@ -41,20 +41,23 @@ class Mark:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What a restore needs besides the pages."""
+    """The properties of a cluster that a restore needs besides its pages."""
 
     segment_size: int
     window_s: int = 0
     engine: EngineName = EngineName.POSTGRES
     settings: tuple[str, ...] = ()
-    """The engine's, each NAME=VALUE."""
+    """The engine's settings, each NAME=VALUE."""
     locale: str = ""
     owner: int = 0
     """As in Database. A restored cluster needs another number."""
     history: int = 0
     """The highest history number that the cluster's engine has used."""
     options: Options = NO_OPTIONS
-    """The database's accounts are safe only with these: they say who needs a password, a token or TLS."""
+    """The cluster's parameters.
+
+    Its accounts are safe only with them: they say who needs a password, a token or TLS.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +77,7 @@ class ArchivedLayer:
     tail: bytes = b""
     """The first and the last bytes of the file: all that a node reads to open it."""
     generation: int = 0
-    """That of the index when the layer was uploaded."""
+    """The generation of the index when the layer was uploaded."""
 
     @property
     def identity(self) -> str:
@@ -91,8 +94,13 @@ class ArchivedLayer:
 
 @dataclass(frozen=True, slots=True)
 class Base:
+    """A base backup: the layers that hold a volume as of one commit."""
+
     mark: Mark
-    """A commit. The layers can be read as of it. As in a fork, the newest ones may also have later or annulled log."""
+    """The commit as of which the layers can be read.
+
+    As in a fork, the newest may also have later or annulled log.
+    """
     layers: tuple[tuple[ArchivedLayer, ...], ...]
     """By group, newest first."""
     nodes: tuple[str, ...] = ()
@@ -108,6 +116,8 @@ class Base:
 
 @dataclass(frozen=True, slots=True)
 class BaseEntry:
+    """The index's reference to a base backup."""
+
     name: str
     lsn: Lsn
     time_us: int
@@ -115,21 +125,21 @@ class BaseEntry:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Unbroken log of one volume. A backtrack begins a new span, and so does log that the nodes have lost."""
+    """A contiguous stretch of one volume's log. A backtrack starts a new span, and so does a loss of log."""
 
     number: int
     volume: VolumeId
     since_us: int
-    """Times after this one belong to the span, until the next span begins."""
+    """Times after this one belong to the span, until the next span starts."""
     start: Mark
-    """Where its log began. Retention may have deleted the log below its first base."""
+    """Where its log started. Pruning may have deleted the log below its first base backup."""
     facts: Facts
     bases: tuple[BaseEntry, ...] = ()
-    """Ascending. The span can be restored from the first one on."""
+    """The base backups, in ascending order. The span can be restored from the first one on."""
     whole: bool = False
-    """It has all log until the next span begins."""
+    """It has all log until the next span starts."""
     joined: tuple[tuple[Lsn, Lsn], ...] = ()
-    """Ascending ranges (after, up_to]. One joined piece has replaced the small pieces of each range."""
+    """Ascending ranges (after, up_to]. In each, one merged log chunk has replaced the small ones."""
 
     @property
     def folder(self) -> str:
@@ -143,7 +153,7 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class KeptSnapshot:
-    """A base that stays until a user deletes it. It needs no log."""
+    """A snapshot in a backup: a base backup that is kept until a user deletes it. It needs no log."""
 
     name: str
     base: BaseEntry
@@ -152,8 +162,10 @@ class KeptSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class ArchiveIndex:
+    """The index of a backup: its spans, snapshots and retention locks."""
+
     identity: str
-    """Random. Only the cluster that knows it writes here; a restored one does not."""
+    """A random id. Only the cluster that knows it writes here; a restored cluster does not know it."""
     cluster: str
     number: int = 1
     spans: tuple[Span, ...] = ()
@@ -162,9 +174,12 @@ class ArchiveIndex:
     snapshots_seen: tuple[VolumeId, ...] = ()
     """The cluster's snapshots that were copied. One that a user deletes here is not copied again."""
     generation: int = 0
-    """Grows whenever a base is dropped. A base enters the index only in the generation in which its copy began."""
+    """Increases whenever a base backup is dropped.
+
+    A base backup enters the index only in the generation in which its upload started.
+    """
     holds: tuple[tuple[str, int], ...] = ()
-    """Who reads the archive, and until when (seconds since 1970). Nothing is deleted meanwhile."""
+    """The retention locks, each with its holder and Unix expiry time. Nothing is deleted while one exists."""
 
     def span(self, number: int) -> Span | None:
         return next((each for each in self.spans if each.number == number), None)

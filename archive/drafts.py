@@ -1,4 +1,4 @@
-"""Collects frames for the next piece, and proves that it is complete. Pure."""
+"""Collects frames for the next log chunk, and proves that it is complete. Pure."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -15,6 +15,8 @@ _Frames = list[tuple[FrameHeader, bytes]]
 
 
 class PieceDraft:
+    """The builder of one log chunk."""
+
     def __init__(self, start: Mark, timeline: Timeline) -> None:
         self._start = start
         self._timeline = timeline
@@ -22,12 +24,12 @@ class PieceDraft:
         self.size_bytes = 0
 
     def reached(self, group: int) -> Lsn:
-        """The last record of the group's unbroken chain."""
+        """Return the last record of the group's contiguous log."""
         frames = self._frames[group]
         return frames[-1][0].last_lsn if frames else self._start.end_of(group)
 
     def add(self, group: int, frames: bytes) -> bool:
-        """Take the frames that continue the group's chain. False if none does. Raises CorruptRecord."""
+        """Add the frames that continue the group's log. Returns False if none does. Raises CorruptRecord."""
         end = before = self.reached(group)
         for header, frame in split_frames(frames):
             if header.last_lsn <= end:
@@ -42,9 +44,9 @@ class PieceDraft:
         return end > before
 
     def seal(self, up_to: Lsn, groups: int) -> bytes:
-        """The piece up to this durable LSN. Raises CorruptRecord unless it has every record.
+        """Encode the log chunk up to this durable LSN. Raises CorruptRecord unless it has every record.
 
-        Each LSN that counts is one record. So counting them also finds the log of a group that nobody was asked for.
+        Each valid LSN is one record, so counting them also detects the log of a group that was never fetched.
         """
         start, timeline = self._start, self._timeline
         kept = [_up_to(self._frames[group], up_to) for group in range(groups)]

@@ -1,4 +1,4 @@
-"""The bytes of an index, a base, or a piece's head. Pure.
+"""The binary envelope of an index, a base backup, or a log chunk's header. Pure.
 
 "SXARCHIV", u16 format, u16 cipher (0: none), u32 size of the JSON, u32 crc32c of the JSON; then the JSON
 """
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 ARCHIVE_FORMAT: Final = 1
 INDEX_FORMAT: Final = 2
-"""An index of format 1 has no options."""
+"""An index of format 1 has no cluster parameters."""
 
 _MAGIC: Final = b"SXARCHIV"
 _HEADER: Final = struct.Struct("<8sHHII")
@@ -37,7 +37,7 @@ def wrapped_size(data: bytes, name: str) -> int:
 
 
 def unwrap(kind: type[T], data: bytes, name: str) -> T:
-    """Raises ArchiveDamaged, UnknownFormat."""
+    """Verify and decode an envelope. Raises ArchiveDamaged or UnknownFormat."""
     size = wrapped_size(data, name)
     body = data[_HEADER.size : size]
     if len(data) < size or checksum(body) != _HEADER.unpack_from(data)[-1]:

@@ -1,4 +1,4 @@
-"""A restore or a check holds the archive while it reads. Retention deletes nothing while a hold lasts."""
+"""Retention locks. A restore or a verification takes one while it reads, and pruning then deletes nothing."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -12,16 +12,17 @@ from volume.errors import StoreUnavailable, VolumeBusy
 events = get_logger("archive.holds")
 
 HOLD_S: Final = 24 * 3600
-"""A restore that is stopped for longer may have to begin again."""
+"""The lifetime of a lock. A restore that is interrupted for longer may have to start again."""
 
 RENEW_S: Final = 3600
 _TRIES: Final = 3
 
 
 async def hold(archive: Archive, holder: str, now_s: float) -> ArchiveIndex:
-    """Take or renew a hold. Returns an index whose objects all stay.
+    """Take or renew a retention lock. Returns an index whose objects are all protected.
 
-    A reader that cannot write gets the index without a hold: a restore must also work from a read-only or full store.
+    A caller that cannot write gets the index without a lock: a restore must also work from a read-only or
+    full store.
     """
 
     def held(index: ArchiveIndex) -> ArchiveIndex:
@@ -38,7 +39,7 @@ async def hold(archive: Archive, holder: str, now_s: float) -> ArchiveIndex:
 
 
 async def release(archive: Archive, holder: str) -> None:
-    """If the store fails, the hold ends by itself."""
+    """Release a retention lock. If the object store fails, the lock expires by itself."""
     with suppress(StoreUnavailable, VolumeBusy):
         await archive.change((await archive.index()).identity, lambda index: _without(index, holder))
 

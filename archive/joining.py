@@ -1,7 +1,7 @@
-"""Joins old small pieces into few large ones, so a restore needs few requests.
+"""Merges old, small log chunks into a few large ones, so that a restore needs few requests.
 
-A joined piece has a name of its own, and never reaches across a base. It counts once the index names it. From then on
-the small pieces are unused.
+A merged chunk has its own name, and never spans a base backup. It takes effect once the index refers to it.
+From then on the small chunks are unused.
 """
 
 import asyncio
@@ -21,13 +21,16 @@ from volume.page import checksum
 
 _JOINED_BYTES_MAX: Final = 16 * MIB
 _PIECES_MIN: Final = 8
-"""Fewer pieces are not worth another upload."""
+"""Fewer log chunks are not worth another upload."""
 
 _AT_ONCE: Final = 8
 
 
 def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterator[list[Lsn]]:
-    """Runs of listed pieces between two bases from before that time. A run is its pieces' starts, and then its end."""
+    """Yield runs of listed log chunks between two base backups from before that time.
+
+    A run is a list of its chunks' start LSNs, followed by its end.
+    """
     names = (name.removeprefix(f"{span.folder}/") for name in sizes if name.startswith(f"{span.folder}/"))
     starts = sorted(Lsn(int(name, 16)) for name in names if not name.strip("0123456789abcdef") and name)
     done = span.joined[-1][1] if span.joined else LSN_ZERO
@@ -45,7 +48,7 @@ def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterat
 
 
 def with_joined(number: int, after: Lsn, up_to: Lsn, index: ArchiveIndex) -> ArchiveIndex:
-    """Unchanged if another uploader has joined or dropped a part of the range."""
+    """Add a merged range to the index, unless another uploader has merged or dropped a part of it."""
     span = index.span(number)
     if span is None or after < span.bases[0].lsn or any(after < end for _, end in span.joined):
         return index
@@ -53,9 +56,10 @@ def with_joined(number: int, after: Lsn, up_to: Lsn, index: ArchiveIndex) -> Arc
 
 
 async def join(archive: Archive, index: ArchiveIndex, span: Span, run: list[Lsn]) -> bool:
-    """Store the run as one piece, and then enter it into the index. Raises ObjectMissing, ArchiveDamaged.
+    """Store the run as one log chunk, and then add it to the index. Raises ObjectMissing or ArchiveDamaged.
 
-    False if the small pieces must stay: the listing was incomplete, or another object has the joined piece's name.
+    Returns False if the small chunks must be kept: the listing was incomplete, or another object has the
+    merged chunk's name.
     """
     names = [span.piece_name(start) for start in run[:-1]]
     found: list[bytes] = []

@@ -1,7 +1,7 @@
-"""A piece holds every record that counts in a range of LSNs, of all groups, and no others. All of them are durable. Pure.
+"""The format of a log chunk: exactly the valid records of all groups in a range of durable LSNs. Pure.
 
-Its head comes first, in an envelope; then the frames of each group. Only the frames' records count: volume, epoch and VDL
-in their headers are those of another time.
+The header comes first, in an envelope, and then the frames of each group. Only the frames' records matter:
+the volume, epoch and VDL in the frame headers are stale.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,18 +18,20 @@ from volume.redo_record import split_records
 
 @dataclass(frozen=True, slots=True)
 class PieceHead:
+    """The header of a log chunk."""
+
     after: Lsn
     end: Mark
-    """The next piece begins here, which may be within a commit."""
+    """The next chunk starts here, which may be within a commit."""
     commit_lsn: Lsn
-    """The last commit that ends in this piece; 0 if none does."""
+    """The last commit that ends in this chunk; 0 if none does."""
     sections: tuple[tuple[int, int], ...]
     """By group: the size and the checksum of its frames."""
 
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """Where a group's frames lie in a piece."""
+    """The location of one group's frames in a log chunk."""
 
     name: str
     offset: int
@@ -46,13 +48,15 @@ class Section:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
+    """A stored log chunk: its name and its decoded header."""
+
     name: str
     head: PieceHead
     head_bytes: int
 
     @property
     def sections(self) -> dict[GroupId, Section]:
-        """Of the groups that have log here."""
+        """The sections of the groups that have log in this chunk."""
         found, offset = {}, self.head_bytes
         for group, (size, crc) in enumerate(self.head.sections):
             if size:
@@ -66,13 +70,13 @@ class Piece:
 
 
 def encode_piece(after: Lsn, end: Mark, commit_lsn: Lsn, frames: Sequence[bytes]) -> bytes:
-    """`frames`: by group."""
+    """Encode a log chunk. `frames` has one entry for each group."""
     head = PieceHead(after, end, commit_lsn, tuple((len(each), checksum(each)) for each in frames))
     return b"".join((wrap(head), *frames))
 
 
 def decode_piece(name: str, data: bytes) -> Piece:
-    """`data`: at least the head. Raises ArchiveDamaged, UnknownFormat."""
+    """Decode a log chunk's header, which `data` must contain. Raises ArchiveDamaged or UnknownFormat."""
     head = unwrap(PieceHead, data, name)
     if not name.endswith(f"/{head.after:016x}") or head.end.lsn <= head.after:
         raise ArchiveDamaged(f"read {name}: it contains another part of the log")

@@ -1,4 +1,4 @@
-"""Finds out what makes the volume as of a time, the archive's end, or a kept snapshot."""
+"""Builds restore plans: the objects needed for a point in time, for the backup's end, or for a snapshot."""
 
 import asyncio
 from bisect import bisect_right
@@ -22,12 +22,14 @@ from volume.timeline import Timeline
 _END_US: Final = 2**63 - 1
 _HEADS_AT_ONCE: Final = 16
 _ROOM: Final = 1 << 40
-"""As after a fork, the restored volume's own log begins far above its source's."""
+"""As after a fork, the restored volume's own log starts far above its source's."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupRecipe:
-    """A group is its layers, and those records of the sections that lie in (complete, end]."""
+    """The restore plan of one group: its layers, and those records of the sections that lie in (complete,
+    end].
+    """
 
     layers: tuple[ArchivedLayer, ...]
     complete: Lsn
@@ -38,13 +40,18 @@ class GroupRecipe:
 
 @dataclass(frozen=True, slots=True)
 class Recipe:
+    """A restore plan: a base backup, and the log chunks from there to the restore point."""
+
     mark: Mark
-    """The last commit that is restored."""
+    """The restore point: the last commit that is restored."""
     facts: Facts
     base: Base
     pieces: tuple[Piece, ...] = ()
     is_end: bool = False
-    """The archive has no later commit. If a later time was asked for, the cluster may have had more by then."""
+    """The backup has no later commit.
+
+    If a later time was requested, the cluster may have had more by then.
+    """
 
     @property
     def groups(self) -> list[GroupId]:
@@ -52,7 +59,7 @@ class Recipe:
 
     @property
     def timeline(self) -> Timeline:
-        """The restored volume's first timeline, in which nothing above the commit counts."""
+        """The restored volume's first timeline, which annuls everything above the restore point."""
         lsn, old = self.mark.lsn, self.mark.timeline
         top = max([lsn, *map(self.base.complete, self.groups), *(up_to for _, up_to in old.annulled)])
         return old.annul(Epoch(old.epoch + 1), lsn, Lsn(top + _ROOM))
@@ -65,14 +72,14 @@ class Recipe:
 
 
 async def recipe_of_snapshot(archive: Archive, index: ArchiveIndex, name: str) -> Recipe:
-    """Raises NotRestorable."""
+    """Plan the restore of a snapshot. Raises NotRestorable."""
     snapshot = snapshot_called(archive, index, name)
     base = await archive.base(snapshot.base)
     return Recipe(base.mark, snapshot.facts, base)
 
 
 def snapshot_called(archive: Archive, index: ArchiveIndex, name: str) -> KeptSnapshot:
-    """Raises NotRestorable."""
+    """Return the snapshot with this name. Raises NotRestorable."""
     for snapshot in index.snapshots:
         if snapshot.name == name:
             return snapshot
@@ -83,9 +90,10 @@ def snapshot_called(archive: Archive, index: ArchiveIndex, name: str) -> KeptSna
 async def recipe_at(
     archive: Archive, index: ArchiveIndex, time_us: int | None = None, now_us: int = _END_US
 ) -> Recipe:
-    """The last commit up to that time in the volume that clients used then; without a time, the archive's last one.
+    """Plan a restore to the last commit up to that time, in the volume that clients used then.
 
-    `now_us` shows which commits are dated in the future. Raises NotRestorable, ArchiveDamaged.
+    Without a time, the restore point is the backup's last commit. `now_us` shows which commits are dated in
+    the future. Raises NotRestorable or ArchiveDamaged.
     """
     usable = [span for span in index.spans if span.bases]
     if not usable:
@@ -113,12 +121,12 @@ async def recipe_at(
 
 
 def earliest_us(span: Span) -> int:
-    """The first time that can be restored from a span with a base."""
+    """Return the earliest restorable time of a span that has a base backup."""
     return max(span.since_us + 1, wall_us(span.bases[0].time_us))
 
 
 async def _locate(archive: Archive, index: ArchiveIndex, time_us: int, now_us: int) -> tuple[Span, int]:
-    """The span that has the time, and the stamp that stands for it there."""
+    """Return the span that covers the time, and the commit stamp that the time maps to there."""
     until_us = now_us
     for span in reversed(index.spans):
         if span.since_us < time_us:
@@ -126,7 +134,8 @@ async def _locate(archive: Archive, index: ArchiveIndex, time_us: int, now_us: i
                 return span, stamp
             break
         if span.bases and time_us < span.since_us - JUMP_US:
-            # A clock that was ahead may have dated the span's beginning. Then the span has own commits by that time.
+            # The span's start may have been dated by a clock that was ahead. Then the span has its own
+            # commits by that time.
             with suppress(NotRestorable, ArchiveDamaged):
                 stamp = await _stamp_in(archive, span, time_us, until_us)
                 if period_of(stamp) and stamp > span.start.time_us:
@@ -140,9 +149,9 @@ async def _locate(archive: Archive, index: ArchiveIndex, time_us: int, now_us: i
 
 
 async def _stamp_in(archive: Archive, span: Span, time_us: int, until_us: int) -> int:
-    """0 if the span's first base is later."""
+    """Map a time to a commit stamp of the span. Returns 0 if the span's first base backup is later."""
     newest = span.bases[-1].time_us
-    with suppress(ArchiveDamaged):  # damage must not prevent a restore to a time before it
+    with suppress(ArchiveDamaged):  # corruption must not prevent a restore to a time before it
         async for piece in pieces_from(archive, span, span.bases[-1].lsn):
             newest = piece.head.end.time_us
     try:
@@ -171,7 +180,10 @@ async def _neighbors(archive: Archive, span: Span, stamp: int) -> Neighbors:
 async def pieces_from(
     archive: Archive, span: Span, lsn: Lsn, until_us: int = _END_US
 ) -> AsyncIterator[Piece]:
-    """The chain of pieces from a base's LSN on, to the first one with a commit after that time. Raises ArchiveDamaged."""
+    """Yield the log chunks from a base backup's LSN to the first with a commit after `until_us`.
+
+    Raises ArchiveDamaged.
+    """
     starts = await archive.piece_starts(span)
     ahead: dict[Lsn, Piece | None] = {}
     while True:

@@ -1,8 +1,9 @@
-"""Decides what leaves the index, and which objects are then unused. Pure.
+"""Decides what pruning removes from the index, and which objects are then unused. Pure.
 
-An object that is unused by one index is unused by every later one. A new base names only layers of its own generation or
-of bases in the index, and the start of the log only moves up. So deleting is safe at any later time, in any order, and
-beside other uploaders. A listing only offers candidates: an object that it omits stays until the next time.
+An object that is unused by one index is unused by every later one: a new base backup refers only to layers of
+its own generation or of base backups in the index, and the start of the log only moves forward. So deleting
+is safe at any later time, in any order, and concurrently with other uploaders. A listing only offers
+candidates: an object that it omits is kept until the next run.
 """
 
 import re
@@ -16,7 +17,7 @@ from volume.commit_stamps import wall_us
 from volume.ids import Lsn
 
 _DENSE_STEPS: Final = 6
-"""All bases of so many steps stay, because a base close to the wanted time makes a restore quick."""
+"""All base backups of this many steps are kept, because one close to the target time makes a restore fast."""
 
 _OF_BASE: Final = re.compile(r"bases/(\d+)/\d+-[0-9a-f-]+|layers/(\d+)/[a-z]+-[0-9a-f-]+\.\d+")
 _PIECE: Final = re.compile(r"(?:log/(\d+)|joined/(\d+)-[0-9a-f]+)/([0-9a-f]{16})")
@@ -25,10 +26,11 @@ _PIECE: Final = re.compile(r"(?:log/(\d+)|joined/(\d+)-[0-9a-f]+)/([0-9a-f]{16})
 def trimmed(
     index: ArchiveIndex, now_s: float, keep_s: float, step_s: float, skipped_s: float = 0.0
 ) -> ArchiveIndex:
-    """The index with only what the last `keep_s` seconds need. The newest restorable state stays, however old it is.
+    """Return the index with only what the last `keep_s` seconds need.
 
-    Of older bases, one in each `step_s` stays. The log leads from it to every later moment.
-    `skipped_s`: time that may not have passed, because the clock has jumped over it.
+    The newest restorable state is kept, however old it is. Of older base backups, one in each `step_s` is
+    kept, and the log leads from it to every later point in time. `skipped_s` is time that may not have
+    passed, because the clock has jumped over it.
     """
     since_us = int(1e6 * (now_s - skipped_s - keep_s))
     spans = index.spans
@@ -46,7 +48,11 @@ def without_ended_holds(index: ArchiveIndex, now_s: float) -> ArchiveIndex:
 
 
 def _from(span: Span, since_us: int, now_s: float) -> Span:
-    """A base is no older than the bases before it, whatever its clock showed. But one from the future proves nothing."""
+    """Drop the base backups before the last one at or before `since_us`.
+
+    A base backup is no older than those before it, whatever its clock showed. But one from the future proves
+    nothing.
+    """
     first = 0
     for at, time_us in enumerate(wall_us(base.time_us) for base in span.bases):
         if time_us <= since_us:
@@ -70,7 +76,10 @@ def _thinned(span: Span, now_s: float, step_s: float) -> Span:
 
 
 def unused(index: ArchiveIndex, parts: Set[str], listed: Iterable[str]) -> list[str]:
-    """The listed objects that may be deleted. `parts`: those of the layers of all bases in the index."""
+    """Return the listed objects that may be deleted.
+
+    `parts` are the layer parts of all indexed base backups.
+    """
     if index.holds:
         return []
     named = parts | {base.name for base in index.bases}
@@ -78,7 +87,7 @@ def unused(index: ArchiveIndex, parts: Set[str], listed: Iterable[str]) -> list[
 
 
 def _is_past(index: ArchiveIndex, name: str) -> bool:
-    """False for an object that an uploader may be about to name, and for one that is not ours."""
+    """Is the object obsolete? False for one that an uploader may be about to index, or that is not ours."""
     if found := _OF_BASE.fullmatch(name):
         return int(found[1] or found[2]) < index.generation
     if not (found := _PIECE.fullmatch(name)) or not index.spans:

@@ -1,6 +1,7 @@
-"""The key of an encrypted archive. It derives from the cluster's key, which the archive holds wrapped by the master key.
+"""The key of an encrypted backup.
 
-So the master key alone opens the archive, and a new master key replaces one object.
+It is derived from the deployment's data key, which the backup stores wrapped by the master key. So the master
+key alone opens the backup, and a rotation of the master key replaces one object.
 """
 
 from runtime.master_key import WrappedKey
@@ -12,12 +13,15 @@ from volume.typed_json import as_json
 
 
 def archive_key(cluster_key: Key) -> Key:
-    """A cluster that restores from the archive gets only this key."""
+    """Derive the backup's key. A deployment that restores from the backup gets only this key."""
     return cluster_key.derive(b"archive")
 
 
 async def stored_key(objects: Objects) -> WrappedKey | None:
-    """None if the archive is not encrypted. Raises InvalidRequest if the key is damaged."""
+    """Return the wrapped key, or None if the backup is not encrypted.
+
+    Raises InvalidRequest if it is corrupt.
+    """
     try:
         return WrappedKey.decode(await objects.get(KEY_OBJECT), f"{objects.url}/{KEY_OBJECT}")
     except ObjectMissing:

@@ -1,4 +1,4 @@
-"""How snapshots enter and leave the index. Pure."""
+"""Adds snapshots to a backup's index, and removes them. Pure."""
 
 from dataclasses import replace
 from itertools import count
@@ -8,7 +8,7 @@ from volume.ids import VolumeId
 
 
 def with_snapshot(index: ArchiveIndex, volume: VolumeId, new: KeptSnapshot) -> ArchiveIndex:
-    """An older snapshot of the same name stays, as NAME~1, NAME~2 and so on."""
+    """Add a snapshot. An older one of the same name is kept, as NAME~1, NAME~2 and so on."""
     if volume in index.snapshots_seen:
         return index
     taken = {each.name for each in index.snapshots}

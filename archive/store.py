@@ -1,7 +1,7 @@
-"""Reads an archive's objects and checks them, and changes its index.
+"""Reads and verifies a backup's objects, and updates its index.
 
-Every method raises StoreUnavailable, ArchiveDamaged and UnknownFormat. A listing only says where to look: each index and
-each piece leads to the name of the next one.
+Every method may raise StoreUnavailable, ArchiveDamaged or UnknownFormat. A listing is only a hint: each index
+and each log chunk determines the name of the next one.
 """
 
 import re
@@ -26,19 +26,23 @@ from volume.errors import (
 from volume.ids import Lsn, PageNumber
 
 _HEAD_BYTES: Final = 4096
-"""Most heads of pieces are shorter."""
+"""Most headers of log chunks are shorter than this."""
 
 _INDEXES_KEPT: Final = 16
-"""Older ones are dropped in their order. A very slow uploader may write a dropped one again, so an index counts only
-while the one before it exists."""
+"""Older indexes are dropped in order.
+
+A very slow uploader may write a dropped one again, so a new index is valid only while its predecessor exists.
+"""
 
 _OUTDATED: Final = b"outdated"
-"""Replaces the first index. So an incomplete listing cannot make the place look free."""
+"""The tombstone of the first index, so that an incomplete listing cannot make the location look empty."""
 
 _TRIES: Final = 8
 
 
 class Archive:
+    """The client of one backup location."""
+
     def __init__(self, objects: Objects) -> None:
         self.objects: Final = objects
         self.url: Final = objects.url
@@ -67,7 +71,7 @@ class Archive:
             return False
 
     async def exists(self, name: str) -> bool:
-        """Ask for the object itself, because a listing may omit it."""
+        """Check for the object itself, because a listing may omit it."""
         try:
             await self.objects.get(name, 0, 1)
         except ObjectMissing:
@@ -92,7 +96,7 @@ class Archive:
             await self.objects.delete([index_name(number)])
 
     async def claim(self, identity: str, cluster: str) -> ArchiveIndex:
-        """Begin an archive in an empty place, or find our own there. Raises InvalidRequest."""
+        """Start a backup in an empty location, or find our own there. Raises InvalidRequest."""
         with suppress(NotRestorable):
             return await self.own_index(identity)
         if any((await self.objects.sizes()).values()):
@@ -110,7 +114,7 @@ class Archive:
         )
 
     async def own_index(self, identity: str) -> ArchiveIndex:
-        """Raises InvalidRequest if the archive is another cluster's."""
+        """Return the newest index. Raises InvalidRequest if the backup is another cluster's."""
         index = await self.index()
         if index.identity != identity:
             raise InvalidRequest(
@@ -119,7 +123,7 @@ class Archive:
         return index
 
     async def change(self, identity: str, rule: Callable[[ArchiveIndex], ArchiveIndex]) -> ArchiveIndex:
-        """Apply a rule to the newest index. If somebody else is quicker, apply it to theirs."""
+        """Apply a rule to the newest index by compare-and-swap, and retry if another writer wins."""
         for _ in range(_TRIES):
             old = await self.own_index(identity)
             if (new := rule(old)) == old:
@@ -137,11 +141,11 @@ class Archive:
         return unwrap(Base, await self._needed(entry.name), f"{self.url}/{entry.name}")
 
     async def piece_starts(self, span: Span) -> list[Lsn]:
-        """The LSNs after which the listed pieces begin, ascending."""
+        """Return the LSNs after which the listed log chunks start, in ascending order."""
         return sorted({*map(Lsn, await self._numbers(span.folder)), *dict(span.joined)})
 
     async def piece(self, span: Span, after: Lsn) -> Piece | None:
-        """The head of the piece that begins after this LSN; None if there is none."""
+        """Read the header of the log chunk that starts after this LSN; None if there is none."""
         name = span.piece_name(after)
         try:
             data = await self.objects.get(name, 0, _HEAD_BYTES)
@@ -156,7 +160,10 @@ class Archive:
         return list(section.records(await self._needed(section.name, section.offset, section.size)))
 
     async def layer_bytes(self, layer: ArchivedLayer, offset: int, size: int) -> bytes:
-        """A range of a layer file; fewer bytes at its end. The reader checks them: the file has checksums of its own."""
+        """Read a range of a layer file; fewer bytes at its end.
+
+        The caller verifies the file's own checksums.
+        """
         found, end = [], min(offset + size, layer.size_bytes)
         while offset < end:
             number, within = divmod(offset, PART_BYTES)

@@ -1,4 +1,7 @@
-"""Carries out what retention.py and joining.py decide. It may be killed at any point, and may run twice at once."""
+"""Prunes a backup and merges its log chunks, as retention.py and joining.py decide.
+
+The process may be killed at any point, and two may run concurrently.
+"""
 
 from collections.abc import Collection
 from typing import Final
@@ -14,7 +17,7 @@ _DELETES_AT_ONCE: Final = 1000
 
 
 async def join_old_pieces(archive: Archive, identity: str, before_us: int) -> int:
-    """Returns how many small pieces were replaced."""
+    """Merge the log chunks from before that time. Returns how many small ones were replaced."""
     index, count = await archive.own_index(identity), 0
     sizes = await archive.objects.sizes("log")
     for span in index.spans:
@@ -27,7 +30,7 @@ async def join_old_pieces(archive: Archive, identity: str, before_us: int) -> in
 
 
 async def delete_unused(archive: Archive, identity: str) -> int:
-    """Returns the bytes freed. Deletes nothing unless all that stays is confirmed to exist."""
+    """Delete unused objects, but only if all kept ones are confirmed to exist. Returns the bytes freed."""
     index = await archive.own_index(identity)
     sizes = await archive.objects.sizes()
     parts: set[str] = set()
@@ -40,9 +43,10 @@ async def delete_unused(archive: Archive, identity: str) -> int:
 
 
 async def confirm_stored(archive: Archive, index: ArchiveIndex, listed: Collection[str]) -> set[str]:
-    """Confirm that the index's bases, their layers and its joined pieces exist. Returns the parts of those layers.
+    """Confirm that the index's base backups, their layers and its merged log chunks exist.
 
-    These objects replace older ones. Raises ArchiveDamaged if one is missing.
+    These objects replace older ones. Returns the parts of those layers. Raises ArchiveDamaged if an object is
+    missing.
     """
     parts: set[str] = set()
     for entry in index.bases:
