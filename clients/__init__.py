@@ -1,1 +1,1 @@
-"""One client for each service: the only place that names the service's methods."""
+"""One RPC client for each service: the only place that names the service's methods."""

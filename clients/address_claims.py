@@ -1,4 +1,4 @@
-"""Finds another deployment at the address of one of our machines, and tells it that the address is ours."""
+"""Detects another deployment at the address of one of our machines, and claims the address."""
 
 import asyncio
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ _PROBE_S: Final = 2.0
 
 
 async def claim_addresses(tls: Tls, addresses: Iterable[str]) -> set[str]:
-    """Probe these control ports at once. Returns the hosts at which another deployment answers."""
+    """Probe these control ports concurrently. Returns the hosts at which another deployment responds."""
     return set(await asyncio.gather(*(_claim(tls, each) for each in addresses))) - {""}
 
 
@@ -28,7 +28,7 @@ async def _claim(tls: Tls, address: str) -> str:
         return ""
     if theirs == authority_hash(tls.authority):
         return ""
-    # A token without a secret: we accept that server's certificate, and show it nothing of ours.
+    # With a token that has no secret, we accept that server's certificate, but reveal no credentials.
     transport = SocketTransport(token=f".{theirs}")
     try:
         with suppress(VolumeError):  # an older release knows no claims, and the caller repeats them anyway

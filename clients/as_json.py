@@ -1,4 +1,4 @@
-"""A status as JSON, for `--json` and for clients of 0.1.0.
+"""Converts a status message to JSON, for `--json` and for clients of 0.1.0.
 
 Protobuf's own mapping does not fit: it writes 64-bit numbers as strings, and has no nulls.
 """
@@ -16,7 +16,10 @@ _INTERNAL: Final = {
 
 
 def json_object(message: Message) -> dict[str, Any]:
-    """Every field; None for one that is not set. The fields of a `report` stand beside the others, if there is one."""
+    """Convert every field, with None for an unset one.
+
+    The fields of a `report` are merged into the result.
+    """
     found: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)

@@ -1,4 +1,4 @@
-"""Asks the control plane about backups. proto/archive.proto says what each request means."""
+"""The client of the control plane's backup service. proto/archive.proto documents the requests."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Asks the control plane about capacity. proto/capacity.proto says what each request means."""
+"""The client of the control plane's capacity service. proto/capacity.proto documents the requests."""
 
 from dataclasses import asdict, replace
 from typing import Any, Final
@@ -11,7 +11,7 @@ from volume.errors import InvalidRequest
 
 CAPACITIES: Final = Service(pb.DESCRIPTOR)
 _WAKE_S: Final = 30.0
-"""The answer comes when the writer serves."""
+"""The timeout of a resume, whose response waits for the writer to serve."""
 
 
 def capacity_message(capacity: Capacity) -> pb.Capacity:
@@ -21,7 +21,7 @@ def capacity_message(capacity: Capacity) -> pb.Capacity:
 
 
 def capacity_from(told: pb.Capacity, before: Capacity = NO_CAPACITY) -> Capacity:
-    """What the message does not set is as in `before`."""
+    """Convert a message. Fields that it does not set keep their values from `before`."""
     changes: dict[str, Any] = {field.name: value for field, value in told.ListFields()}
     if told.HasField("quiet_clients"):
         changes["quiet_clients"] = tuple(told.quiet_clients.all)
@@ -33,7 +33,7 @@ def scaling_message(scaling: Scaling) -> pb.Scaling:
 
 
 def scaling_from(told: pb.Scaling) -> Scaling:
-    """Raises InvalidRequest."""
+    """Convert a message. Raises InvalidRequest."""
     if told.load not in list(Load):
         raise InvalidRequest(f"cannot scale readers on {told.load[:40]!r}: choose {' or '.join(Load)}")
     cooldowns = told.out_cooldown_s, told.in_cooldown_s
@@ -41,13 +41,13 @@ def scaling_from(told: pb.Scaling) -> Scaling:
 
 
 async def wake(transport: Transport, control: str, cluster: str, who: str) -> None:
-    """Raises VolumeError."""
+    """Resume an auto-paused cluster. Raises VolumeError."""
     await CAPACITIES.ask(
         transport, control, pb.WakeRequest(cluster=cluster, who=who), pb.CapacityReply, _WAKE_S
     )
 
 
 async def report_gateway(transport: Transport, control: str, name: str, counts: list[GatewayCounts]) -> None:
-    """Raises VolumeError."""
+    """Report a gateway's session counts. Raises VolumeError."""
     request = pb.ReportGatewayRequest(gateway=name, cluster=[pb.Sessions(**it._asdict()) for it in counts])
     await CAPACITIES.ask(transport, control, request, pb.CapacityReply)

@@ -1,4 +1,4 @@
-"""Asks the control plane about what operators choose. proto/clusters.proto says what each request means."""
+"""The client of the control plane's cluster service. proto/clusters.proto documents the requests."""
 
 from typing import Final
 

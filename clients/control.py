@@ -1,4 +1,4 @@
-"""Asks the control plane. proto/control.proto says what each request means."""
+"""The client of the control plane's main service. proto/control.proto documents the requests."""
 
 from typing import Final, NamedTuple
 
@@ -16,20 +16,23 @@ _SNAPSHOT_S: Final = 40.0
 
 
 class Routes(NamedTuple):
+    """One version of the routing table: endpoints, their target instances, and the clusters' states."""
+
     version: int
     endpoints: list[Endpoint]
     targets: list[Target]
     clusters: tuple[ClusterRoute, ...] = ()
     wants_report: bool = False
-    """The control plane has no report of the gateway that has asked."""
+    """The control plane has no report from the requesting gateway."""
 
 
 async def endpoints_after(
     transport: Transport, control: str, known_version: int, wait_s: float = _WAIT_S, gateway: str = ""
 ) -> Routes:
-    """Return all endpoints and instances once there is a newer version, or after `wait_s`. Raises VolumeError.
+    """Return the routing table once it has a newer version, or after `wait_s`. Raises VolumeError.
 
-    `known_version` 0: return them at once. `gateway`: the caller's id, if holds must wait for it.
+    With `known_version` 0 it is returned at once. `gateway` is the caller's id, if client holds must wait for
+    it.
     """
     request = pb.GetEndpointsRequest(
         known_version=known_version, wait_ms=round(1000 * wait_s), gateway=gateway
@@ -72,6 +75,6 @@ async def endpoints_after(
 
 
 async def take_snapshot(transport: Transport, control: str, volume: str, name: str, lsn: int) -> None:
-    """Keep the volume as it is at this LSN. Raises VolumeError."""
+    """Create a snapshot of the volume at this LSN. Raises VolumeError."""
     request = pb.ForkVolumeRequest(volume=volume, name=name, at=pb.Moment(lsn=lsn))
     await CONTROL.ask(transport, control, request, pb.ForkVolumeReply, _SNAPSHOT_S)

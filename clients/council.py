@@ -1,4 +1,4 @@
-"""Asks the leading control plane for a seat. proto/council.proto says what the request means."""
+"""The client with which a machine joins the etcd cluster. proto/council.proto documents the request."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Asks the control plane about machines. proto/machines.proto says what each request means."""
+"""The client of the control plane's machine service. proto/machines.proto documents the requests."""
 
 from typing import Final
 

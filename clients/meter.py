@@ -1,4 +1,4 @@
-"""Asks the control plane's meter. proto/meter.proto says what each request means."""
+"""The client of the control plane's usage meter. proto/meter.proto documents the requests."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""What MySQL's gateway asks of the writer's instance. Functions raise VolumeError."""
+"""The requests of MySQL's gateway to the writer's instance. All functions raise VolumeError."""
 
 from typing import Final
 
@@ -8,7 +8,7 @@ from runtime.transport import Transport
 from volume.database import SessionFacts
 
 _INSPECT_S: Final = 10.0
-"""The instance looks at one session after the other."""
+"""The timeout is long because the instance inspects one session at a time."""
 
 
 async def inspect_session(
@@ -28,6 +28,6 @@ async def token_verifier(transport: Transport, address: str) -> str:
 
 
 async def admit_token(transport: Transport, address: str, user: str, token: str) -> str:
-    """The password of the accounts that take tokens; empty if the token is refused."""
+    """Verify an IAM token. Returns the password of the accounts that use tokens, or "" if it is rejected."""
     request = pb.AdmitTokenRequest(user=user, token=token)
     return (await INSTANCE.ask(transport, address, request, pb.AdmitTokenReply)).password

@@ -1,4 +1,4 @@
-"""Asks the control plane of a region. proto/regions.proto says what each request means."""
+"""The client of a region's control plane. proto/regions.proto documents the requests."""
 
 import re
 from dataclasses import asdict
@@ -15,7 +15,9 @@ from volume.regions import Charter, Progress, Region, Reign, Standing
 REGIONS: Final = Service(pb.DESCRIPTOR)
 
 FIRST_STANDING: Final = "follow"
-"""A file in the folder of a new follower's control plane, which takes it into its metadata: a Standing message."""
+"""The file from which a new secondary's control plane loads its initial region state: a `Standing`
+message.
+"""
 
 _NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
 
@@ -23,7 +25,10 @@ _NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
 async def meet(
     transport: Transport, region: Region, charter: Charter, awaits: str, timeout_s: float
 ) -> tuple[Charter, Progress, bool]:
-    """The last result says whether the region has no backup."""
+    """Exchange the topology with a region.
+
+    Returns its topology, its progress, and whether it lacks a backup.
+    """
     request = pb.MeetRequest(charter=pb.Charter(**asdict(charter)), region=region.name, awaits=awaits)
     reply = await REGIONS.ask(transport, region.control, request, pb.MeetReply, timeout_s)
     return charter_from(reply.charter), progress_from(reply.progress), reply.lacks_backup

@@ -1,4 +1,4 @@
-"""Asks the control plane for a restore. proto/restore.proto says what the request means."""
+"""The client of the control plane's restore service. proto/restore.proto documents the request."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Asks the control plane about tokens and the audit log. proto/rights.proto says what each request means."""
+"""The client for access tokens and the audit log. proto/rights.proto documents the requests."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,13 +18,19 @@ _ASK_S_MAX: Final = 3.0
 
 @dataclass(frozen=True, slots=True)
 class People:
-    """For a process that checks people's signatures. It asks each time, so a revoked token ends at once."""
+    """The client of a process that verifies users' signatures.
+
+    It caches nothing, so revocation is immediate.
+    """
 
     transport: Transport
     control: str
 
     async def key_of(self, key_id: str) -> tuple[Who, KeyPair]:
-        """Raises BadSignature unless the token is valid, and VolumeError."""
+        """Return a key id's user and access key.
+
+        Raises BadSignature if the token is invalid, or VolumeError.
+        """
         request = pb.GetKeyRequest(key_id=key_id)
         key = await RIGHTS.ask(self.transport, self.control, request, pb.GetKeyReply, _ASK_S_MAX)
         if not key.right:
@@ -32,7 +38,7 @@ class People:
         return Who(key.name, Right(key.right), key_id=key_id), KeyPair(key_id, key.secret)
 
     async def note(self, who: Who, address: str, via: str, what: str, refusal: str = "") -> None:
-        """Add a line to the audit log. Without a control plane, the line is lost."""
+        """Add an entry to the audit log. If no control plane is reachable, the entry is lost."""
         behalf = pb.Behalf(key_id=who.key_id, address=address, via=via, unproven=who.right is None)
         request = pb.NoteRequest(behalf=behalf, what=what, refusal=refusal)
         with suppress(VolumeError):

@@ -1,4 +1,7 @@
-"""A service of proto/, for both ends. A method has the name of its request: `Status` takes a `StatusRequest`."""
+"""Binds a service of proto/ to a transport, for both clients and servers.
+
+A method is identified by its request type: `Status` takes a `StatusRequest`.
+"""
 
 import re
 from collections.abc import Awaitable, Callable
@@ -16,6 +19,8 @@ Reply = TypeVar("Reply", bound=Message)
 
 
 class Service:
+    """The methods of one gRPC service, to call or to serve."""
+
     def __init__(self, file: FileDescriptor) -> None:
         (service,) = file.services_by_name.values()
         self._methods = {f"/{service.full_name}/{each.name}": each for each in service.methods}
@@ -33,7 +38,7 @@ class Service:
         reply: type[Reply],
         timeout_s: float = CALL_TIMEOUT_S,
     ) -> Reply:
-        """Raises VolumeError."""
+        """Call the method that takes this request. Raises VolumeError."""
         method = self._names[type(request)]
         answer = await transport.call(address, method, request.SerializeToString(), timeout_s=timeout_s)
         try:
@@ -42,9 +47,11 @@ class Service:
             raise InvalidRequest(f"{address} has answered {method} with something else: {error}") from error
 
     def answered_by(self, *servers: object) -> Handlers:
-        """One of the servers has a function for each method: `get_volume` for GetVolume.
+        """Build the handlers. Exactly one of the servers has a function for each method: `get_volume` for
+        GetVolume.
 
-        The function takes the request and returns the reply, or None for an empty one. For a stream it takes the stream.
+        The function takes the request and returns the reply, or None for an empty one. For a streaming method
+        it takes the stream.
         """
         unary, streams = {}, {}
         for name, method in self._methods.items():

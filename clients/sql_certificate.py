@@ -1,4 +1,4 @@
-"""The certificate that SQL clients see, at an engine or at a gateway. The cluster's authority signs it."""
+"""The certificate that SQL clients see, at an engine or at a gateway. The deployment's CA signs it."""
 
 import asyncio
 from collections.abc import Sequence
@@ -32,7 +32,10 @@ class SqlCertificate:
         self._renewed = asyncio.Event()
 
     async def keep_certified(self, transport: Transport, control: str, clock: Clock) -> None:
-        """Until cancelled. A machine that joins passes clients on to this process, so it must be named, too."""
+        """Obtain and renew the certificate until cancelled.
+
+        A machine that joins relays clients to this process, so the certificate must name its host too.
+        """
         library = await asyncio.to_thread(import_module, module_name("runtime.certificates"))
         self.key = library.make_key()
         request, named, due_s, complaint = library.make_request(self.key), [""], 0.0, ""

@@ -1,4 +1,4 @@
-"""Asks a storage node. proto/storage.proto says what each request means."""
+"""The client of a storage node. proto/storage.proto documents the requests."""
 
 from typing import Final
 
@@ -14,7 +14,10 @@ STORAGE: Final = Service(pb.DESCRIPTOR)
 
 
 class StorageClient:
-    """Cheap to make: the transport owns the connections. Every request may raise VolumeError."""
+    """The client of one storage node. Every request may raise VolumeError.
+
+    It is cheap to create, because the transport owns the connections.
+    """
 
     def __init__(self, transport: Transport, address: str, timeout_s: float = CALL_TIMEOUT_S) -> None:
         self._transport, self._address, self._timeout_s = transport, address, timeout_s
@@ -23,12 +26,15 @@ class StorageClient:
         return await STORAGE.ask(self._transport, self._address, request, reply, self._timeout_s)
 
     def open_stream(self, request: type[Message]) -> Stream:
-        """A stream for requests of this kind."""
+        """Open a stream for requests of this type."""
         return self._transport.open_stream(self._address, STORAGE.method(request))
 
 
 def decode_reply(kind: type[Reply], data: bytes, address: str) -> Reply:
-    """A message of a stream. Raises InvalidRequest if the bytes are something else: a failure of this one node."""
+    """Decode a stream's message.
+
+    Raises InvalidRequest for other bytes, which is a failure of this one node.
+    """
     try:
         return kind.FromString(data)
     except DecodeError:

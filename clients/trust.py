@@ -1,4 +1,7 @@
-"""Asks the control plane for certificates, and keeps a TLS folder current. proto/trust.proto says what each request means."""
+"""Requests certificates from the control plane, and keeps a TLS directory current.
+
+proto/trust.proto documents the requests.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,7 +21,7 @@ events = get_logger("tls")
 TRUST: Final = Service(pb.DESCRIPTOR)
 
 CONTROL_FILE: Final = "control"
-"""In a TLS folder that no machine process keeps current: the address of the control plane."""
+"""The file with the control plane's address, in a TLS directory that no machine's agent keeps current."""
 
 RENEW_S: Final = 3600.0
 _AGAIN_S: Final = 10.0
@@ -40,7 +43,7 @@ async def certify_engine(
 
 
 async def keep_renewed(transport: Transport, tls: Tls, control: str) -> None:
-    """Until cancelled. The control plane decides when the certificate is old enough."""
+    """Renew the certificate until cancelled. The control plane decides when a renewal is due."""
     path = tls.folder / CERTIFICATE_FILE
 
     async def renew() -> None:
@@ -55,7 +58,9 @@ async def keep_renewed(transport: Transport, tls: Tls, control: str) -> None:
 def with_upkeep(
     main: Callable[[asyncio.Event], Awaitable[int]], tls: Tls | None
 ) -> Callable[[asyncio.Event], Awaitable[int]]:
-    """A service that also keeps its TLS folder current, if `sixfold certificate` has made that folder."""
+    """Wrap a service so that it also keeps its TLS directory current, if `sixfold certificate`
+    created that.
+    """
     if tls is None or not (tls.folder / CONTROL_FILE).exists():
         return main
     control = (tls.folder / CONTROL_FILE).read_text().strip()
