@@ -1,4 +1,4 @@
-"""Asks storage nodes and instances: translate, call, translate."""
+"""The control plane's RPCs to storage nodes and instances, translated from and to its own data model."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -40,10 +40,15 @@ from volume.timeline import Timeline
 
 
 class Agents:
+    """The RPC client for all storage nodes and instances."""
+
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._told: dict[str, tuple[Sequence[pb.SegmentStatus], tuple[SegmentReport, ...]]] = {}
-        """By a node's address: what it has last said of its segments, and the translation. An idle node repeats itself."""
+        """By node address: its last segment statuses and their translation.
+
+        An idle node sends the same ones again.
+        """
 
     def _node(self, address: str, timeout_s: float = CALL_TIMEOUT_S) -> StorageClient:
         return StorageClient(self._transport, address, timeout_s)
@@ -51,8 +56,7 @@ class Agents:
     async def create_segment(
         self, volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node]
     ) -> None:
-        """Make a segment: an empty one, or for a fork one with the source's layers. Safe to repeat: a node that already has
-        the segment just answers."""
+        """Create a segment: an empty one, or for a fork one with the source's layers. Idempotent."""
         request = _segment_request(volume, group, member, nodes)
         await self._node(nodes[member.node].address).ask(request, pb.CreateSegmentReply)
 
@@ -65,7 +69,7 @@ class Agents:
         access: Access,
         recipe: Recipe,
     ) -> bool:
-        """Make a segment from a backup. False if the node still works on it."""
+        """Create a segment from a backup. Returns False if the node is still working on it."""
         request = pb.RestoreSegmentRequest(
             segment=_segment_request(volume, group, member, nodes),
             access=ObjectAccess(url=access.url, keys=access.keys),
@@ -80,7 +84,7 @@ class Agents:
         await self._node(address).ask(request, pb.SetKeysReply)
 
     async def tell_tail(self, volume: VolumeId, group: GroupId, address: str) -> SegmentTail:
-        """What the segment at this address has of the log's end."""
+        """Return the log tail of the segment at this address."""
         request = pb.TellTailRequest(volume=volume, group=group)
         reply = await self._node(address).ask(request, pb.TellTailReply)
         return tail_of(group, reply.slot, reply.tail)
@@ -88,7 +92,9 @@ class Agents:
     async def look_back(
         self, volume: VolumeId, group: GroupId, bound: Bound, timeline: Timeline, address: str
     ) -> Found:
-        """What the segment at this address has within the bound, as far as it counts in the timeline."""
+        """Ask the segment at this address for its last commit within the bound that is valid in the
+        timeline.
+        """
         request = pb.LookBackRequest(
             volume=volume,
             group=group,
@@ -116,7 +122,7 @@ class Agents:
         return frozenset(map(GroupId, reply.group))
 
     async def set_window(self, volume: VolumeId, window_from: Lsn, address: str) -> None:
-        """Let the node keep the volume's history from this LSN on."""
+        """Tell the node to keep the volume's history from this LSN on."""
         request = pb.SetWindowRequest(volume=volume, window_from=window_from)
         await self._node(address).ask(request, pb.SetWindowReply)
 
@@ -129,7 +135,10 @@ class Agents:
         promised: Epoch,
         lease_left_s: float = 0.0,
     ) -> Joined:
-        """Once this returns, the segment refuses writers and peers with an older membership. Safe to repeat."""
+        """Send the membership to a segment, which then rejects writers and peers with an older one.
+
+        Idempotent.
+        """
         request = pb.SetMembershipRequest(
             membership=pb.Membership(
                 volume=volume.id,
@@ -170,13 +179,13 @@ class Agents:
         )
 
     async def checkpoint(self, address: str, timeout_s: float) -> Mapping[str, bytes]:
-        """Let the writer's engine write a checkpoint. Returns its settings, for `try_start`."""
+        """Make the writer's engine write a checkpoint. Returns its settings files, for `try_start`."""
         request = instance_pb2.CheckpointRequest()
         reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.CheckpointReply, timeout_s)
         return reply.start_files
 
     async def try_start(self, address: str, files: Mapping[str, bytes], timeout_s: float) -> str:
-        """Why the instance could not start a writer with these settings; empty if it could."""
+        """Return why the instance could not start a writer with these settings; empty if it could."""
         request = instance_pb2.TryStartRequest(start_files=files)
         reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.TryStartReply, timeout_s)
         return reply.problem
@@ -190,7 +199,7 @@ class Agents:
         await INSTANCE.ask(self._transport, address, request, instance_pb2.StepDownReply, timeout_s)
 
     async def fresh_report(self, address: str) -> InstanceReport:
-        """The instance asks its engine first."""
+        """Return the instance's report, for which it queries its engine first."""
         request = instance_pb2.StatusRequest(fresh=True)
         return await INSTANCE.ask(self._transport, address, request, InstanceReport)
 
@@ -202,7 +211,10 @@ class Agents:
         wait_s: float,
         timeout_s: float,
     ) -> InstanceReport:
-        """Give an instance its orders. It answers once its version is not `known_version`, or after `wait_s`."""
+        """Send an instance its assignment, as a long poll.
+
+        The instance responds once its version differs from `known_version`, or after `wait_s`.
+        """
         request.known_version, request.wait_ms = known_version, round(1000 * wait_s)
         return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
 
@@ -261,7 +273,7 @@ def _segment_request(
 
 
 def _origin(volume: PlacedVolume, group: Group) -> pb.Origin | None:
-    """None for a group that began empty: in a volume that is no fork, or one by which a fork has grown."""
+    """Return None for a group that started empty: its volume is no fork, or added it after the fork."""
     origin = volume.origin
     if origin is None or group.inherited_end is None:
         return None

@@ -1,8 +1,8 @@
-"""Gives every instance its orders, and hears at once when the state of an instance changes.
+"""The instance watch: sends each instance its assignment, and learns at once when its state changes.
 
-One request waits at each instance (proto/instance.proto, Attend). The instance answers when its state changes, or after a
-while. If its process ends, the connection breaks, which is noticed within milliseconds. If the process is stopped or cut
-off, the answer does not come in time.
+One long poll is pending at each instance (`Attend` in proto/instance.proto). The instance responds when its
+state changes, or after a timeout. If its process exits, the connection breaks, which is noticed within
+milliseconds. If the process is frozen or partitioned, the request times out.
 """
 
 import asyncio
@@ -18,30 +18,32 @@ from volume.errors import DeadlineExceeded, VolumeError
 
 WAIT_S: Final = 0.5
 IDLE_WAIT_S: Final = 1.0
-"""For an instance without clients that gives the same answer again."""
+"""The poll interval for an instance that has no clients and whose report does not change."""
 
 SILENCE_S_MAX: Final = 2.0
-"""An instance counts as silent when its answer is later than this. Busy machines are slow."""
+"""An instance is unresponsive when its response is later than this. The margin is for busy machines."""
 
 _AGAIN_S: Final = 0.1
 _STARTING_AGAIN_S: Final = 0.01
-"""In the first second: clients may wait for an instance that is starting."""
+"""The retry interval in the first second, because clients may be waiting for an instance that is starting."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attended:
-    """What is known about an instance."""
+    """The latest poll result for one instance."""
 
     report: InstanceReport | None
-    """Its last answer."""
+    """Its last report."""
     answered_s: float
-    """When the last answer came, or when the instance was first asked."""
+    """When the last report arrived, or when the instance was first polled."""
     failure: str = ""
-    """Why the last question was not answered."""
+    """Why the last poll failed; empty if it succeeded."""
     is_idle: bool = False
 
 
 class Attendance:
+    """The long polls to the instances of one cluster, with their latest results."""
+
     def __init__(
         self, agents: Agents, observer: Observer, clock: Clock, on_change: Callable[[], None]
     ) -> None:
@@ -53,7 +55,7 @@ class Attendance:
         self._tasks: dict[str, tuple[Instance, ClusterOrders, asyncio.Task[None]]] = {}
 
     def attend(self, instances: Sequence[Instance], orders: ClusterOrders) -> None:
-        """From now on, give these orders to these instances, and to no others."""
+        """Send this assignment to these instances from now on, and stop polling all others."""
         self.attend_each(dict.fromkeys(instances, orders))
 
     def attend_each(self, orders: Mapping[Instance, ClusterOrders]) -> None:
@@ -74,7 +76,7 @@ class Attendance:
 
     @property
     def wait_s(self) -> float:
-        """How soon the next answer is due."""
+        """How soon the next response is due."""
         return min((IDLE_WAIT_S if each.is_idle else WAIT_S for each in self.seen.values()), default=WAIT_S)
 
     @property
@@ -89,7 +91,7 @@ class Attendance:
 
     async def _attend(self, instance: Instance, orders: ClusterOrders) -> None:
         request = attend_request(instance, orders)
-        known = 0  # so that the first question is answered at once
+        known = 0  # so that the first poll returns at once
         wait_s = WAIT_S
         if instance.is_new and instance.id not in self.seen:
             self._observer.forget_instance(instance.id)
@@ -118,7 +120,7 @@ class Attendance:
 
 
 def _says_the_same(report: InstanceReport, before: InstanceReport | None) -> bool:
-    """The counts are left out: time passes in an idle instance, too."""
+    """Compare two reports without the usage counters, which advance even in an idle instance."""
     if before is None:
         return False
     updated = InstanceReport()

@@ -1,7 +1,7 @@
-"""Keeps one cluster supplied with a writer.
+"""Failover and switchover of one cluster.
 
-It looks at the cluster's instances, decides who writes (decisions/choosing_writer.py), records that, and then gives each instance
-its orders.
+The controller observes the cluster's instances, chooses the writer (decisions/choosing_writer.py), stores
+that choice, and then sends each instance its assignment.
 """
 
 import asyncio
@@ -42,16 +42,18 @@ T = TypeVar("T")
 events = get_logger("control.failover")
 
 _LOOK_SOON_S: Final = 0.05
-"""How often it looks while clients wait for a writer."""
+"""The poll interval while clients wait for a writer."""
 
 _CHECKPOINT_S: Final = 15.0
-"""How long the old writer's checkpoint may take before a failover that an operator wants."""
+"""The timeout of the old writer's checkpoint before a switchover."""
 
 _STEP_S: Final = 11.0
-"""How long the trial of the new writer's settings may take, and then the clean end of the old writer."""
+"""The timeout of the test of the new writer's settings, and then of the old writer's clean shutdown."""
 
 
 class Failover:
+    """The controller that ensures that one cluster has a writer."""
+
     def __init__(
         self,
         agents: Agents,
@@ -72,19 +74,19 @@ class Failover:
         self._clock = clock
         self._news = asyncio.Event()
         self._in_doubt = False
-        """Does the new writer wait because an older one may still answer clients?"""
+        """Whether the new writer is waiting because an older one may still serve clients."""
         self._timer: asyncio.TimerHandle | None = None
         self._settled_in: State | None = None
         """The metadata of the last round, if that round has found a healthy, idle cluster and left nothing to do."""
         self._noted_history = VolumeId(0), 0
         self._alone_in = 0
-        """The newest term in which no instance but the writer can answer as a writer any more."""
+        """The newest term in which no other instance can still serve clients as a writer."""
         self.attendance: Final = Attendance(agents, observer, clock, self._news.set)
         self._lookout = Lookout(self.attendance, machines, clock)
         self._gap = PlannedGap(directory.gateways, clock, cluster)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reconcile the cluster's writer until cancelled."""
         try:
             while True:
                 self._news.clear()
@@ -127,7 +129,7 @@ class Failover:
         history = await self._metadata.appointments(self._cluster)
         candidates = await self._candidates(instances, history[0].writer if history else "")
         if await self._metadata.appointments(self._cluster) != history:
-            return  # an operator has just appointed a writer: the next round begins at once
+            return  # an operator has just promoted a writer, and the next round starts at once
         match decide(history, candidates, self._clock.now()):
             case Appoint() as decision:
                 history = (await self.appoint(decision, history), *history)
@@ -153,7 +155,10 @@ class Failover:
         return has_told_all and not self.trouble and self._writer_serves()
 
     def _writer_serves(self) -> bool:
-        """By the newest metadata, which may have changed during this round."""
+        """Does the writer serve clients?
+
+        This uses the newest metadata, which may have changed during this round.
+        """
         state = self._metadata.known
         for newest in state.appointments(self._cluster)[:1]:
             report = self._lookout.answer_of(newest.writer)
@@ -164,7 +169,7 @@ class Failover:
 
     @asynccontextmanager
     async def holding(self) -> AsyncIterator[None]:
-        """Gateways hold their clients from before the block until a writer serves after it."""
+        """Make the gateways hold their clients from before the block until a writer serves after it."""
         has_gateway = self._metadata.known.profile(self._cluster).capacity.has_gateway
         has_clients = has_gateway or self._directory.gateways.sum_of(self._cluster).sessions > 0
         try:
@@ -179,9 +184,10 @@ class Failover:
                 await self._metadata.change(partial(change_instance, id=each.id, is_new=False))
 
     async def _candidates(self, instances: Sequence[Instance], writer: str) -> list[Candidate]:
-        """The state of each instance. A silent writer counts as lost only if storage does not hear it, either.
+        """Return each instance's state. An unresponsive writer is lost only if the storage nodes miss it too.
 
-        If its whole machine is silent, an overdue writer is lost, too: the next one recovers while the lease ends.
+        If its whole machine is unreachable, a writer with an overdue heartbeat is lost as well, so that the
+        next writer recovers while the lease expires.
         """
         self._lookout.look()
         found = self._lookout.candidates(instances)
@@ -189,14 +195,17 @@ class Failover:
         if not (is_silent or any(each.id == writer and self._lookout.is_away(each) for each in instances)):
             return found
         testimony = await ask_storage(writer, self._cluster, self._metadata, self._agents)
-        self._lookout.look()  # a process that was just ending has ended now, and the reason is known
+        self._lookout.look()  # a process that was exiting has exited by now, and the reason is known
         return [
             self._lookout.judged(each, testimony) if each.id == writer else candidate
             for each, candidate in zip(instances, self._lookout.candidates(instances), strict=True)
         ]
 
     async def appoint(self, decision: Appoint, history: Sequence[Appointment]) -> Appointment:
-        """`history`: the appointments that the decision is based on. Raises StaleEpoch if there is a newer one."""
+        """Store the next writer term.
+
+        Raises StaleEpoch if `history`, the basis of the decision, is out of date.
+        """
         term = history[0].term + 1 if history else 1
         lost_at_s = self._clock.now() - decision.lost_s
         appointment = Appointment(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
@@ -205,10 +214,10 @@ class Failover:
         return appointment
 
     async def hand_over(self, to: str, reason: str = "an operator asked for it") -> Appointment:
-        """Make another instance the writer, as an operator wants. Raises InvalidRequest, VolumeBusy, StaleEpoch."""
+        """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
         history = await self._metadata.appointments(self._cluster)
         writer = history[0].writer if history else ""
-        await self._successor(writer, to)  # refuse a wrong request before the checkpoint, not after it
+        await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
         addresses = {each.id: each.address for each in await self._instances()}
         files = (
             await self._ask(writer, self._agents.checkpoint(addresses[writer], _CHECKPOINT_S))
@@ -228,7 +237,7 @@ class Failover:
             return await self.appoint(Appoint(successor.id, reason, planned=True), history)
 
     async def _successor(self, writer: str, to: str) -> Instance:
-        """The instance that an operator's failover makes the writer: `to`, or the best one if `to` is empty."""
+        """Return the target of a switchover: `to`, or the best candidate if `to` is empty."""
         self._lookout.look()
         instances = await self._instances()
         others = [each for each in self._lookout.candidates(instances) if each.id != writer]
@@ -250,11 +259,13 @@ class Failover:
         return next(each for each in instances if each.id == able[0].id)
 
     def wake(self) -> None:
-        """Look again at once: the metadata of this cluster have changed."""
+        """Reconcile at once, because the cluster's metadata has changed."""
         self._news.set()
 
     async def _ask(self, writer: str, request: Awaitable[T]) -> T | None:
-        """A writer that does not answer must not prevent its own replacement."""
+        """Await a request to the old writer, and ignore its failure, which must not prevent its
+        replacement.
+        """
         try:
             return await request
         except VolumeError as error:
@@ -277,7 +288,7 @@ class Failover:
         if writer is None:
             self.attendance.attend_each({})
             return
-        # The previous writer may be no instance any more, and still run.
+        # The previous writer may still run although it has been removed from the cluster.
         others = {*(each.id for each in instances), *(each.writer for each in history[1:2])} - {newest.writer}
         alone = self._alone_in == newest.term or not any(
             self._lookout.may_write(id, newest.term) for id in others
@@ -300,7 +311,9 @@ class Failover:
             events.info("writer.serves", writer=newest.writer, after_s=round(now_s - newest.lost_at_s, 2))
 
     async def _note_history(self, writer: str, volume: VolumeId) -> None:
-        """Remember which history numbers this cluster's engine has used: after a backtrack it needs a new one."""
+        """Record which history numbers the cluster's engine has used: after a backtrack it needs a
+        new one.
+        """
         report = self.attendance.seen[writer].report
         history = report.timeline if report is not None else 0
         if history and (volume, history) != self._noted_history:

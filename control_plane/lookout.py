@@ -1,4 +1,4 @@
-"""Judges the state of instances: from their answers and, on this machine, from the state of their processes."""
+"""Determines the health of instances, from their reports and from the state of their processes."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -14,16 +14,20 @@ from runtime.clock import Clock
 from volume.endpoint import Target
 
 _PAUSED_S: Final = 1.5
-"""An instance that is stopped (SIGSTOP) for longer than this counts as lost, although it may go on later."""
+"""An instance that is frozen (SIGSTOP) for longer than this counts as lost, although it may continue
+later.
+"""
 
 _ANSWERED_S: Final = 1.25
-"""While all instances have answered within this time, the system is not asked about their processes."""
+"""While all instances have responded within this time, the state of their processes is not polled."""
 
 _STARTING_S: Final = 30.0
-"""How long after its start an instance may leave the first question unanswered before it counts as silent."""
+"""How long after its start an instance may take to respond before it counts as unresponsive."""
 
 
 class Lookout:
+    """The health checker for the instances of one cluster."""
+
     def __init__(self, attendance: Attendance, machines: Machines, clock: Clock) -> None:
         self._attendance = attendance
         self._machines = machines
@@ -31,8 +35,10 @@ class Lookout:
         self._facts: dict[str, ProcessFacts] = {}
 
     def look(self) -> None:
-        """Ask the system about this machine's processes, unless all instances ran at the last look and have just
-        answered. The other methods use the result."""
+        """Refresh the state of the processes, which the other methods use.
+
+        This is skipped if all instances were running at the last poll and have just responded.
+        """
         lately_s = self._clock.monotonic() - _ANSWERED_S
         all_answer = all(
             seen.report is not None and not seen.failure and seen.answered_s > lately_s
@@ -52,7 +58,7 @@ class Lookout:
         return [self._candidate(instance) for instance in instances]
 
     def judged(self, writer: Instance, testimony: Testimony) -> Candidate:
-        """The state of the writer, given what storage says of it."""
+        """Return the writer's state, given the result of the lease check at the storage nodes."""
         found = self._candidate(writer)
         if testimony is Testimony.OVERDUE and self.is_away(writer):
             silent_s = self._clock.monotonic() - self._attendance.seen[writer.id].answered_s
@@ -62,7 +68,10 @@ class Lookout:
         return replace(found, sight=Sight.LOST if testimony is Testimony.MISSED else Sight.UNKNOWN)
 
     def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
-        """A new writer does not serve while its last report is that of a reader."""
+        """Return the routing targets.
+
+        A new writer does not serve while its last report is that of a reader.
+        """
         return [
             Target(
                 each.id,
@@ -78,26 +87,28 @@ class Lookout:
         ]
 
     def writes(self, id: str, term: int) -> bool:
-        """Does the instance answer clients as the writer of this term?"""
+        """Does the instance serve clients as the writer of this term?"""
         report = self.answer_of(id)
         return report is not None and report.serves and (report.role, report.term) == ("writer", term)
 
     def commits(self, id: str, term: int) -> bool:
-        """Has the writer said just now that it answers clients and waits for nothing?"""
+        """Has the writer just reported that it serves clients and is not blocked?"""
         report = self.answer_of(id)
         if report is None or report.state != "ok" or not self.writes(id, term):
             return False
         return self._clock.monotonic() - self._attendance.seen[id].answered_s < _ANSWERED_S
 
     def renews(self, instances: Sequence[Instance]) -> str:
-        """The reader that may now begin again on a new view: one at a time, and only while all instances serve."""
+        """Return the reader that may restart on a new read snapshot: one at a time, and only while
+        all serve.
+        """
         if not all(self._serves(each.id) for each in instances):
             return ""
         reports = {each.id: self.answer_of(each.id) for each in instances}
         return next((id for id, report in reports.items() if report is not None and report.is_large), "")
 
     def may_write(self, id: str, term: int) -> bool:
-        """May the instance still answer clients as the writer of an earlier term?"""
+        """Could the instance still serve clients as the writer of an earlier term?"""
         report = self.answer_of(id)
         if report is not None and report.term == term:
             return report.role == "writer"
@@ -106,21 +117,24 @@ class Lookout:
         return self._still_runs(id, self._attendance.seen.get(id))
 
     def _still_runs(self, id: str, seen: Attended | None) -> bool:
-        """Does the process that answered last still run? A process that was started later has no engine yet."""
+        """Is the process that responded last still running?
+
+        A process that started later has no engine yet.
+        """
         facts = self._facts.get(id)
         if facts is None or facts.pid is None:
             return False
         return seen is None or seen.report is None or facts.age_s > self._clock.monotonic() - seen.answered_s
 
     def is_away(self, instance: Instance) -> bool:
-        """Is the instance's answer due, while its whole machine is silent?"""
+        """Is the instance's response overdue, while its whole machine is unreachable?"""
         seen = self._attendance.seen.get(instance.id)
         if seen is None or not instance.machine or instance.id in self._facts:
             return False
         return seen.report is None or self._clock.monotonic() - seen.answered_s > _ANSWERED_S
 
     def answer_of(self, id: str) -> InstanceReport | None:
-        """What the instance says of itself; None if it has not answered the last question."""
+        """Return the instance's report, or None if the last poll failed."""
         seen = self._attendance.seen.get(id)
         return seen.report if seen is not None and not seen.failure else None
 
@@ -148,7 +162,7 @@ class Lookout:
 
 
 def _judge(seen: Attended | None, facts: ProcessFacts | None, silent_s: float) -> tuple[Sight, str]:
-    """The state of an instance, and the reason if it is lost or silent."""
+    """Return an instance's liveness, and the reason if it is lost or unresponsive."""
     if facts is not None and facts.pid is None and (facts.last_exit or facts.wanted is Wanted.KILLED):
         return Sight.LOST, facts.last_exit or "it was killed"
     if seen is None or (seen.report is None and not seen.failure):

@@ -1,4 +1,4 @@
-"""The gRPC edge of the meter, and its metrics for Prometheus."""
+"""The RPC handlers of the meter, and its Prometheus metrics."""
 
 from collections.abc import Iterator
 
@@ -12,6 +12,8 @@ from volume.typed_json import as_object
 
 
 class MeterEdge:
+    """The RPC handlers for usage and time series, and the collector of the usage metrics."""
+
     def __init__(self, meter: UsageMeter) -> None:
         self._meter = meter
 
@@ -60,7 +62,7 @@ class MeterEdge:
         return reply
 
     def collect(self) -> Iterator[Metric]:
-        """The counters begin at zero each month."""
+        """Yield the usage counters, which restart at zero each month."""
 
         def counter(name: str, meaning: str) -> CounterMetricFamily:
             return CounterMetricFamily(f"sixfold_{name}", meaning, labels=["cluster"])
