@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from proto.storage_pb2 import AppendReply, AppendRequest
-from runtime.log_messages import encode_ack, encode_log, read_ack, read_log
+from runtime.log_messages import encode_ack, encode_log, read_ack, read_confirmation, read_heartbeat, read_log
 from volume.frame import BODY_BYTES_MAX, FRAME_FORMAT, read_header
 from volume.page import checksum
 
@@ -40,3 +40,17 @@ def test_messages_that_say_more_are_refused() -> None:
     assert read(BODY_BYTES_MAX + 1) is read(beat=1) is read(membership=[{}]) is None
     for more in ({"beat": 1}, {"lacks_room": True}, {"failed_group": [0]}, {"newer": [{}]}, {"scl": [1, 2]}):
         assert read_ack(AppendReply(**{"group": [0], "scl": [1]} | more).SerializeToString()) is None
+
+
+@pytest.mark.parametrize("beat", [1, 127, 128, 2**64 - 1])
+def test_only_a_plain_heartbeat_and_its_plain_reply_are_read_as_such(beat: int) -> None:
+    numbers = dict.fromkeys(("volume", "epoch", "vdl", "read_floor", "beat"), beat)
+    request, reply = AppendRequest(**numbers, lease_ms=5500), AppendReply(beat=beat).SerializeToString()
+    assert read_heartbeat(request.SerializeToString()) == request
+    assert read_confirmation(reply) == beat
+    assert read_heartbeat(request.SerializeToString()[:-1]) is None
+    assert read_confirmation(reply[:-1]) == read_confirmation(b"") == 0
+    for more in ({"beat": 0}, {"frames": b"x"}, {"membership": [{}]}):
+        assert read_heartbeat(AppendRequest(**{"beat": beat} | more).SerializeToString()) is None
+    for more in ({"lacks_room": True}, {"failed_group": [0]}, {"newer": [{}]}, {"group": [0], "scl": [1]}):
+        assert read_confirmation(AppendReply(beat=beat, **more).SerializeToString()) == 0
