@@ -30,6 +30,10 @@ _REST_GROWTH_BYTES: Final = MIB // 4
 _REST_FLUSH_BYTES: Final = 4 * MIB
 """A segment that has hardly grown for a while flushes at this size. So an idle node holds little memory."""
 
+_REST_SURPLUS_BYTES: Final = 32 * MIB
+"""A few frames can keep a whole file of the hot log, although the rest of it is in layers or belongs to deleted volumes. An
+idle node flushes all segments if the files are this much larger than the log in memory."""
+
 _MEMORY_WAIT_S: Final = 5.0
 _LOOK_EVERY_BYTES: Final = MIB
 """After this much log the node adds up the memory of its segments. There may be many segments, so not after every frame."""
@@ -96,7 +100,10 @@ class Flusher:
 
     def _due(self) -> list[SegmentStore]:
         live = [each for each in self._host.segments.values() if each.failed is None and each.can_flush]
-        if self._host.log.size_bytes > _HOT_LOG_FLUSH_BYTES:
+        log_bytes = self._host.log.size_bytes
+        if log_bytes > _HOT_LOG_FLUSH_BYTES or (
+            self._host.rests and log_bytes > self.hot_bytes + _REST_SURPLUS_BYTES
+        ):
             return live
         due = [
             segment

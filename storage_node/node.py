@@ -146,7 +146,7 @@ class StorageNode:
 
     def _add(self, segment: SegmentStore) -> None:
         self.retention.begin(segment)
-        self.host.segments[segment.key] = segment
+        self.host.add(segment)
         if segment.layers.remote:
             self.fetcher.wake()
 
@@ -205,9 +205,10 @@ class StorageNode:
 
     async def _forget(self, segment: SegmentStore) -> None:
         segment.fail("given up", SegmentHealth.GIVEN_UP)
-        del self.host.segments[segment.key]
+        self.host.remove(segment)
         await self.gossip.forget(segment)
         await segment.erase()
+        self.flusher.release_log()
         self.leases.forget_expired()
 
     # Log
@@ -246,9 +247,8 @@ class StorageNode:
             touched[segment.key] = segment
             segment.on_streamed(self.host.clock.monotonic())
         # Several times a second, a writer sends a message without frames. From these, the other segments learn the VDL.
-        for segment in touched.values() if frames else self.host.segments.values():
-            if segment.volume == volume:
-                segment.hear_writer(epoch, vdl, read_floor)
+        for segment in touched.values() if frames else self.host.segments_of(volume):
+            segment.hear_writer(epoch, vdl, read_floor)
         self.host.batches += bool(touched)
         return list(touched.values())
 

@@ -604,6 +604,32 @@ def test_in_the_background_log_becomes_layers_and_the_hot_log_is_let_go() -> Non
     _with_node(work)
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_the_hot_log_of_a_dropped_segment_is_removed(
+    is_shared: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If another segment has frames in the same files, they are removed once the node is idle."""
+    monkeypatch.setattr(hot_log, "_FILE_BYTES", 500)
+    monkeypatch.setattr(flusher, "_REST_SURPLUS_BYTES", 1000)
+
+    async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
+        other, other_log = node.host.segment(VOLUME, GroupId(1)), GroupLog()
+        for _ in range(10):
+            await _append(node, log, [1, 2, 3])
+            if is_shared:
+                frame = seal_frame(VOLUME, GroupId(1), _ONE, [encode_record(other_log.write(1))], LSN_ZERO)
+                await node.host.settle(await node.append(VOLUME, _ONE, [(read_header(frame), frame)], 0, 0))
+        await node.drop_segment(VOLUME, GROUP, 2)
+        assert (len(disk.list("hot")) > 1) == is_shared
+        await node.flusher.flush_what_is_due()
+        assert other.flushed_lsn == 0
+        await asyncio.sleep(segment_host._REST_AFTER_S + 1)
+        await node.flusher.flush_what_is_due()
+        assert (len(disk.list("hot")), other.flushed_lsn) == (1, other_log.end)
+
+    _with_node(work, groups=2)
+
+
 @pytest.mark.usefixtures("small_limits")
 def test_a_full_disk_met_in_the_background_fails_its_segment() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
