@@ -11,7 +11,7 @@ from typing import Any, Final
 from clients.rights import People
 from db_instance.capacity.governor import Governor
 from db_instance.config import InstanceConfig
-from db_instance.engines.engine import Activity, Engine, EngineError, Kind, Place
+from db_instance.engines.engine import Activity, Engine, EngineError, Kind, Place, TellsIdleness
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.orders import Orders, Role
@@ -31,6 +31,8 @@ from volume_client.local.cache import LocalCache
 events = get_logger("instance")
 
 _ACTIVITY_S: Final = 2.0
+_IDLE_ACTIVITY_S: Final = 30.0
+"""How often the engine is queried while it has no clients and does not use the volume."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +68,8 @@ class Life(ABC):
         """The newest run of the engine."""
         self._phase = phase
         self._asking = asyncio.Lock()
+        self._asked_s = 0.0
+        self._storage_when_asked = around.tally.storage()
 
     @abstractmethod
     async def run(self) -> None:
@@ -163,12 +167,16 @@ class Life(ABC):
 
     async def _watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         watched: list[asyncio.Future[Any]] = [engine.ended, *others]
-        done: set[asyncio.Future[Any]] = set()
-        while not done:
+        idle = engine if isinstance(engine, TellsIdleness) else None
+        while True:
             done, _ = await asyncio.wait(
                 watched, timeout=until_tick(_ACTIVITY_S), return_when=asyncio.FIRST_COMPLETED
             )
-            if not done:
+            if done:
+                break
+            if idle is not None and self._is_activity_current(idle):
+                self._count_activity(engine)
+            else:
                 await self.ask_activity(engine)
         for each in done:
             if isinstance(reason := each.result(), VolumeError):
@@ -176,13 +184,23 @@ class Life(ABC):
         if engine.ended.done():
             events.error("engine.ended", **engine.ended.result()._asdict())
 
+    def _is_activity_current(self, engine: TellsIdleness) -> bool:
+        """Would a query find the same activity again? A background worker shows in the use of the volume."""
+        is_recent = self.around.clock.monotonic() - self._asked_s < _IDLE_ACTIVITY_S
+        return (
+            is_recent and self.around.tally.storage() == self._storage_when_asked and engine.is_still_idle()
+        )
+
     async def ask_activity(self, engine: Engine) -> None:
-        asked_s = self.around.clock.monotonic()
-        if not await self.refresh_activity(engine):
-            return
+        asked_s = self._asked_s = self.around.clock.monotonic()
+        self._storage_when_asked = self.around.tally.storage()
+        if await self.refresh_activity(engine):
+            self._count_activity(engine)
+            self.check_activity(asked_s)
+
+    def _count_activity(self, engine: Engine) -> None:
         follows = self.role is Role.WRITER and self.database.standing.follows
         self.around.tally.take(engine, self.activity, follows=follows, acus=self.around.governor.acus)
-        self.check_activity(asked_s)
 
     async def refresh_activity(self, engine: Engine) -> bool:
         """False if the engine is busy or ending."""

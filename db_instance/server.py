@@ -40,6 +40,8 @@ class InstanceService:
     def __init__(self, instance: DbInstance) -> None:
         self._instance = instance
         self._cpus = usable_cpus()
+        self._last_orders: pb.AttendRequest | None = None
+        """The last AttendRequest, without the fields that say how long to wait."""
 
     def handlers(self) -> Handlers:
         return INSTANCE.answered_by(self)
@@ -56,6 +58,17 @@ class InstanceService:
             raise InvalidRequest(
                 f"an assignment for {request.instance!r} was sent to {self._instance.config.id}"
             )
+        known_version, wait_s = request.known_version, request.wait_ms / 1000
+        request.known_version = request.wait_ms = 0
+        if request != self._last_orders:
+            self._take_orders(request)
+            self._last_orders = request
+        if request.writer_serves and isinstance(self._instance.life, Reader):
+            self._instance.life.note_writer_serves()
+        await self._instance.until_changed(known_version, wait_s)
+        return self._report()
+
+    def _take_orders(self, request: pb.AttendRequest) -> None:
         told = request.database
         database = Database(
             VolumeId(told.volume),
@@ -81,10 +94,6 @@ class InstanceService:
                 capacity_from(request.capacity),
             )
         )
-        if request.writer_serves and isinstance(self._instance.life, Reader):
-            self._instance.life.note_writer_serves()
-        await self._instance.until_changed(request.known_version, request.wait_ms / 1000)
-        return self._report()
 
     async def get_read_point(self, request: pb.GetReadPointRequest) -> pb.ReadPoint:
         life = self._instance.life

@@ -38,9 +38,10 @@ class Tally:
         try:
             yield
         finally:
-            self._closed, self._open = self._storage(), None
+            self._closed, self._open = self.storage(), None
 
-    def _storage(self) -> tuple[int, int, int]:
+    def storage(self) -> tuple[int, int, int]:
+        """The pages read, the writes and the bytes of log so far."""
         pages, writes, log_bytes = self._open() if self._open else (0, 0, 0)
         return self._closed[0] + pages, self._closed[1] + writes, self._closed[2] + log_bytes
 
@@ -52,7 +53,7 @@ class Tally:
         self.counts = Counts(
             old.started_s,
             age_s,
-            *self._storage(),
+            *self.storage(),
             old.region_bytes + (max(0, activity.received_bytes - before.received_bytes) if follows else 0),
             old.transactions + max(0, activity.transactions - before.transactions),
             self._measure_cpu_s(age_s),

@@ -1,15 +1,26 @@
 """The processor time of this process and its descendants."""
 
 import os
+import time
 from collections.abc import Iterator
 from typing import Final
 
 _GENERATIONS: Final = 4
 """Below an instance: the watchdog, init, the engine and its backends. A backend's children count once they have ended."""
 
+_CPUCLOCK_SCHED: Final = 2
+
 
 def family_cpu_s() -> float:
     return _ticks(str(os.getpid()), _GENERATIONS) / os.sysconf("SC_CLK_TCK")
+
+
+def process_cpu_ns(pid: int) -> int | None:
+    """The exact CPU time of one process, from the clock of clock_getcpuclockid(3). None if it has exited."""
+    try:
+        return time.clock_gettime_ns(~pid << 3 | _CPUCLOCK_SCHED)
+    except OSError:
+        return None
 
 
 def engine_cpu_s() -> float:

@@ -188,6 +188,14 @@ class HelpsMysqlGateways(Protocol):
     def for_gateways(self) -> MysqlGatewayHelp: ...
 
 
+@runtime_checkable
+class TellsIdleness(Protocol):
+    """An engine that can tell without a query that it has no clients."""
+
+    def is_still_idle(self) -> bool:
+        """True only if the last `activity` has found no clients and no workers, and none has started since."""
+
+
 class Shipping(Protocol):
     """The engine's log between regions. volume/regions.py explains the words. All methods may raise EngineError."""
 

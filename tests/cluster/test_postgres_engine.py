@@ -58,6 +58,24 @@ async def test_a_database_survives_stop_kill_and_start(host: EngineHost) -> None
         await host.kill()
 
 
+async def test_an_idle_server_tells_without_a_query_that_a_client_has_come(host: EngineHost) -> None:
+    async def until_idle() -> None:
+        async with asyncio.timeout(60):
+            while not engine.is_still_idle():
+                await engine.activity()
+
+    engine = await host.start()
+    await until_idle()
+    async with await host.connect():
+        assert not engine.is_still_idle()
+        for _ in range(3):
+            assert (await engine.activity()).connections == 1
+        assert not engine.is_still_idle()
+    await until_idle()
+    await host.sql("SELECT 1")
+    assert not engine.is_still_idle()
+
+
 async def test_the_paths_are_the_same_everywhere_and_the_user_is_not_root(host: EngineHost) -> None:
     await host.start()
     assert await host.sql("SHOW data_directory") == [("/sixfold/volume/data",)]
