@@ -100,6 +100,7 @@ class SocketTransport:
     async def _call_one(self, address: str, method: str, request: bytes, timeout_s: float) -> bytes:
         calls = self._calls.get(address)
         if calls is None or calls.is_over:
+            self._calls = {other: each for other, each in self._calls.items() if not each.is_over}
             calls = self._calls[address] = Calls(self.open_stream(address, _CALLS), self._unused_s)
         return await calls.call(method, request, timeout_s)
 
