@@ -11,6 +11,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from runtime.processor_time import process_cpu_ns
+
 PROC: Final = Path("/proc")
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
@@ -24,7 +26,6 @@ _PARENT: Final = 1
 _CHILD_TICKS: Final = slice(13, 15)
 """cutime and cstime: the CPU time of children that have exited."""
 
-_CPUCLOCK_SCHED: Final = 2
 _ENGINES: Final = ("postgres", "mysqld")
 
 
@@ -38,6 +39,7 @@ class ProcessClass(StrEnum):
     READER_INSTANCE = "reader's instance"
     READER_ENGINE = "reader's engine"
     STANDBYS = "standbys"
+    CONTROL_PLANE = "control plane"
     OTHERS = "others"
 
 
@@ -63,15 +65,22 @@ def cpu_seconds_by_class(roots: Mapping[int, ProcessClass]) -> dict[ProcessClass
     """Like `cpu_seconds`. A descendant has its parent's class, unless it is a root, an engine or a walsender."""
     found: dict[ProcessClass, float] = defaultdict(float)
     for process, kind in _trees(roots):
-        found[kind] += _own_seconds(process.pid) + process.children_s
+        found[kind] += (process_cpu_ns(process.pid) or 0) / 1e9 + process.children_s
     return dict(found)
 
 
 def memory_bytes(roots: Iterable[int]) -> int:
     """The proportional set size (PSS) of these processes and their descendants: shared memory counts once."""
-    trees = _trees(dict.fromkeys(roots, ProcessClass.OTHERS))
-    lines = (line for process, _ in trees for line in _read(process.pid, "smaps_rollup").splitlines())
-    return 1024 * sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
+    return sum(memory_bytes_by_class(dict.fromkeys(roots, ProcessClass.OTHERS)).values())
+
+
+def memory_bytes_by_class(roots: Mapping[int, ProcessClass]) -> dict[ProcessClass, int]:
+    """Like `memory_bytes`, with the classes of `cpu_seconds_by_class`."""
+    found: dict[ProcessClass, int] = defaultdict(int)
+    for process, kind in _trees(roots):
+        lines = _read(process.pid, "smaps_rollup").splitlines()
+        found[kind] += 1024 * sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
+    return dict(found)
 
 
 def until_idle(roots: Sequence[int], longest_s: float = SETTLE_S_MAX, look_s: float = SETTLE_LOOK_S) -> None:
@@ -110,14 +119,6 @@ def _class_of(process: _Process, parent: ProcessClass) -> ProcessClass:
     ):
         return ProcessClass.WALSENDERS
     return _ENGINE_OF.get(parent, parent) if process.program in _ENGINES else parent
-
-
-def _own_seconds(pid: int) -> float:
-    """Reads the clock of clock_getcpuclockid(3), because /proc/PID/stat counts in steps of 10 ms."""
-    try:
-        return time.clock_gettime(~pid << 3 | _CPUCLOCK_SCHED)
-    except OSError:
-        return 0.0  # the process has exited
 
 
 def _stat(pid: int) -> _Process | None:

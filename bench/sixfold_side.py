@@ -67,12 +67,12 @@ class SixfoldSide:
         if self.folder.exists():
             self.command("down")
 
-    def connect(self) -> "psycopg.Connection[Any]":
+    def connect(self, database: str | None = None) -> "psycopg.Connection[Any]":
         """A connection, as soon as the database accepts one and runs a statement on it."""
         give_up_at = time.monotonic() + ANSWER_S_MAX
         while True:
             try:
-                connection = psycopg.connect(self.dsn, autocommit=True)
+                connection = psycopg.connect(self.dsn, dbname=database, autocommit=True)
                 connection.execute("SELECT 1")
                 return connection
             except psycopg.Error as error:
