@@ -9,7 +9,9 @@ file of pages, so nothing is ever synced. The hash is XXH3: a page that contains
 the same crc32c in every version.
 
     u64 hash of the rest, u32 format, u32 slots, u64 volume, u64 first_opened_us, u64 lsn,
-    u32 page of each slot up to the last one used (0: none), u64 hash of each of these slots
+    u32 tag of each slot up to the last one used, u64 hash of each of these slots
+
+The tag of page n is n // slots + 1, and that of an unused slot is 0.
 """
 
 import struct
@@ -23,7 +25,8 @@ from volume.ids import LSN_ZERO, Lsn, VolumeId
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client import native_pages
 
-INDEX_FORMAT: Final = 1
+INDEX_FORMAT: Final = 2
+"""1: it stored page numbers of 32 bits instead of tags."""
 
 _HASH: Final = struct.Struct("<Q")
 _HEAD: Final = struct.Struct("<IIQQQ")
@@ -60,7 +63,7 @@ class CacheIndex:
         self.slots = slots
         self.count = 0
         """How many slots have a page."""
-        self._pages = array("I")
+        self._tags = array("I")
         self._hashes = array("Q")
         self._used = bytearray()
         """By slot: 1 if its page was stored or read since another page last wanted the slot."""
@@ -82,12 +85,15 @@ class CacheIndex:
     def has(self, run: range) -> bool:
         """Are all these pages here, in neighbouring slots?"""
         slot = run.start % self.slots
-        return self._pages[slot : slot + len(run)] == array("I", run)
+        return self._tags[slot : slot + len(run)] == self._tags_of(run)
+
+    def _tags_of(self, run: range) -> "array[int]":
+        return array("I", [run.start // self.slots + 1]) * len(run)
 
     def among(self, pages: Iterable[int]) -> list[int]:
         """Those of the pages that are here."""
-        here, slots, end = self._pages, self.slots, len(self._pages)
-        return [page for page in pages if (slot := page % slots) < end and here[slot] == page]
+        here, slots, end = self._tags, self.slots, len(self._tags)
+        return [page for page in pages if (slot := page % slots) < end and here[slot] == page // slots + 1]
 
     def confirms(self, run: range, data: bytes | memoryview) -> bool:
         """Is this the content of pages that are here? Then they count as used."""
@@ -101,15 +107,15 @@ class CacheIndex:
         """Give slots to a run of `runs_of`. False if other pages keep the slots this time."""
         first = run.start % self.slots
         slots = slice(first, first + len(run))
-        if (more := slots.stop - len(self._pages)) > 0:
-            self._pages.frombytes(bytes(4 * more))
+        if (more := slots.stop - len(self._tags)) > 0:
+            self._tags.frombytes(bytes(4 * more))
             self._hashes.frombytes(bytes(8 * more))
             self._used += bytes(more)
         if 1 in self._used[slots]:
             self._used[slots] = bytes(len(run))
             return False
-        self.count += self._pages[slots].count(0)
-        self._pages[slots] = array("I", run)
+        self.count += self._tags[slots].count(0)
+        self._tags[slots] = self._tags_of(run)
         self._hashes[slots] = array("Q", hash_pages(data))
         self._used[slots] = b"\1" * len(run)
         return True
@@ -118,12 +124,12 @@ class CacheIndex:
         """Each page may be named only once."""
         for page in self.among(pages):
             slot = page % self.slots
-            self._pages[slot] = self._used[slot] = 0
+            self._tags[slot] = self._used[slot] = 0
             self.count -= 1
 
     def encode(self, stamp: CacheStamp) -> list[bytes]:
         """The parts of the file."""
-        rest = b"".join([_HEAD.pack(INDEX_FORMAT, self.slots, *stamp), self._pages, self._hashes])
+        rest = b"".join([_HEAD.pack(INDEX_FORMAT, self.slots, *stamp), self._tags, self._hashes])
         return [_HASH.pack(hash_of(rest)), rest]
 
     @classmethod
@@ -136,8 +142,8 @@ class CacheIndex:
         version, its_slots, *stamp = _HEAD.unpack_from(rest)
         if (version, its_slots) != (INDEX_FORMAT, slots):
             return index, NO_STAMP
-        index._pages.frombytes(rest[_HEAD.size : _HEAD.size + 4 * length])
+        index._tags.frombytes(rest[_HEAD.size : _HEAD.size + 4 * length])
         index._hashes.frombytes(rest[_HEAD.size + 4 * length :])
         index._used = bytearray(length)
-        index.count = length - index._pages.count(0)
+        index.count = length - index._tags.count(0)
         return index, CacheStamp(*stamp)

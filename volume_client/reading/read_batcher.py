@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, cast
 
 from volume.errors import VolumeError
-from volume.ids import LSN_ZERO, GroupId, PageNumber, group_of
+from volume.ids import LSN_ZERO, GroupId, PageNumber, group_of, page_base
 from volume.limits import READ_PAGES_MAX
 from volume_client.lifetime import Lifetime
 from volume_client.local.cache import LocalCache
@@ -109,9 +109,8 @@ class ReadBatcher:
             self._lifetime.spawn(self._bring_run(run, keep))
             return
         pages = cast("list[PageNumber]", list(run.pages))
-        self._begin_fetch(
-            group_of(pages[0], self._pages_per_group), pages, partial(self._on_fetched, run, keep)
-        )
+        group = group_of(pages[0], self._pages_per_group)
+        self._begin_fetch(group, self._as_stored(group, pages), partial(self._on_fetched, run, keep))
 
     def _on_fetched(self, run: CachedRun, keep: bool, answer: Versions | VolumeError) -> None:
         if self._lifetime.ended.done():
@@ -221,13 +220,18 @@ class ReadBatcher:
         remote = [page for page in pages if page not in found] if found else list(pages)
         versions = {page: Version(LSN_ZERO, content) for page, content in found.items()}
         if remote:
-            fetched = await self._fetched(group, remote)
+            fetched = await self._fetched(group, self._as_stored(group, remote))
             if self.local and changed:
                 self.local.keep(remote, fetched.data, changed())
             if not found:
                 return fetched
             versions.update(zip(remote, fetched, strict=True))
         return Versions.of(versions[page] for page in pages)
+
+    def _as_stored(self, group: GroupId, pages: list[PageNumber]) -> list[PageNumber]:
+        """The numbers by which storage knows these pages of the group."""
+        base = page_base(group, self._pages_per_group)
+        return [PageNumber(page - base) for page in pages] if base else pages
 
     async def _fetched(self, group: GroupId, pages: list[PageNumber]) -> Versions:
         if len(pages) < _LARGE_PAGES:

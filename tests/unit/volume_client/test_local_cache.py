@@ -3,10 +3,12 @@
 import asyncio
 import os
 import random
+import struct
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from xxhash import xxh3_64_intdigest
 
 from storage_node.layers.layer_map import LayerMap
 from storage_node.server import StorageService
@@ -224,6 +226,20 @@ def test_an_index_that_is_damaged_or_of_another_size_is_empty() -> None:
     for at in range(len(data)):
         for damaged in (data[:at], data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]):
             assert CacheIndex.decode(damaged, 8)[0].count == 0
+
+
+def test_pages_with_the_same_lower_32_bits_are_told_apart() -> None:
+    index, high = CacheIndex(256), range(2**35 - 3, 2**35 - 1)
+    index.admit(high, OLD[0] + OLD[1])
+    index, _ = CacheIndex.decode(b"".join(index.encode(NO_STAMP)), 256)
+    low = range(2**32 - 3, 2**32 - 1)
+    assert (index.has(high), index.has(low), index.among([*low, *high])) == (True, False, [*high])
+
+
+def test_an_index_of_format_1_is_discarded() -> None:
+    rest = struct.pack("<IIQQQ2I2Q", 1, 8, 1, 5, 9, 0, 1, 0, xxh3_64_intdigest(NEW))
+    index, stamp = CacheIndex.decode(struct.pack("<Q", xxh3_64_intdigest(rest)) + rest, 8)
+    assert (index.count, stamp) == (0, NO_STAMP)
 
 
 async def test_files_on_a_real_disk(tmp_path: Path) -> None:

@@ -39,6 +39,7 @@ ZONES: Final = {
 VOLUME: Final = VolumeId(1)
 GROUP: Final = GroupId(0)
 CONTROL: Final = "control:1"
+SEGMENT_BYTES = 1 << 24
 
 
 class World:
@@ -80,7 +81,7 @@ class World:
         )
         await host.serve(CONTROL, edge.handlers())
         await observer.look(1.0)
-        await self.volumes.create_main(1 << 24)
+        await self.volumes.create_main(SEGMENT_BYTES)
         await self.metadata.put_nodes(everybody, [])
         await asyncio.sleep(2 * LEASE_S)  # what was granted before the start is over
         await observer.look(1.0)
