@@ -27,7 +27,7 @@ def wrap(value: object, format: int = ARCHIVE_FORMAT) -> bytes:
 
 
 def wrapped_size(data: bytes, name: str) -> int:
-    """The size of the envelope with which the data begins. Raises ArchiveDamaged, UnknownFormat."""
+    """Return the size of the envelope at the start of the data. Raises ArchiveDamaged or UnknownFormat."""
     if len(data) < _HEADER.size or not data.startswith(_MAGIC):
         raise ArchiveDamaged(f"read {name}: it is corrupt, or not part of a Sixfold backup")
     _, format, cipher, size, _ = _HEADER.unpack_from(data)

@@ -27,9 +27,7 @@ _ROOM: Final = 1 << 40
 
 @dataclass(frozen=True, slots=True)
 class GroupRecipe:
-    """The restore plan of one group: its layers, and those records of the sections that lie in (complete,
-    end].
-    """
+    """The restore plan of one group: its layers, plus the sections' records in (complete, end]."""
 
     layers: tuple[ArchivedLayer, ...]
     complete: Lsn

@@ -15,9 +15,7 @@ from volume.regions import Charter, Progress, Region, Reign, Standing
 REGIONS: Final = Service(pb.DESCRIPTOR)
 
 FIRST_STANDING: Final = "follow"
-"""The file from which a new secondary's control plane loads its initial region state: a `Standing`
-message.
-"""
+"""The file from which a new secondary's control plane loads its first `Standing` message."""
 
 _NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
 

@@ -47,11 +47,10 @@ class Service:
             raise InvalidRequest(f"{address} has answered {method} with something else: {error}") from error
 
     def answered_by(self, *servers: object) -> Handlers:
-        """Build the handlers. Exactly one of the servers has a function for each method: `get_volume` for
-        GetVolume.
+        """Build the service's handlers from the functions of these servers.
 
-        The function takes the request and returns the reply, or None for an empty one. For a streaming method
-        it takes the stream.
+        Exactly one server has a function for each method: `get_volume` for GetVolume. The function takes the
+        request and returns the reply, or None for an empty one. For a streaming method it takes the stream.
         """
         unary, streams = {}, {}
         for name, method in self._methods.items():

@@ -20,7 +20,10 @@ _AGAIN_S: Final = 0.2
 
 
 class SqlCertificate:
-    """A key that is new at each start of the process, and its certificate, which names all of the cluster's endpoints."""
+    """A certificate that names all of the cluster's endpoints.
+
+    Its key is new at each start of the process.
+    """
 
     def __init__(self, tls: Tls, name: str, hosts: Sequence[str]) -> None:
         """`hosts`: the addresses and DNS names that only this process has."""

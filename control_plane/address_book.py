@@ -82,9 +82,7 @@ class AddressBook:
         ]
 
     def _to_writer(self, state: State, endpoint: Endpoint) -> list[Endpoint]:
-        """Return the cluster endpoint, unless the writer itself listens there, and the gateway's own
-        endpoint.
-        """
+        """Return the cluster endpoint, unless the writer listens there itself, and the gateway's port."""
         has_gateway = state.profile(endpoint.cluster).capacity.has_gateway
         found = [replace(endpoint, gateway=has_gateway)] if has_gateway or state.machines else []
         # On several machines, all clusters share the same hosts.
@@ -111,9 +109,7 @@ class AddressBook:
         ]
 
     async def writer_address(self, cluster: str) -> str:
-        """Return the cluster endpoint or, without one, the writer's own address; empty if there is no
-        writer.
-        """
+        """Return the cluster endpoint, or else the writer's own address; "" if there is no writer."""
         for each in await self._metadata.endpoints():
             if (each.cluster, each.name) == (cluster, WRITER_ENDPOINT):
                 return each.address

@@ -35,8 +35,10 @@ class AddressConflicts:
     ) -> None:
         """`heard` returns the names of the machines that are reporting."""
         self.foreign_hosts: set[str] = set()
-        """A host is listed until its machine reports or is removed: the other deployment may have stopped at
-        once.
+        """The hosts at which another deployment was found.
+
+        One is listed until its machine reports or is removed, because the other deployment may have stopped
+        at once.
         """
         self._metadata = metadata
         self._heard = heard

@@ -92,9 +92,7 @@ class Agents:
     async def look_back(
         self, volume: VolumeId, group: GroupId, bound: Bound, timeline: Timeline, address: str
     ) -> Found:
-        """Ask the segment at this address for its last commit within the bound that is valid in the
-        timeline.
-        """
+        """Ask a segment for its last commit within the bound that is valid in the timeline."""
         request = pb.LookBackRequest(
             volume=volume,
             group=group,

@@ -59,9 +59,7 @@ class Clusters:
         self.forks: Final = forks
         self.directory: Final = AddressBook(metadata, lambda: machines.first_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
-        """Resumes an auto-paused cluster for a named caller, and prevents auto-pause within the block
-        (pauses.py).
-        """
+        """Resumes the cluster for a named caller, and prevents auto-pause within the block (pauses.py)."""
         self._agents = agents
         self._metadata = metadata
         self._observer = observer
@@ -117,9 +115,7 @@ class Clusters:
             raise InvalidRequest(_SEVERAL)
 
     def absence_of(self, volume: str) -> Appointment | None:
-        """Return the pending writer term of the multi-writer member with this volume, while it serves no
-        clients.
-        """
+        """Return the pending term of the multi-writer member with this volume, if it is not serving."""
         keeper, _ = self._running.get(MAIN_VOLUME, (None, None))
         return keeper.absent.get(volume) if isinstance(keeper, GroupKeeper) else None
 
@@ -296,9 +292,7 @@ class Clusters:
                 await self._metadata.delete_volume(volume.name)
 
     async def _forget_past(self) -> None:
-        """Delete the volumes left by backtracks, once their retention window has passed and they are backed
-        up.
-        """
+        """Delete the volumes left by backtracks, once they are past their retention window and backed up."""
         needed = needed_by_backups(await self._metadata.state())
         for past in await self._metadata.past():
             try:

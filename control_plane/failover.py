@@ -263,9 +263,7 @@ class Failover:
         self._news.set()
 
     async def _ask(self, writer: str, request: Awaitable[T]) -> T | None:
-        """Await a request to the old writer, and ignore its failure, which must not prevent its
-        replacement.
-        """
+        """Await a request to the old writer, whose failure must not prevent its replacement."""
         try:
             return await request
         except VolumeError as error:
@@ -311,9 +309,7 @@ class Failover:
             events.info("writer.serves", writer=newest.writer, after_s=round(now_s - newest.lost_at_s, 2))
 
     async def _note_history(self, writer: str, volume: VolumeId) -> None:
-        """Record which history numbers the cluster's engine has used: after a backtrack it needs a
-        new one.
-        """
+        """Record the history numbers that the engine has used: after a backtrack it needs a new one."""
         report = self.attendance.seen[writer].report
         history = report.timeline if report is not None else 0
         if history and (volume, history) != self._noted_history:

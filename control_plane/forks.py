@@ -55,9 +55,7 @@ class Forks:
         self._points = Points(metadata, agents)
 
     async def find(self, source: str, bound: Bound | None) -> Landing:
-        """Return the restore point that a fork would use: the last commit within the bound, or the newest
-        one.
-        """
+        """Return the restore point that a fork would use: the last commit within the bound, or the newest."""
         _, landing, _ = await self._locate(source, bound)
         return landing
 
@@ -90,9 +88,7 @@ class Forks:
             raise
 
     async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, Landing, LogEnd]:
-        """Return the volume that `source` used at the time of the bound, the restore point, and the log's
-        end.
-        """
+        """Return the volume that `source` used at the bound, the restore point, and the log's end."""
         state = await self._metadata.state()
         if bound is None or bound.time_us == ANY_TIME:
             is_group = bound is None and state.has_group(source)
@@ -139,9 +135,7 @@ class Forks:
         )
 
     async def _pin(self, volume: PlacedVolume, holder: str, landing: Landing) -> None:
-        """Pin the restore point at four of six segments of each group, until the fork is recorded in the
-        metadata.
-        """
+        """Pin the restore point at four of six segments of each group, until the fork is recorded."""
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
         nodes = sorted({voter.node for group in volume.groups for voter in group.voters})
         lsn = landing.point.lsn

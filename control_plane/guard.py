@@ -1,6 +1,4 @@
-"""Authorizes every request to the control port with `may`, and writes changes and refusals to the
-audit log.
-"""
+"""Authorizes every request to the control port with `may`, and audits changes and refusals."""
 
 from functools import partial
 from typing import Final

@@ -53,9 +53,7 @@ class Leadership:
         on_deposed: Callable[[], None] = _end_process,
         tls: Tls | None = None,
     ) -> None:
-        """`folder` is the control plane's directory, and `machine` the data directory of its machine,
-        if any.
-        """
+        """`folder` is the control plane's directory, and `machine` its machine's data directory, if any."""
         self.address: Final = address
         self.etcd: EtcdStore | None = None
         self.files: Final = CarriedFiles(folder)

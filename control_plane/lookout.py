@@ -14,9 +14,7 @@ from runtime.clock import Clock
 from volume.endpoint import Target
 
 _PAUSED_S: Final = 1.5
-"""An instance that is frozen (SIGSTOP) for longer than this counts as lost, although it may continue
-later.
-"""
+"""An instance that is frozen (SIGSTOP) for longer counts as lost, although it may continue later."""
 
 _ANSWERED_S: Final = 1.25
 """While all instances have responded within this time, the state of their processes is not polled."""
@@ -99,9 +97,7 @@ class Lookout:
         return self._clock.monotonic() - self._attendance.seen[id].answered_s < _ANSWERED_S
 
     def renews(self, instances: Sequence[Instance]) -> str:
-        """Return the reader that may restart on a new read snapshot: one at a time, and only while
-        all serve.
-        """
+        """Return the reader that may restart on a new read snapshot: one at a time, while all serve."""
         if not all(self._serves(each.id) for each in instances):
             return ""
         reports = {each.id: self.answer_of(each.id) for each in instances}

@@ -111,9 +111,7 @@ class UsageMeter:
                 self._sample_paused(instance, state.record(instance.cluster), passed_s)
 
     def _sample_paused(self, instance: Instance, record: VolumeRecord, seconds: float) -> None:
-        """Add a sample for an auto-paused instance, which reports nothing, so that charts show a capacity of
-        0.
-        """
+        """Sample an auto-paused instance, which reports nothing, so that charts show a capacity of 0."""
         sample = Figures(
             self.metering.at_s,
             seconds,

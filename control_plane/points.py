@@ -1,5 +1,4 @@
-"""Finds a volume's restore point by querying its segments: the newest durable commit, or the last before a
-time.
+"""Finds a restore point at a volume's segments: the newest durable commit, or the last before a time.
 
 The writer continues in the meantime, so the segments' responses are not from the same instant. That is why
 they are queried twice: first for the end of the log, and then, until four of six have all of that log, for

@@ -31,9 +31,7 @@ from volume.regions import Progress, Region, Standing
 events = get_logger("control.regions")
 
 LOST: Final = "lost-"
-"""The name prefix, before a term, of the snapshot that keeps the data that this region discarded in a
-failback.
-"""
+"""The name prefix of the snapshot that keeps the data discarded in a failback. The term follows it."""
 
 SOON_S: Final = 0.05
 _LOOK_S: Final = 1.0

@@ -48,10 +48,9 @@ _STEPS_PER_NODE: Final = 8
 """More nodes can fill more segments at once."""
 
 _ASLEEP_S: Final = 20.0
-"""If the last round is older than this, the control plane itself was frozen, so missing responses mean
-nothing.
+"""A longer gap between rounds means that the control plane itself was frozen.
 
-This is longer than all timeouts of one round together.
+Missing responses of nodes then mean nothing. This is longer than all timeouts of one round together.
 """
 
 

@@ -67,9 +67,7 @@ class Standby:
                 await asyncio.wait_for(caller.closed.wait(), 1.0)
 
     async def _join_to_leader(self, caller: "_Relayed") -> str:
-        """Connect the caller to the leader, and return the leader's address; "" if the caller has
-        disconnected.
-        """
+        """Connect the caller to the leader. Returns its address, or "" if the caller has disconnected."""
         while not caller.is_over:
             if (address := self._leader()) and (address != self._own or self._server is None):
                 with suppress(OSError, VolumeError):
@@ -79,9 +77,7 @@ class Standby:
         return ""
 
     async def _join_while_it_leads(self, caller: "_Relayed", address: str) -> bool:
-        """Connect to the address, but only while it is the leader's: a partitioned or frozen leader never
-        responds.
-        """
+        """Try to connect only while the address leads: a partitioned or frozen leader never responds."""
         joining = asyncio.create_task(self._join(caller, address))
         try:
             while not joining.done() and self._leader() == address and not caller.is_over:
@@ -132,7 +128,5 @@ class _Relayed(PipeEnd):
         return self.transport.is_closing()
 
     def end(self) -> None:
-        """Abort the connection and drop unsent data, so that a caller that does not read cannot keep
-        it open.
-        """
+        """Abort the connection and drop unsent data: a caller that does not read must not keep it open."""
         self.transport.abort()

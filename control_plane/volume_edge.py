@@ -21,9 +21,7 @@ from volume.quorum import WRITE_QUORUM
 
 
 class VolumeEdge:
-    """The RPC handlers that fork, create, list, backtrack and delete clusters, and set their retention
-    window.
-    """
+    """The RPC handlers for forks, backtracks, retention windows, and creating and deleting clusters."""
 
     def __init__(self, metadata: Metadata, observer: Observer, clusters: Clusters) -> None:
         self._metadata = metadata

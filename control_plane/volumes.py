@@ -229,9 +229,7 @@ class Volumes:
         volume, group, member = wanted.volume, wanted.group, wanted.member
 
         def note(state: State) -> State:
-            """Record the segment by volume id, since a fork may have received its final name in the
-            meantime.
-            """
+            """Record the segment by volume id, since a fork may have been renamed in the meantime."""
             names = (each.name for each in state.volumes() if each.id == volume.id)
             return mark_created(state, next(names, volume.name), group.id, member.slot, member.node)
 

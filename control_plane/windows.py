@@ -1,6 +1,4 @@
-"""Maintains each volume's retention window: samples its VDL, and tells storage nodes which history to
-keep.
-"""
+"""Maintains each volume's retention window: samples its VDL, and tells nodes which history to keep."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -35,9 +33,7 @@ class Windows:
         self._observer = observer
         self._clock = clock
         self.archived_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
-        """For a volume that a backup needs: the LSN from which history is kept, however short the
-        window is.
-        """
+        """For a volume that a backup needs: the LSN from which history is kept, whatever the window."""
         self.short_since_s: dict[VolumeId, float] = {}
         """For volumes whose history is shorter than their window: its start, as Unix time.
 

@@ -1,3 +1,1 @@
-"""Process supervision on one machine: which processes should run, which do, and how to start and stop
-them.
-"""
+"""Process supervision on one machine: which processes should run, and how to start and stop them."""

@@ -65,9 +65,7 @@ async def start_etcd(program: EtcdProgram, folder: EtcdFolder, seat: OwnSeat) ->
 
 
 async def _cluster_minor(folder: EtcdFolder, seat: OwnSeat) -> int | None:
-    """Return the etcd cluster's minor version before this member starts; None if any supported one
-    will do.
-    """
+    """Return the etcd cluster's minor version before this member starts; None if any will do."""
     if (noted := folder.cluster_minor()) is not None:
         return noted
     folder.write_tls_files(seat)

@@ -105,8 +105,9 @@ class Stage(StrEnum):
     """A machine's stage of membership in its deployment."""
 
     FOUNDING = "founding"
-    """The first machine before its first assignment: it has loopback addresses, and only the control plane
-    runs.
+    """The first machine before its first assignment.
+
+    It still has loopback addresses, and only the control plane runs.
     """
     MEMBER = "member"
     LEFT = "left"

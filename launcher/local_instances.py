@@ -31,10 +31,10 @@ def next_instance(
     id: str = "",
     endpoint: str = "",
 ) -> ProcessSpec:
-    """Plan a new instance of a cluster, on the first free host. Raises LocalClusterError if the cluster is
-    full.
+    """Plan a new instance of a cluster, on the first free host.
 
-    By default it has the first free name, and the cluster's engine and endpoint.
+    By default it has the first free name, and the cluster's engine and endpoint. Raises LocalClusterError if
+    the cluster is full.
     """
     others = spec.instances_of(cluster)
     check_room(len(others))

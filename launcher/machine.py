@@ -76,8 +76,9 @@ class Reporter:
                 await asyncio.sleep(_AGAIN_S * random.uniform(0.5, 1.0))
 
     async def probe_control_planes(self, tls: Tls) -> None:
-        """Probe the control planes' addresses for another deployment while no leader responds, until
-        cancelled.
+        """Probe the control planes' addresses for another deployment, until cancelled.
+
+        While no control plane responds, there is no leader to do that.
         """
         while True:
             await asyncio.sleep(until_tick(_PROBE_EVERY_S))

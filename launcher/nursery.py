@@ -37,9 +37,7 @@ _REQUEST_BYTES_MAX: Final = 65536
 
 
 class Born:
-    """A process that the fork server has started, with the needed methods of `subprocess.Popen`
-    (`pids.Child`).
-    """
+    """A process that the fork server has started. It implements `pids.Child`, like `subprocess.Popen`."""
 
     def __init__(self, pid: int, nursery: "Nursery") -> None:
         self.pid = pid

@@ -1,6 +1,4 @@
-"""Uploads a base backup: for each group, those of one node's layers that the backup lacks, then their
-list.
-"""
+"""Uploads a base backup: for each group, the missing layers from one node, and then their list."""
 
 from collections.abc import AsyncIterator
 from contextlib import suppress

@@ -57,9 +57,7 @@ class BackupSealing:
             await clock.sleep(until_tick(_LOOK_S))
 
     async def _renew(self, objects: Objects, own: WrappedKey) -> None:
-        """Store our wrapped key, unless the stored one is newer: another machine has rotated its
-        master key.
-        """
+        """Store our wrapped key, unless another machine has rotated its master key and stored a newer one."""
         found = None
         with suppress(InvalidRequest):  # a corrupt key is replaced
             found = await stored_key(objects)

@@ -63,9 +63,7 @@ class Uploader:
         self._found_bytes = size - self.log.written_bytes - self.bases.written_bytes
 
     def floor(self, volume: VolumeId) -> Lsn:
-        """Return the LSN from which the nodes must keep the volume's history for this backup; 0 if
-        unknown.
-        """
+        """Return the LSN from which this backup needs the volume's history; 0 if unknown."""
         end, span = self.log.end, self.index.spans[-1] if self.index.spans else None
         if end is None or span is None or (span.number, span.volume) != (end.span, volume):
             return LSN_ZERO

@@ -43,9 +43,7 @@ class AuditLine:
 
 
 def printable(text: str) -> str:
-    """Sanitize a caller's text, so that it cannot make an entry long, start a new line, or control a
-    terminal.
-    """
+    """Sanitize a caller's text, which must not bloat an entry, start a new line, or control a terminal."""
     clean = "".join(each if each.isprintable() else "?" for each in text[:TEXT_LENGTH_MAX])
     return clean + "..." * (len(text) > TEXT_LENGTH_MAX)
 

@@ -27,9 +27,7 @@ class Pace:
     tidy_s: float = 3600.0
 
     def wants_base(self, log_bytes: int, pieces: int, last_round_bytes: int, since_s: float) -> bool:
-        """Is a base backup due? It is after much log or many log chunks, and earlier if a write burst just
-        ended.
-        """
+        """Is a base backup due? It is after much log or many chunks, and earlier after a write burst."""
         is_calm = last_round_bytes < self.base_bytes / 128
         if is_calm and log_bytes >= self.base_bytes / 4:
             return True
@@ -63,9 +61,7 @@ def check_place(state: State, cluster: str, url: str) -> None:
 
 
 def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
-    """Return the cluster's earlier volumes that are not fully backed up, and its current one, oldest
-    first.
-    """
+    """Return the cluster's current volume, after the earlier ones that are not fully backed up, by age."""
     backup = backup_of(state, cluster)
     if backup is None or not backup.on:
         return []
@@ -74,9 +70,7 @@ def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
 
 
 def snapshots_to_archive(state: State, cluster: str, index: ArchiveIndex) -> list[PlacedVolume]:
-    """Return the snapshots of the cluster's current and earlier volumes that its backup has never
-    contained.
-    """
+    """Return the snapshots of the cluster's current and earlier volumes that were never backed up."""
     present = state.volume_names(cluster)
     names = {*present, *(each.volume for each in state.past() if each.cluster in present)}
     sources = {each.id for each in state.volumes() if each.name in names} | {

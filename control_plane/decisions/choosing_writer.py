@@ -49,11 +49,11 @@ class Candidate:
     cpus: int = 1
     lag_bytes: int = 0
     why: str = ""
-    """Why it is lost or silent."""
+    """Why it is lost or unresponsive."""
     returns: bool = True
     """Whether its process will be restarted. False if an operator has killed it."""
     lost_s: float = 0.0
-    """For how long it has been lost or silent."""
+    """For how long it has been lost or unresponsive."""
 
 
 @dataclass(frozen=True, slots=True)

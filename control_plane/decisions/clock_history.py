@@ -72,9 +72,7 @@ class ClockHistory:
         )
 
     def recent_jump(self) -> ClockJump | None:
-        """Return the largest jump that an operator should know of. A shutdown of less than a day does not
-        count.
-        """
+        """Return the largest recent jump to report. A shutdown of less than a day does not count."""
         recent = (
             each
             for each in (*self.forward, *filter(None, [self.back]))

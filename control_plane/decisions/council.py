@@ -130,9 +130,7 @@ def next_step(
 
 
 def heirs(state: State, members: Sequence[EtcdMember], answering: Collection[str], leader: str) -> list[int]:
-    """Return the members that could lead etcd, except the one beside the control plane at address
-    `leader`.
-    """
+    """Return the members that could lead etcd, except the one beside the control plane at `leader`."""
     able = [
         it for it in state.machines if it.stays and it.name in answering and it.at(CONTROL_PORT) != leader
     ]

@@ -33,9 +33,7 @@ class Council:
     in_etcd: bool = False
     """True only in the copy of the metadata that is in etcd."""
     prolonged: tuple[int, ...] = ()
-    """The volumes whose writers may hold a lease from a control plane. For others, a new leader need not
-    wait.
-    """
+    """The volumes whose writers may hold a lease from a control plane. A new leader waits only for these."""
     files: tuple[tuple[str, bytes], ...] = field(default=(), repr=False)
     """The names and contents of the files that the next leader needs in its directory."""
 

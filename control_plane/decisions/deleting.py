@@ -24,8 +24,6 @@ def is_due(state: State, name: str, now_s: float) -> bool:
 
 
 def _record_of(state: State, name: str) -> dict[str, Any]:
-    """Return the API record under the cluster's ARN. If several ARNs name the cluster, a protected
-    one wins.
-    """
+    """Return the API record under the cluster's ARN. Among several, a protected one wins."""
     records = (cluster_record(each.json) for key, each in state.memos.items() if cluster_in_key(key) == name)
     return max(records, key=is_protected, default={})

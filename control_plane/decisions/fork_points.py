@@ -89,10 +89,10 @@ class LogEnd:
 
 
 def volume_at(cluster: str, time_s: float, past: Iterable[Past]) -> str:
-    """Return the volume that the cluster used at that time: the first one that it has left since, or its
-    current one.
+    """Return the volume that the cluster used at that time.
 
-    So a time always means what clients saw then, even if the cluster was backtracked several times.
+    That is the first one that it has left since, or else its current one. So a time always means what clients
+    saw then, even if the cluster was backtracked several times.
     """
     left_since = [each for each in past if each.cluster == cluster and time_s <= each.until_s]
     return min(left_since, key=lambda each: each.until_s).volume if left_since else cluster
@@ -116,8 +116,7 @@ def end_of_log(tails: Sequence[SegmentTail], groups: Sequence[GroupId]) -> LogEn
 
 
 def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[Found]]) -> ReadPoint | None:
-    """Return the log's end as a read point that no writer can annul any more, or None if it is not durable
-    yet.
+    """Return the log's end as a read point that no writer can annul, or None if it is not durable yet.
 
     `found` holds what the segments have up to the end; they must be queried after the end is known. A group's
     last record is the highest one that the end or a segment names, since at least one of any three segments

@@ -58,8 +58,9 @@ def change_member(state: State, id: str, **fields: Any) -> State:
 
 
 def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s: float) -> State:
-    """Switch the member to the fork. An earlier volume is kept for the retention window, as after a
-    backtrack.
+    """Switch the member to the fork.
+
+    An earlier volume is kept for the retention window, as after a backtrack.
     """
     if state.has_volume(member.volume):
         state = rules.replace_volume(state, member.volume, fork, f"{member.volume}~{now_s:.0f}", now_s)

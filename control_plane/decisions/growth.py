@@ -18,9 +18,7 @@ from volume.quorum import COPIES_PER_ZONE
 
 
 def tidy(state: State, gone: Collection[str] = ()) -> State:
-    """Take every step that needs only the metadata. `gone` lists machines that have been unreachable for a
-    while.
-    """
+    """Take every step that needs only the metadata. `gone` lists the long-unreachable machines."""
     for az in ZONE_NAMES:
         while sum(it.az == az and not places.is_misplaced(state, it) for it in state.nodes) < COPIES_PER_ZONE:
             state = places.with_node(state, az)
@@ -48,9 +46,7 @@ def _without_empty_machines(state: State) -> State:
 
 
 def _without_idle_holds(state: State) -> State:
-    """Remove the overrides of removed processes, of stopped clusters, and of moves that are no longer
-    needed.
-    """
+    """Remove the overrides of removed processes, stopped clusters and cancelled moves."""
     machines = {each.name for each in state.present_machines()}
     running = {each.id for each in state.instances if state.profile(each.cluster).runs}
     known = running | {each.id for each in state.nodes}

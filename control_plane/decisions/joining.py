@@ -173,9 +173,7 @@ def arrive(state: State, name: str) -> State:
 
 
 def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = False) -> State:
-    """Start to move everything off a machine. A lost machine is removed at once, and its segments are
-    rebuilt.
-    """
+    """Start to drain a machine. A lost one is removed at once, and its segments are rebuilt."""
     machine = state.machine(name)
     if machine.removed:
         return state

@@ -14,9 +14,7 @@ CONTROL_PORT: Final = 10
 
 
 def is_full_name(host: str) -> bool:
-    """Is this a fully qualified name, such as db1.example.com? A machine may use one instead of an IP
-    address.
-    """
+    """Is this a fully qualified name, such as db1.example.com? A machine's host may be one."""
     return len(host) <= 253 and bool(re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62}\.)+[a-z][a-z0-9-]{0,62}", host))
 
 
@@ -63,9 +61,7 @@ class JoinToken:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """An override of a process's desired state: an operator killed or froze it, or it is stopped for
-    a move.
-    """
+    """An override of a process's desired state: killed or frozen by an operator, or stopped for a move."""
 
     process: str
     wanted: Wanted

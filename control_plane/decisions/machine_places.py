@@ -20,9 +20,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 _FIRST_NODES: Final = range(11, 17)
 _METRICS_ABOVE: Final = 20
 _KEPT: Final = range(10, 41)
-"""Offsets from the base port that are reserved for the first storage nodes and each machine's own
-services.
-"""
+"""The offsets from the base port that the first storage nodes and each machine's services use."""
 
 _PORTS_END: Final = 65536
 
@@ -67,9 +65,7 @@ def homes_of(state: State, az: str) -> list[Machine]:
 
 
 def is_misplaced(state: State, process: Node | Instance) -> bool:
-    """Is the process on a machine that is leaving, or outside its zone although that zone has a
-    machine now?
-    """
+    """Is the process on a leaving machine, or outside its zone although that zone has a machine now?"""
     return bool(process.machine) and all(each.name != process.machine for each in homes_of(state, process.az))
 
 
@@ -89,9 +85,7 @@ def node_on(state: State, node: Node, machine: Machine) -> Node:
 
 
 def next_node(state: State, az: str = "", among: Sequence[Machine] = ()) -> Node:
-    """Plan a new storage node: by default in the zone with the fewest, on that zone's machine with the
-    fewest.
-    """
+    """Plan a storage node: by default in the zone with the fewest, on its machine with the fewest."""
     in_zone = Counter(each.az for each in state.nodes)
     az = az or min(in_zone, key=lambda each: (in_zone[each], each))
     check_zone(state, az)
@@ -115,9 +109,7 @@ def instance_on(state: State, instance: Instance, machine: Machine) -> Instance:
 
 
 def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine:
-    """Choose a reachable machine, with the fewest instances of the cluster in its zone, and then on
-    itself.
-    """
+    """Choose the reachable machine with the fewest instances of the cluster, by zone and then by machine."""
     if not (able := [each for each in homes_of(state, wish.az) if each.name in heard]):
         raise VolumeBusy(f"no machine is reachable in {wish.az or 'any zone'}; `sixfold status` lists them")
     held = {each.process for each in state.holds}
@@ -139,9 +131,7 @@ def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine
 
 
 def front_of(state: State, gone: Collection[str] = ()) -> Machine:
-    """Return the machine whose host the endpoints advertise. It changes only if that machine leaves or is
-    gone.
-    """
+    """Return the machine that the endpoints advertise. It changes only if it leaves or is gone."""
     addresses = {each.address for each in state.endpoints}
     return min(
         state.present_machines(),

@@ -181,11 +181,10 @@ def fence_of(
     now_s: float,
     awaited: Collection[NodeId] = (),
 ) -> Fence | None:
-    """Compute the fence from the members' responses to the new epoch, or return None if too few have learned
-    it.
+    """Compute the fence from the members' responses, or return None if too few have learned the epoch.
 
-    After an accepted loss, all `awaited` nodes must have responded, so that log that only one of them has is
-    not lost.
+    After an accepted loss, all `awaited` nodes must have responded, so that no log is lost that only one of
+    them has.
     """
     if before is not None and before.epoch != group.membership_epoch:
         before = None
@@ -354,8 +353,9 @@ class _Planner:
         return sum(self._is_well(volume, group, member) for member in group.voters)
 
     def _repair(self, volume: PlacedVolume, group: Group, slot: int, why: str) -> Begin | None:
-        """Replace the slot's segment. Returns None if too few healthy segments can fill it, or no node can
-        take it.
+        """Replace the slot's segment.
+
+        Returns None if too few healthy segments can fill it, or no node can take it.
         """
         if self._count_well(volume, group) < (1 if group.loss_accepted else READ_QUORUM):
             return None
@@ -404,9 +404,7 @@ class _Planner:
         return [each for each in drained if self._nodes[each.node].az == self._nodes[leaving.node].az]
 
     def _unsettled(self, group: Group) -> list[SlotHolder]:
-        """Return the members that may have a better node. The search for one scans all nodes, so it must be
-        rare.
-        """
+        """Return the members that may have a better node. Finding one scans all nodes, so it must be rare."""
         holders = [self._nodes[member.node] for member in group.voters]
         zones, machines = [each.az for each in holders], [each.machine for each in holders]
         return [

@@ -38,8 +38,9 @@ The rest is summed up as OTHERS.
 OTHERS: Final = "(others)"
 _DAYS_MAX: Final = 35
 _GAP_S_MAX: Final = 62 * DAY_S
-"""At most this much downtime is metered. Otherwise a clock that is a year ahead would evict all real
-months.
+"""At most this much downtime is metered.
+
+Otherwise a clock that is a year ahead would evict all real months.
 """
 
 
@@ -73,9 +74,7 @@ class Metering:
         return MeterState(self.at_s, *(tuple(each.values()) for each in parts))  # type: ignore[arg-type]
 
     def has_news_for(self, saved: MeterState) -> bool:
-        """Has anything started or stopped since `saved`? A new control plane could not tell from the
-        counters.
-        """
+        """Has anything started or stopped since `saved`? A new leader could not tell from the counters."""
         return _members(self.counted.values(), self.stocks.values(), self.snapshots.values()) != _members(
             saved.counted, saved.stocks, saved.snapshots
         )
@@ -103,9 +102,7 @@ class Metering:
         return {name: size for name, size in {**old, **sizes}.items() if size}
 
     def hold(self, clusters: Mapping[str, Mapping[str, float]]) -> None:
-        """Set the clusters that exist now. Each maps to its known storage fields; other fields keep their
-        values.
-        """
+        """Set the existing clusters. Each maps to its known storage fields; the others keep their values."""
         today, stocks = int(self.at_s // DAY_S), {}
         for name, known in clusters.items():
             stock = replace(self.stocks.get(name) or Stock(name), **known)  # type: ignore[arg-type]
@@ -116,9 +113,7 @@ class Metering:
         self.stocks = stocks
 
     def hold_snapshots(self, sources: Mapping[int, tuple[int, str]]) -> None:
-        """Set the snapshots that exist now. `sources` maps each one's volume to its source's volume
-        and name.
-        """
+        """Set the existing snapshots. `sources` maps each one's volume to its source's volume and name."""
         known = self.snapshots
         self.snapshots = {id: known.get(id) or self._snapshot(id, *of) for id, of in sources.items()}
 

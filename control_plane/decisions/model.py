@@ -78,9 +78,7 @@ class Instance:
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """The spec of a cluster or snapshot: all its state besides its volume. A backtrack moves it to the new
-    volume.
-    """
+    """The spec of a cluster or snapshot: its state besides the volume. It survives a backtrack."""
 
     is_cluster: bool = False
     """It is a cluster and not a snapshot, even if it has no instances."""
@@ -194,8 +192,9 @@ class Group:
 
     @property
     def created_count(self) -> int:
-        """How many of the six segments were created. A slot without a voter counts too: its segment once
-        existed.
+        """How many of the six segments were created.
+
+        A slot without a voter counts: its segment once existed.
         """
         return sum(member.created for member in self.voters) + COPIES - len(self.voters)
 
@@ -212,8 +211,9 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The source and starting point of a fork. It never changes, so segments created later start
-    identically.
+    """The source and starting point of a fork.
+
+    It never changes, so segments created later start identically.
     """
 
     source: VolumeId
@@ -226,9 +226,7 @@ class Origin:
 
 @dataclass(frozen=True, slots=True)
 class RestoreWish:
-    """A request to restore a new cluster from a backup: to a time, to a snapshot, or else to the backup's
-    end.
-    """
+    """A request to restore a cluster from a backup: to a time, to a snapshot, or else to its end."""
 
     name: str
     url: str
@@ -308,9 +306,7 @@ class Backup:
 
 @dataclass(frozen=True, slots=True)
 class Appointment:
-    """A writer term: the promotion of one instance. A volume's newest term is current; the others are
-    history.
-    """
+    """A writer term: the promotion of one instance. Only a volume's newest term is in effect."""
 
     term: int
     """Increases by one with each promotion."""
@@ -419,9 +415,7 @@ class SegmentReport:
     remote_bytes: int = 0
     remote_problem: str = ""
     remote_damaged: bool = False
-    """During a restore: the bytes still in the backup, why fetching fails, and whether the cause is
-    corruption.
-    """
+    """During a restore: the bytes still in the backup, why fetching fails, and whether they are corrupt."""
     history_bytes: int = 0
     """The part of `layer_bytes` that only reads of the past need. Nodes of older releases report 0."""
 

@@ -109,8 +109,9 @@ def set_port(state: State, name: str, port: int, first_port: int) -> State:
 
 
 def move_to_port(state: State, name: str, port: int) -> State:
-    """Change the port of a clone's endpoints and instances. On several machines, only its two
-    endpoints move.
+    """Change the port of a clone's endpoints and instances.
+
+    On several machines, only its two endpoints move.
     """
 
     def at(address: str, port: int) -> str:
@@ -166,9 +167,7 @@ def restarts_writer(before: State, after: State, name: str) -> bool:
 
 
 def as_configured(state: State, configured: Instance) -> Instance:
-    """Return an instance from cluster.json or the command line, with the fields that only the
-    metadata has.
-    """
+    """Complete an instance from cluster.json or the command line with the metadata's own fields."""
     known = next((each for each in state.instances if each.id == configured.id), configured)
     kept = ("tier", "restarts", "is_new", "leaving", "scaled", "dismissed_s")
     return replace(configured, **{name: getattr(known, name) for name in kept})

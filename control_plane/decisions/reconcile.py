@@ -16,9 +16,7 @@ class CreateSegment:
 
 
 def plan_segments(volumes: Iterable[PlacedVolume], answering: Collection[NodeId]) -> list[CreateSegment]:
-    """Plan the missing segments on reachable nodes: for groups that are not writable yet, and
-    replacements.
-    """
+    """Plan the missing segments on reachable nodes: replacements, and those of groups not yet writable."""
     return [
         CreateSegment(volume, group, member)
         for volume in volumes

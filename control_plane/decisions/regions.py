@@ -116,8 +116,9 @@ def handed_over(standing: Standing, pause: int, to: str, id: str, now_s: float) 
 
 
 def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standing:
-    """Promote this region. With two regions, the lag limit is removed: without a secondary, commits would
-    wait.
+    """Promote this region.
+
+    With two regions, the lag limit is removed: no secondary is left, so every commit would wait.
     """
     charter = charter_of(standing)
     if not standing.follows:

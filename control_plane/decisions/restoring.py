@@ -132,9 +132,7 @@ def _changed(state: State, id: VolumeId, **fields: Any) -> State:
 
 
 def unfinished(state: State) -> dict[VolumeId, Restored]:
-    """Return the incomplete restores, including those of deleted volumes, whose forks may still need the
-    backup.
-    """
+    """Return the incomplete restores, also of deleted volumes, whose forks may still need the backup."""
     found = {id: record.volume.restored for id, record in state.records.items()}
     return {id: each for id, each in found.items() if each is not None and not each.complete}
 
@@ -145,8 +143,9 @@ def restore_of(state: State, volume: PlacedVolume) -> Restored | None:
 
 
 def first_ancestor(state: State, volume: PlacedVolume) -> PlacedVolume:
-    """Return the root of the volume's chain of forks, as far as records are kept. A restored root
-    always is.
+    """Return the root of the volume's chain of forks, as far as records are kept.
+
+    The record of a restored root is always kept.
     """
     while volume.origin is not None:
         volume = state.records[volume.origin.source].volume

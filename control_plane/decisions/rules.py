@@ -156,8 +156,9 @@ def create_fork(
 
 
 def cluster_of(record: VolumeRecord) -> str:
-    """Return the cluster whose parameters apply: an earlier volume or a multi-writer member's has none
-    itself.
+    """Return the cluster whose parameters apply to the volume.
+
+    A volume left by a backtrack, or that of a multi-writer member, has none of its own.
     """
     return (record.left[0] if record.left else record.volume.name).partition("@")[0]
 
@@ -178,8 +179,9 @@ def begin_cluster(
 
 
 def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: float) -> State:
-    """Replace a cluster's volume with the fork, which takes over its name, writer terms and history
-    numbers.
+    """Replace a cluster's volume with the fork, and rename the old volume.
+
+    The fork takes over the name, the writer terms and the history numbers.
     """
     state = rename(rename(state, name, old_name), fork, name)
     old, new = state.record(old_name), state.record(name)
@@ -191,8 +193,9 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
 
 
 def delete_volume(state: State, name: str) -> State:
-    """Delete a volume and free its name. Remove the cluster's endpoints and API records, and all group
-    members.
+    """Delete a volume and free its name.
+
+    This also removes the cluster's endpoints and API records, and all members of the volume's groups.
     """
     old = state.record(name)
     for other in state.volumes():
@@ -270,8 +273,9 @@ def add_appointment(state: State, name: str, appointment: Appointment) -> State:
 
 
 def note_served(state: State, name: str, term: int, served_at_s: float) -> State:
-    """Record that the term's writer serves clients. If it is the newest, no earlier volume's writer still
-    does.
+    """Record that the writer of this term serves clients.
+
+    If it is the newest, no writer of an earlier volume still does.
     """
     record = state.record(name)
     noted = tuple(

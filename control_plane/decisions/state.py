@@ -184,8 +184,9 @@ class State:
         return VolumeId(max(self.records, default=0))
 
     def live_record(self, id: VolumeId) -> VolumeRecord:
-        """Return the record for work that may outlast its volume. Raises InvalidRequest once that is
-        deleted.
+        """Return the record, for work that may outlast its volume.
+
+        Raises InvalidRequest once the volume is deleted.
         """
         if (found := self.records.get(id)) is None or found.deleted:
             raise InvalidRequest(f"volume {id} was deleted")

@@ -47,9 +47,7 @@ def new_token(secret: str, name: str, right: Right, lifetime_s: int, now_s: floa
 
 
 def with_token(tokens: PersonTokens, new: PersonToken) -> PersonTokens:
-    """Add a token. Expired and revoked ones are kept until the limit is reached, so that errors can name
-    them.
-    """
+    """Add a token. Expired and revoked ones are kept until the limit, so that errors can name them."""
     if len(tokens) < TOKENS_MAX:
         return (*tokens, new)
     over = next((each for each in tokens if each.state(new.made_s) != "valid"), None)
@@ -74,8 +72,9 @@ def holder_of(tokens: PersonTokens, token: str, now_s: float) -> Who:
 
 
 def holder_of_key(tokens: PersonTokens, key_id: str, now_s: float) -> Who:
-    """Look up a user by key id. The id is no secret, so call this only for a process that verifies the
-    signature.
+    """Look up a user by key id.
+
+    The id is no secret, so call this only for a process that verifies the signature.
     """
     return _holder(next((each for each in tokens if each.id == key_id), None), now_s)
 

@@ -13,17 +13,13 @@ class Trust:
     accepts_plain: bool = False
     """True until `sixfold secure`, in a deployment that started without certificates."""
     names: tuple[str, ...] = ()
-    """The names of the certificates that `sixfold certificate` has issued. Machines' certificates are not
-    listed.
-    """
+    """The names of the certificates that `sixfold certificate` has issued, without those of machines."""
     revoked: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class RegionToken:
-    """An access token for another region. That region has its own CA, so this one authenticates like
-    a user.
-    """
+    """An access token for another region, which has its own CA and so treats this one like a user."""
 
     control: str
     token: str = field(repr=False)

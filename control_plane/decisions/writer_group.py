@@ -20,9 +20,7 @@ from control_plane.decisions.model import GroupMember, WriterGroup
 from volume.writer_group import Founding, MemberState
 
 COPY_PAUSE_S: Final = 600.0
-"""A member that cannot join even with a new copy gets the next one only after this time. Until then it
-retries.
-"""
+"""A member that cannot join even with a new copy retries for this long before it gets another."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,9 @@ class CarriedFiles:
         self._is_current = False
 
     def carry(self, state: State) -> State:
-        """Add the files to a state before it is stored. The first state is the last leader's: its files
-        replace ours.
+        """Add the files to a state before it is stored.
+
+        The first state comes from the previous leader, and its files replace ours.
         """
         if state.council.in_etcd and not self._is_current:
             self._unpack(dict(state.council.files))

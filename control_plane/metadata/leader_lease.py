@@ -13,8 +13,9 @@ STALL_S_MAX: Final = 10.0
 _RENEWALS_PER_LEASE: Final = 5
 
 Renew = Callable[[Callable[[int], None]], None]
-"""Sends one renewal without waiting. If etcd responds, the callback gets the remaining seconds, in any
-thread.
+"""Sends one renewal without waiting.
+
+If etcd responds, the callback gets the remaining seconds, in any thread.
 """
 
 

@@ -75,9 +75,7 @@ class Metadata:
         return self._state or await self.change(lambda state: state)
 
     def check_leading(self) -> None:
-        """Raise PeerUnavailable unless this is the leader: a process that was frozen must not act on stale
-        state.
-        """
+        """Raise PeerUnavailable unless this is the leader: a thawed process must not act on stale state."""
         if not self._store.leads():
             raise PeerUnavailable("cannot read the metadata: this control plane is no longer the leader")
 
@@ -117,8 +115,9 @@ class Metadata:
         return state_of(values)
 
     async def move_to(self, store: Store, rule: Callable[[State], State], commit: Callable[[], None]) -> None:
-        """Migrate the state, changed by the rule, to another store. That store is used once `commit` has
-        returned.
+        """Migrate the state, changed by the rule, to another store.
+
+        That store is used once `commit` has returned.
         """
         async with self._turn:
             (stored, _), (remains, revision) = await self._store.read(), await store.read()

@@ -26,9 +26,7 @@ class Store(Protocol):
         """Wait until something has been written since that revision."""
 
     async def lead(self, name: str, ttl_s: int) -> Future[None]:
-        """Wait until this control plane is the leader. The returned future completes when it loses the
-        leadership.
-        """
+        """Wait until this control plane leads. The returned future completes when it no longer does."""
 
     def leads(self) -> bool:
         """May this control plane act and respond as the leader right now?"""
