@@ -28,6 +28,7 @@ class WriterNews(NamedTuple):
     position: int
     refuses_readers: str
     last_cut: str
+    allows_skipping: bool
 
 
 async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> WriterNews:
@@ -45,7 +46,13 @@ async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> Wri
         point.position,
         point.refuses_readers,
         point.last_cut,
+        point.allows_skipping,
     )
+
+
+async def request_checkpoint(transport: Transport, writer: str, timeout_s: float) -> None:
+    """Return when the writer's engine has written a checkpoint. Raises VolumeError."""
+    await INSTANCE.ask(transport, writer, pb.CheckpointRequest(), pb.CheckpointReply, timeout_s)
 
 
 async def survey(

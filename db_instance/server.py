@@ -111,6 +111,7 @@ class InstanceService:
             position=life.activity.position,
             refuses_readers=life.activity.refuses_readers,
             last_cut=life.database.standing.last_cut,
+            allows_skipping=not life.activity.forbids_skipping,
         )
 
     async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:
@@ -132,7 +133,7 @@ class InstanceService:
         await life.catch_up()
 
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
-        """Write a checkpoint before another instance takes over. That instance then has little WAL to repeat."""
+        """Write a checkpoint before another instance takes over or restarts. It then has little WAL to replay."""
         life = self._instance.life
         if isinstance(life, Writer) and life.serves and life.engine is not None:
             with self._instance.governor.unlimited():

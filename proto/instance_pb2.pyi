@@ -898,6 +898,7 @@ class ReadPoint(_message.Message):
     POSITION_FIELD_NUMBER: _builtins.int
     REFUSES_READERS_FIELD_NUMBER: _builtins.int
     LAST_CUT_FIELD_NUMBER: _builtins.int
+    ALLOWS_SKIPPING_FIELD_NUMBER: _builtins.int
     lsn: _builtins.int
     timeline_epoch: _builtins.int
     volume: _builtins.int
@@ -909,6 +910,8 @@ class ReadPoint(_message.Message):
     """the setting that lets no reader follow"""
     last_cut: _builtins.str
     """the last promotion of another region that the writer knows of"""
+    allows_skipping: _builtins.bool
+    """no commit waits for a reader, so one may stop replicating during a bulk load"""
     @_builtins.property
     def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -930,10 +933,11 @@ class ReadPoint(_message.Message):
         position: _builtins.int = ...,
         refuses_readers: _builtins.str = ...,
         last_cut: _builtins.str = ...,
+        allows_skipping: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "group_end", b"group_end", "last_cut", b"last_cut", "login", b"login", "lsn", b"lsn", "position", b"position", "refuses_readers", b"refuses_readers", "stalled", b"stalled", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_skipping", b"allows_skipping", "group", b"group", "group_end", b"group_end", "last_cut", b"last_cut", "login", b"login", "lsn", b"lsn", "position", b"position", "refuses_readers", b"refuses_readers", "stalled", b"stalled", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1020,7 +1024,7 @@ class StatusReply(_message.Message):
     failure: _builtins.str
     """why the engine did not start; empty once it serves"""
     stands_by: _builtins.bool
-    """of a reader: the writer's settings allow no readers"""
+    """of a reader: the writer's settings allow no readers, or it skips a bulk load"""
     fell_behind: _builtins.str
     """of a reader: why it began again the last time that it did not follow"""
     follows: _builtins.bool

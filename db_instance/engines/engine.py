@@ -91,6 +91,10 @@ class Activity(NamedTuple):
     """Of a writer. The list does not change when a user enables something again."""
     conflict_disconnects: int = 0
     """The client sessions that the instance has disconnected in this run, because they held up replication."""
+    sessions: int = 0
+    """Of a reader: grows with each session of a client, from any starting point."""
+    forbids_skipping: bool = False
+    """A writer's commits may wait for a reader, or a reader's replay is delayed on purpose. See load_skipping.py."""
 
 
 class Upstream(NamedTuple):
