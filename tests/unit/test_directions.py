@@ -51,6 +51,7 @@ PURE: Final = (
     "launcher/plan.py",
     "db_instance/capacity/rule.py",
     "db_instance/files/",
+    "db_instance/load_skipping.py",
     "db_instance/mount/protocol.py",
     "db_instance/mount/read_ahead.py",
     "db_instance/mount/requests.py",
