@@ -120,7 +120,7 @@ class MachineSpec:
     name: str
     az: str
     host: str
-    """An IP address."""
+    """An IP address, or a fully qualified name."""
     stage: Stage = Stage.MEMBER
     is_first: bool = False
     has_new_settings: bool = False

@@ -81,7 +81,7 @@ class Backups:
     async def turn_on(self, cluster: str, access: Access, bytes_per_s: int = 0, keep_s: int = 0) -> None:
         """Start or resume a backup, or replace its access key.
 
-        If the location is rejected, nothing is stopped.
+        If the location is rejected, the current backup continues.
         """
         async with self._turn:
             state = await self._metadata.state()

@@ -5,7 +5,7 @@
     responds              any              it stays the writer
     is lost               some             the best of them is promoted (promotion_order)
     is lost               none             it gets a new term, and opens the volume when it has restarted
-    will not restart      none             a local deployment adds an instance in a zone that is up
+    will not restart      none             an instance is added, if none of the others will restart
     is lost soon after    any              as above, after a back-off that grows with each such failure
       its start
 
@@ -51,7 +51,7 @@ class Candidate:
     why: str = ""
     """Why it is lost or unresponsive."""
     returns: bool = True
-    """Whether its process will be restarted. False if an operator has killed it."""
+    """Whether its process will be restarted. False if it was killed, or its machine is gone."""
     lost_s: float = 0.0
     """For how long it has been lost or unresponsive."""
 
@@ -69,7 +69,7 @@ class Appoint:
 
 @dataclass(frozen=True, slots=True)
 class AddInstance:
-    """The decision to add an instance, because an operator has killed all existing ones."""
+    """The decision to add an instance, because none of the existing ones will restart."""
 
     why: str
 

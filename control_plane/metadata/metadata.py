@@ -75,7 +75,7 @@ class Metadata:
         return self._state or await self.change(lambda state: state)
 
     def check_leading(self) -> None:
-        """Raise PeerUnavailable unless this is the leader: a thawed process must not act on stale state."""
+        """Raise PeerUnavailable unless this is the leader: after a freeze, its state may be stale."""
         if not self._store.leads():
             raise PeerUnavailable("cannot read the metadata: this control plane is no longer the leader")
 
