@@ -1,4 +1,4 @@
-"""Asks a db instance. proto/instance.proto says what each request means."""
+"""The client of a database instance. proto/instance.proto documents the requests."""
 
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -21,8 +21,10 @@ INSTANCE: Final = Service(pb.DESCRIPTOR)
 
 
 class WriterNews(NamedTuple):
+    """A writer's latest read point, with the state that readers need to follow it."""
+
     point: ReadPoint
-    """The newest moment of the volume that is durable."""
+    """The newest durable read point of the volume."""
     stalled: bool
     login: Login
     position: int
@@ -32,7 +34,7 @@ class WriterNews(NamedTuple):
 
 
 async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> WriterNews:
-    """Raises VolumeError, also if the writer has another volume."""
+    """Fetch the writer's read point. Raises VolumeError, also if the writer has another volume."""
     point = await INSTANCE.ask(transport, writer, pb.GetReadPointRequest(), pb.ReadPoint)
     if point.volume != volume:
         raise VolumeBusy(f"the writer at {writer} has not taken over volume {volume} yet")
@@ -65,7 +67,7 @@ async def survey(
 
 
 async def ask_login(transport: Transport, instance: str, user: str, timeout_s: float) -> LoginRules:
-    """Raises VolumeError."""
+    """Fetch the login rules for a user. Raises VolumeError."""
     told = await INSTANCE.ask(transport, instance, pb.GetLoginRequest(user=user), pb.GetLoginReply, timeout_s)
     return LoginRules(
         told.is_users_own,
@@ -79,7 +81,7 @@ async def ask_login(transport: Transport, instance: str, user: str, timeout_s: f
 
 
 def login_from(told: pb.Login) -> Login:
-    """An instance that tells none has the first one."""
+    """Convert a message. An instance that reports no login has the default one."""
     return Login(told.user, told.database) if told.user else Login()
 
 
