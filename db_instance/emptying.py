@@ -6,6 +6,7 @@ with zeros, in commits so small that they do not slow clients down.
 
 from typing import Final
 
+from db_instance.recycled_log import RecycledLog
 from db_instance.volume_files import VolumeFiles
 from runtime.clock import Clock, until_tick
 from volume_client.volume import Volume
@@ -18,8 +19,9 @@ _PORTION_PAGES: Final = 256
 
 async def empty_free_pages(volume: Volume, files: VolumeFiles, clock: Clock) -> None:
     """Runs until it is cancelled or the volume is lost."""
-    space = files.tree.space
+    space, recycled = files.tree.space, RecycledLog(files, clock)
     while True:
+        await recycled.discard_if_idle()
         while await files.call(space.load_more):
             await clock.sleep(_REST_S)
         space.find_far_pages()

@@ -27,3 +27,7 @@ class FileNames(NamedTuple):
     the purposes before it. So one sync covers them all."""
     ends_whole: Callable[[int, bytes], bool] = lambda offset, data: False
     """Is this write certainly complete, although it ends inside a block?"""
+    recycled_in: tuple[bytes, ...] = ()
+    """The path of the folder in which the engine keeps old log files to reuse them; empty if it has none."""
+    is_recycled: Callable[[bytes, int, bytes], bool] = lambda name, size, head: False
+    """Will the engine never read this file's present content? `head`: the file's first page."""

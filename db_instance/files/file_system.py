@@ -98,6 +98,14 @@ class FileSystem:
         self._file(inode).truncate(size)
         self._after_write(inode)
 
+    def discard_content(self, ino: int) -> None:
+        """Make the whole file a hole. Its size stays."""
+        inode = self._inodes.inode(ino)
+        file = self._file(inode)
+        file.load_for_cut()
+        file.discard()
+        self._after_write(inode)
+
     def allocate(self, ino: int, offset: int, length: int, keep_size: bool) -> None:
         """Make the file long enough. The new part is a hole, which takes no pages and reads as zeros."""
         inode = self._inodes.inode(ino)

@@ -3,6 +3,7 @@
 import re
 from typing import Final
 
+from db_instance.engines.postgres.wal_files import is_recycled
 from db_instance.files.file_names import FileNames, Purpose
 
 _FOLDERS: Final = {b"pg_wal": Purpose.LOG, b"base": Purpose.TABLE, b"pg_tblspc": Purpose.TABLE}
@@ -17,4 +18,6 @@ FILE_NAMES: Final = FileNames(
     block_bytes=8192,
     purpose=lambda parent, name: _FOLDERS.get(name, Purpose.OTHER if name.startswith(_OF_SERVER) else parent),
     is_temporary=lambda name: _TEMPORARY.fullmatch(name) is not None,
+    recycled_in=(b"data", b"pg_wal"),
+    is_recycled=is_recycled,
 )

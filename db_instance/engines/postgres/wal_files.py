@@ -47,6 +47,14 @@ def segments_in(names: Iterable[str], segment_bytes: int) -> dict[WalPosition, s
     }
 
 
+def is_recycled(name: bytes, size: int, head: bytes) -> bool:
+    """Is this a segment that still begins with WAL of an earlier position? PostgreSQL writes segments from their start."""
+    if len(head) < _PAGE.size:
+        return False
+    address = _PAGE.unpack_from(head)[0]
+    return any(0 < address < start.offset for start in segments_in([name.decode("latin-1")], size))
+
+
 def last_record(segment: bytes, start: int) -> int | None:
     """The position of the last record that recovery can reach in the segment that begins at `start`.
 

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import stat
+import struct
 from pathlib import Path
 
 from db_instance.emptying import empty_free_pages
@@ -42,6 +43,42 @@ def test_what_a_deleted_file_took_leaves_all_disks(tmp_path: Path) -> None:
         await asyncio.sleep(10)
         assert await _layer_bytes(world) < 6 * MIB / 10
         emptying.cancel()
+        await volume.close()
+
+    in_world(story)
+
+
+def test_an_idle_writer_discards_only_the_wal_files_that_it_has_written_and_recycled(tmp_path: Path) -> None:
+    size = 16 * 1024
+
+    def content(segment: int) -> bytes:
+        return struct.pack("=8xQ", segment * size).ljust(size, b"w")
+
+    async def story(world: World) -> None:
+        async def add(number: int, written_as: int, suffix: str = "") -> tuple[str, bytes]:
+            name = f"{1:08X}{number:016X}{suffix}"
+            ino = await files.call(files.tree.names.create, wal, name.encode(), stat.S_IFREG, 0, 0)
+            await files.call(files.tree.write, ino, 0, content(written_as))
+            return f"data/pg_wal/{name}", content(written_as)
+
+        volume = await world.open("w1")
+        files, wal = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES), ROOT
+        await files.open(0, 0)
+        for folder in (b"data", b"pg_wal"):
+            wal = await files.call(files.tree.names.create, wal, folder, stat.S_IFDIR, 0, 0)
+        inherited = await add(7, 1)
+        await asyncio.sleep(1)
+        emptying = asyncio.create_task(empty_free_pages(volume, files, SimClock()))
+        await asyncio.sleep(1)
+        kept = dict([inherited, await add(5, 5), await add(6, 2, ".partial")])
+        recycled, _ = await add(8, 3)
+        await files.flush()
+        await asyncio.sleep(25)
+        emptying.cancel()
+        await files.flush()
+        again = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        assert {path: await again.read_file(path) for path in kept} == kept
+        assert await again.read_file(recycled) == bytes(size)
         await volume.close()
 
     in_world(story)
