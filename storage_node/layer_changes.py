@@ -1,4 +1,4 @@
-"""Changes the layers of a segment, other than by a flush: for compaction, forks, restores and repair.
+"""Changes the layers of a segment, other than by a flush: for compaction, compression, forks, restores and repair.
 
 A change of a running segment holds the segment's lock, and writes the manifest before it removes a file.
 """
@@ -36,6 +36,22 @@ async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -
             segment.layers.collect(gone, done.lsn_to, done.points)
         await segment.save()
         segment.layers.folder.retire(gone)
+
+
+async def replace_file(
+    segment: SegmentStore, old: LayerInfo, path: str, crc: int, fits: Callable[[], bool]
+) -> None:
+    """Replace a layer's file by a synced one with the same content, durably, if that `fits` once nothing else changes this
+    segment. Raises CorruptPage, OSError."""
+    async with segment.lock:
+        folder = segment.layers.folder
+        if segment.failed is not None or old not in segment.layers.layers or not fits():
+            return
+        name = folder.new_name(old.kind, old.lsn_from, old.lsn_to)
+        segment.disk.link(path, folder.path(name))
+        segment.layers.exchange(old, await folder.open_copied({name: Sealed(crc, *old.commit, old.emptied)}))
+        await segment.save()
+        folder.retire([old.name])
 
 
 async def inherit(

@@ -21,6 +21,7 @@ from runtime.events import get_logger
 from storage_node.copying import Copier
 from storage_node.flusher import Flusher
 from storage_node.hot_log import LogFile
+from storage_node.layers.compressed_file import COMPRESSED_FORMAT
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT, LayerReader
 from storage_node.segment.condition import SegmentHealth
@@ -225,7 +226,7 @@ class Scrub:
         try:
             if file.number not in self._checked:
                 layer = LayerReader(file, info.name)
-                if layer.format == LOG_FORMAT:
+                if layer.file_format in (LOG_FORMAT, COMPRESSED_FORMAT):
                     await self._check_every_byte(file, info)
                 else:
                     for entry in layer.entries():
@@ -240,7 +241,8 @@ class Scrub:
         return self._checked[file.number]
 
     async def _check_every_byte(self, file: Readable, info: LayerInfo) -> None:
-        """A layer that was log has bytes that no read needs. If they are damaged, peers refuse to copy the layer."""
+        """A layer that was log has bytes that no read needs. If they are damaged, peers refuse to copy the layer. A compressed
+        layer is checked in the same way, which saves decompressing it."""
         crc = 0
         for offset in range(0, file.size, _SLICE_BYTES):
             data = file.read(offset, _SLICE_BYTES)

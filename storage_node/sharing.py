@@ -50,6 +50,10 @@ class LayerSharing:
                 fits = partial(self._can_link, owner, taker, image)
                 await self._host.guard(taker, layer_changes.link_image(taker, owner, image, fits))
 
+    def on_files_replaced(self) -> None:
+        """Segments may now share files although their own layers have not changed."""
+        self._shared.clear()
+
     def _shared_by(self, segment: SegmentStore) -> _Shared:
         if (segments := list(self._host.segments.values())) != self._segments:
             self._segments = segments
@@ -85,7 +89,7 @@ class LayerSharing:
             and _can_share(taker)
             and image in owner.layers.layers
             and image.lsn_to <= taker.chain.known_vdl
-            and owner.layers.reader(image.name).format <= self._host.formats.readable_in(taker.place)
+            and owner.layers.reader(image.name).file_format <= self._host.formats.readable_in(taker.place)
         )
 
     def _can_link(self, owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:

@@ -36,6 +36,11 @@ class PageSearch:
         self._blocks: list[tuple[IndexEntry, bytes]] = []
         """Newest first."""
 
+    @property
+    def incomplete(self) -> Sequence[PageNumber]:
+        """The pages that older layers must still be asked for."""
+        return self._wanted
+
     def begin_with(self, newer: Mapping[PageNumber, PageChanges]) -> None:
         """Add the changes that are in memory, up to the LSN that is read."""
         self._changes = {page: [changes] for page, changes in newer.items()}

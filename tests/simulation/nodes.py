@@ -17,13 +17,16 @@ import db_instance.files.inodes
 import db_instance.files.new_blocks
 import db_instance.volume_files
 import storage_node.bulk_file
+import storage_node.cold_chunks
 import storage_node.compactor
+import storage_node.compressor
 import storage_node.copying
 import storage_node.fast_append
 import storage_node.flusher
 import storage_node.gossip
 import storage_node.hot_log
 import storage_node.layers.compaction
+import storage_node.layers.compressed_file
 import storage_node.layers.coverage
 import storage_node.layers.delta_writing
 import storage_node.layers.layer_file
@@ -95,6 +98,9 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_OPENING_S": 0.3,
         "_CALM_S": 0.1,
     },
+    storage_node.compressor: {"_PLAN_EVERY_S": 0.3, "_LAYER_BYTES_MAX": 0, "_SYNC_BYTES": 4_000},
+    storage_node.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_A_STEP": 8},
+    storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
     storage_node.layers.coverage: {"SPARSE_DELTAS": 3},
     storage_node.bulk_file: {
         "BULK_FRAME_BYTES": 500,

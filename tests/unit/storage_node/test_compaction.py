@@ -71,3 +71,21 @@ def test_what_the_image_of_another_segment_replaces(
 ) -> None:
     image = replace(_layers("i")[0], lsn_from=Lsn(lsn_from), lsn_to=Lsn(lsn_to))
     assert len(replaced_by(image, _layers(text), _end)) == replaced
+
+
+@pytest.mark.parametrize(
+    ("why", "since", "shared_end", "span", "step"),
+    [
+        ("expired images that overlap are merged", 3, 0, 200_000, (0, 3)),
+        ("not if they may have different pages", 3, 0, 290_000, None),
+        ("only those that the window has passed", 2, 0, 100_000, (0, 2)),
+        ("and never across the end of a fork", 3, 2, 100_000, (0, 2)),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_overwritten_pages_are_freed(
+    why: str, since: int, shared_end: int, span: int, step: tuple[int, int] | None
+) -> None:
+    exempt = Exemptions(shared_ends=frozenset([Lsn(shared_end)]))
+    found = plan(_layers("III"), _end, NEWEST, KeptHistory(Lsn(since)), exempt, lambda _: span)
+    assert (found and (found.lsn_from, found.lsn_to)) == step

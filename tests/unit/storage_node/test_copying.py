@@ -278,7 +278,7 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
                 return 0
 
         host = Busy("g", disk, SimClock())
-        monkeypatch.setattr(host, "local_layers", lambda: {new.identity: (fork, new.name)})
+        monkeypatch.setattr(host, "local_layers", lambda: {new.identity: (fork.folder, new.name)})
         copier = Copier(host, seven.nodes["g"].gossip._transport)
         segment = SegmentStore(disk, "g", VOLUME, SegmentId(GROUP, 5), _FILLING)
         source = next(peer for peer in segment.place.peers if peer.node == "a")

@@ -1,102 +1,18 @@
 """A fork and its source stay on the same files through compaction, and never take an image of another history."""
 
-import copy
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from storage_node import compactor
-from storage_node.forking import SegmentOrigin
 from storage_node.layers import compaction
-from storage_node.layers.coverage import NEWEST
 from storage_node.layers.layer_file import LAYER_FORMAT
-from storage_node.node import StorageNode
-from storage_node.segment_store import SegmentStore
 from storage_node.sharing import image_fits
 from tests.simulation.sim_disk import SimDisk
-from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
-from tests.unit.storage_node.reading import read
-from tests.unit.storage_node.test_node import _node, _with_node
+from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
+from tests.unit.storage_node.log_model import framed
 from tests.unit.volume.quorum_model import quorum_set
-from volume.ids import Epoch, Lsn, SegmentId, VolumeId
-from volume.limits import PIN_S
-
-_PAGES = range(1, 7)
-
-
-@dataclass
-class Branch:
-    """A segment, and what its pages must be."""
-
-    node: StorageNode
-    volume: VolumeId
-    log: GroupLog
-
-    @property
-    def segment(self) -> SegmentStore:
-        return self.node.host.segment(self.volume, GROUP)
-
-    async def write(self, deltas: int, pages: int = 2) -> None:
-        segment, log = self.segment, self.log
-        for _ in range(deltas):
-            records = [log.write(len(log.records) * 5 % len(_PAGES) + 1) for _ in range(pages)]
-            segment.offer(*framed(records, log.timeline.epoch))
-            segment.on_synced(segment.chain.scl)
-            segment.hear_writer(log.timeline.epoch, log.end, log.end)
-            await segment.flush()
-
-    async def fork(self, back: int = 0) -> "Branch":
-        lsns = [each.lsn for each in self.log.chain if self.segment.layers.retains(each.lsn)] or [
-            self.log.end
-        ]
-        end, log = lsns[max(0, len(lsns) - 1 - back)], copy.deepcopy(self.log)
-        epoch = log.timeline.epoch
-        log.lsn = Lsn(log.lsn + 1000)  # forks of one moment use the same LSNs for different records
-        log.timeline = log.timeline.annul(Epoch(epoch + 1), end, log.lsn)
-        volume = VolumeId(VOLUME + len(self.node.host.segments))
-        origin = SegmentOrigin(
-            self.volume, max(end, self.segment.layers.retained_from), end, epoch, log.timeline
-        )
-        await self.node.create_segment(volume, SegmentId(GROUP, 0), quorum_set("n b c d e f"), origin)
-        return Branch(self.node, volume, log)
-
-    async def expire_history(self) -> None:
-        await self.node.host.clock.sleep(PIN_S)
-        self.node.retention.set_window(self.volume, NEWEST)
-
-    def searched(self) -> list[str]:
-        return [info.kind for info in self.segment.layers.seen_at(self.log.end, self.log.timeline)]
-
-    def own(self) -> list[str]:
-        """The kinds of the layers that no other segment has."""
-        others = [
-            each.layers.by_file() for each in self.node.host.segments.values() if each is not self.segment
-        ]
-        files = self.segment.layers.by_file()
-        return [info.kind for number, info in files.items() if not any(number in each for each in others)]
-
-    def check(self, node: StorageNode | None = None) -> None:
-        segment = (node or self.node).host.segment(self.volume, GROUP)
-        assert segment.failed is None
-        lsns = [each.lsn for each in self.log.chain if segment.layers.retains(each.lsn)]
-        for lsn in {*lsns[:1], *lsns[::7], max(self.log.end, segment.layers.retained_from)}:
-            for page in _PAGES:
-                assert read(segment, page, lsn, self.log.end) == self.log.page_at(page, lsn)
-
-
-async def _compact(node: StorageNode) -> None:
-    while await node.compactor.compact_all():
-        pass
-
-
-def _with_source(work: Callable[[SimDisk, Branch], Awaitable[None]]) -> None:
-    async def begin(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        await work(disk, Branch(node, VOLUME, log))
-
-    _with_node(begin)
+from volume.ids import Epoch, Lsn
 
 
 def test_an_unwritten_fork_links_the_images_of_its_source_and_has_nothing_of_its_own() -> None:
@@ -105,17 +21,17 @@ def test_an_unwritten_fork_links_the_images_of_its_source_and_has_nothing_of_its
         fork = await source.fork()
         await source.write(20)
         await source.expire_history()
-        await _compact(source.node)
-        assert (fork.searched(), fork.own()) == (["image", "image"], [])
+        await compact(source.node)
+        assert (fork.searched(), fork.own()) == (["image"], [])
         for _ in range(5):
             await source.write(8)
-            await _compact(source.node)
+            await compact(source.node)
         assert fork.own() == [], "the source merges only the images above the fork's end"
-        again = _node(disk.crash())
+        again = node_on(disk.crash())
         await again.open()
         fork.check(again)
 
-    _with_source(work)
+    with_source(work)
 
 
 def test_an_image_that_a_fork_makes_of_inherited_deltas_is_linked_by_the_others() -> None:
@@ -123,13 +39,13 @@ def test_an_image_that_a_fork_makes_of_inherited_deltas_is_linked_by_the_others(
         await source.write(3)
         fork, sibling = await source.fork(), await source.fork()
         await fork.write(4)
-        await _compact(source.node)
+        await compact(source.node)
         assert source.searched() == sibling.searched() == ["image"]
         assert sibling.own() == []
         for each in (source, fork, sibling):
             each.check()
 
-    _with_source(work)
+    with_source(work)
 
 
 def test_a_fork_links_an_image_that_a_crash_kept_from_it() -> None:
@@ -137,29 +53,29 @@ def test_a_fork_links_an_image_that_a_crash_kept_from_it() -> None:
         await source.write(4)
         fork = await source.fork()
         await source.node.compactor._make_image(source.segment, source.segment.worth_doing())
-        fork.node = _node(disk.crash())
+        fork.node = node_on(disk.crash())
         await fork.node.open()
-        await _compact(fork.node)
+        await compact(fork.node)
         assert (fork.searched(), fork.own()) == (["image"], [])
         fork.check()
 
-    _with_source(work)
+    with_source(work)
 
 
 def test_a_fork_of_the_past_makes_its_own_image_only_once_reads_have_paid_for_it() -> None:
     async def work(disk: SimDisk, source: Branch) -> None:
         await source.write(30)
-        await _compact(source.node)
+        await compact(source.node)
         fork = await source.fork(back=20)
-        await _compact(source.node)
+        await compact(source.node)
         assert (fork.searched(), fork.own()) == (20 * ["delta"], [])
         fork.check()
         fork.check()
-        await _compact(source.node)
+        await compact(source.node)
         assert fork.searched() == ["image"]
         fork.check()
 
-    _with_source(work)
+    with_source(work)
 
 
 def test_an_image_waits_until_the_group_of_the_fork_can_read_its_format() -> None:
@@ -169,13 +85,13 @@ def test_an_image_waits_until_the_group_of_the_fork_can_read_its_format() -> Non
         await fork.segment.join(quorum_set("n b c d e old", epoch=2), Epoch(0))
         for peer in "bcdef":
             source.node.host.formats.hear(peer, LAYER_FORMAT)
-        await _compact(source.node)
+        await compact(source.node)
         assert (source.searched(), fork.searched()) == (["image"], 4 * ["delta"])
         source.node.host.formats.hear("old", LAYER_FORMAT)
-        await _compact(source.node)
+        await compact(source.node)
         assert fork.searched() == ["image"]
 
-    _with_source(work)
+    with_source(work)
 
 
 @pytest.mark.parametrize("differs", ["files", "timeline", "end"])
@@ -184,7 +100,7 @@ def test_an_image_of_another_history_does_not_fit(differs: str) -> None:
         await source.write(4)
         owner, taker = await source.fork(), await source.fork(back=differs == "end")
         if differs == "files":
-            await _compact(source.node)
+            await compact(source.node)
             await owner.write(4)
             await taker.write(4)
         elif differs == "timeline":
@@ -192,7 +108,7 @@ def test_an_image_of_another_history_does_not_fit(differs: str) -> None:
         await source.node.compactor._make_image(owner.segment, owner.segment.worth_doing())
         assert not image_fits(owner.segment, taker.segment, owner.segment.layers.layers[0])
 
-    _with_source(work)
+    with_source(work)
 
 
 def test_a_volume_with_a_writer_is_compacted_first() -> None:
@@ -207,10 +123,10 @@ def test_a_volume_with_a_writer_is_compacted_first() -> None:
         while "delta" in live.searched():
             assert source.searched().count("delta") >= 4
             await node.compactor.compact_all()
-        await _compact(node)
+        await compact(node)
         assert "delta" not in source.searched()
 
-    _with_source(work)
+    with_source(work)
 
 
 def test_a_large_merge_stops_for_a_volume_with_a_writer(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -229,22 +145,22 @@ def test_a_large_merge_stops_for_a_volume_with_a_writer(monkeypatch: pytest.Monk
         node.leases.writers[live.volume] = object()
         await node.compactor.compact(source.segment)
         assert source.searched() == 4 * ["image"]
-        await _compact(node)
+        await compact(node)
         assert source.searched() == live.searched() == ["image"]
 
-    _with_source(work)
+    with_source(work)
 
 
 def test_a_crash_loses_only_the_unfinished_step() -> None:
     async def work(disk: SimDisk, source: Branch) -> None:
         await source.write(40)
         await source.node.compactor.compact_all()
-        source.node = _node(disk.crash())
+        source.node = node_on(disk.crash())
         await source.node.open()
         assert source.searched() == [*8 * ["delta"], "image"]
         source.check()
 
-    _with_source(work)
+    with_source(work)
 
 
 _STEPS = st.tuples(
@@ -272,7 +188,7 @@ def test_every_fork_keeps_its_pages_whoever_compacts(steps: list[tuple[str, int,
                 await branch.expire_history()
             else:
                 await _lose_a_record(branch)
-        await _compact(source.node)
+        await compact(source.node)
         for branch in branches:
             branch.check()
             images = [info for info in branch.segment.layers.layers if info.kind == "image"]
@@ -281,7 +197,7 @@ def test_every_fork_keeps_its_pages_whoever_compacts(steps: list[tuple[str, int,
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(compaction, "_STEP_DELTAS", 2)
         patch.setattr(compaction, "_MANY_IMAGES", 5)
-        _with_source(work)
+        with_source(work)
 
 
 async def _lose_a_record(branch: Branch) -> None:

@@ -1,0 +1,151 @@
+"""A layer file of format 6: the bytes of another layer file, the original, in chunks that zstd compresses one by one.
+
+    header   16 bytes   magic "SXLAYER1", u16 format, u16 zero, u32 size of a chunk in the original
+    chunks              each a zstd frame, or, if it has the original's size, the original's bytes
+    table               u32 stored size of each chunk
+    footer   20 bytes   u64 size of the original, u32 crc of the original, u32 number of cold chunks,
+                        u32 crc of header, table, and the footer before it
+
+Only cold chunks are compressed, and only if that makes them smaller. A reader gets the original's bytes, so the original's
+index and checksums apply unchanged.
+"""
+
+import struct
+from array import array
+from collections.abc import Iterator, Set
+from functools import cache, lru_cache
+from itertools import accumulate
+from typing import Final
+
+import zstandard
+
+from runtime.disk import File, Readable
+from volume.errors import CorruptPage
+from volume.limits import KIB
+from volume.page import checksum, extend_checksum
+
+COMPRESSED_FORMAT: Final = 6
+COMPRESSED_PREFIX: Final = struct.pack("<8sH", b"SXLAYER1", COMPRESSED_FORMAT)
+
+_CHUNK_BYTES: Final = 32 * KIB
+"""A read of one page decompresses a whole chunk. Larger chunks are hardly smaller on disk."""
+
+_LEVEL: Final = 1
+_CACHED_CHUNKS: Final = 32
+_HEADER: Final = struct.Struct("<10s2xI")
+_FOOTER: Final = struct.Struct("<QIII")
+_U32: Final = 4
+
+
+class CompressedFile:
+    """Reads the original of a compressed file. Raises CorruptPage, OSError."""
+
+    def __init__(self, file: Readable, name: str) -> None:
+        self._file = file
+        self._name = name
+        self.number = file.number
+        self.expanded_bytes = 0
+        """How much was decompressed since the caller last reset this counter."""
+        footer_at = file.size - _FOOTER.size
+        if footer_at < _HEADER.size:
+            raise self._damaged("it is too short")
+        header, footer = self._read(0, _HEADER.size), self._read(footer_at, file.size)
+        self._chunk_bytes: int = _HEADER.unpack(header)[1]
+        self.size, self.crc, cold, crc = _FOOTER.unpack(footer)
+        count = -(-self.size // max(1, self._chunk_bytes))
+        if not 0 < count * _U32 <= footer_at - _HEADER.size:
+            raise self._damaged("its footer does not match")
+        table = self._read(footer_at - count * _U32, footer_at)
+        if checksum(header + table + footer[:-_U32]) != crc:
+            raise self._damaged("its table of chunks does not match")
+        self.cold_share: float = cold / count
+        self._starts = array("Q", accumulate(array("I", table), initial=_HEADER.size))
+
+    def read(self, offset: int, size: int) -> bytes:
+        end = min(offset + size, self.size)
+        if offset >= end:
+            return b""
+        chunk_bytes, starts = self._chunk_bytes, self._starts
+        (first, skip), after = divmod(offset, chunk_bytes), -(-end // chunk_bytes)
+        if starts[after] - starts[first] == min(after * chunk_bytes, self.size) - first * chunk_bytes:
+            return self._file.read(starts[first] + skip, end - offset)  # none of these chunks is compressed
+        data = b"".join([_cached_chunk(self, number) for number in range(first, after)])
+        return data[skip : skip + end - offset]
+
+    def chunk(self, number: int) -> bytes:
+        size = min(self._chunk_bytes, self.size - number * self._chunk_bytes)
+        stored = self._read(self._starts[number], self._starts[number + 1])
+        if len(stored) == size:
+            return stored
+        self.expanded_bytes += size
+        try:
+            # zstd would allocate whatever size a damaged frame names.
+            if zstandard.frame_content_size(stored) != size:
+                raise self._damaged(f"chunk {number} has the wrong size")
+            return _decompressor().decompress(stored)
+        except zstandard.ZstdError as error:
+            raise self._damaged(f"chunk {number}: {error}") from None
+
+    def _read(self, start: int, end: int) -> bytes:
+        if len(data := self._file.read(start, end - start)) != end - start:
+            raise self._damaged(f"it ends before byte {end}")
+        return data
+
+    def _damaged(self, problem: str) -> CorruptPage:
+        return CorruptPage(f"read compressed layer {self._name}: {problem}")
+
+    def close(self) -> None:
+        self._file.close()
+
+
+_cached_chunk: Final = lru_cache(_CACHED_CHUNKS)(CompressedFile.chunk)
+"""Neighbouring blobs are often read one after the other. All files share the cache, because a node has thousands."""
+
+_decompressor: Final = cache(zstandard.ZstdDecompressor)
+
+
+def original_of(file: Readable, name: str) -> Readable:
+    """The content of a layer file, whether it is compressed or not. Raises CorruptPage, OSError."""
+    is_compressed = file.read(0, len(COMPRESSED_PREFIX)) == COMPRESSED_PREFIX
+    return CompressedFile(file, name) if is_compressed else file
+
+
+def chunks_of(offset: int, size: int) -> range:
+    """The numbers of the chunks in which a new file stores this part of the original."""
+    return range(offset // _CHUNK_BYTES, -(-(offset + size) // _CHUNK_BYTES))
+
+
+class CompressedWriter:
+    """Writes a compressed file."""
+
+    def __init__(self, file: File) -> None:
+        self._file = file
+        self.crc = 0
+        """Checksum of the bytes written so far."""
+        self.original_crc = 0
+        """Checksum of the bytes read so far. The caller compares it before it uses the file."""
+
+    def write(self, original: Readable, cold: Set[int]) -> Iterator[None]:
+        """Write the whole file, with these chunks compressed. Yields after each chunk, so that the caller can rest.
+
+        Raises CorruptPage, OSError.
+        """
+        compressor, table = zstandard.ZstdCompressor(_LEVEL), array("I")
+        self._append(header := _HEADER.pack(COMPRESSED_PREFIX, _CHUNK_BYTES))
+        for number in chunks_of(0, original.size):
+            try:
+                chunk = original.read(number * _CHUNK_BYTES, _CHUNK_BYTES)
+            except OSError as error:  # an unreadable place counts as damaged
+                raise CorruptPage(f"read chunk {number} of a layer: {error}") from None
+            self.original_crc = extend_checksum(self.original_crc, chunk)
+            if number in cold:
+                chunk = min(chunk, compressor.compress(chunk), key=len)
+            table.append(len(chunk))
+            self._append(chunk)
+            yield
+        end = table.tobytes() + _FOOTER.pack(original.size, self.original_crc, len(cold), 0)[:-_U32]
+        self._append(end + checksum(header + end).to_bytes(_U32, "little"))
+
+    def _append(self, data: bytes) -> None:
+        self._file.append(data)
+        self.crc = extend_checksum(self.crc, data)
