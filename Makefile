@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -192,6 +192,9 @@ bench-recovery: $(VENV)/dev-ready ## measure the time from kill -9 of the writer
 
 bench-cold: $(VENV)/dev-ready ## measure uncached reads: make bench-cold ARGS="--size 200MB"
 	@$(BIN)/python -m bench.cold $(ARGS)
+
+bench-disk: $(VENV)/dev-ready ## measure the disk space of a loaded table, in 10 minutes: make bench-disk ARGS="--size 100MB"
+	@$(BIN)/python -m bench.disk $(ARGS)
 
 bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-failover ARGS="--failovers 10 --sizes 10MB"
 	@$(BIN)/python -m bench.failover $(ARGS)
