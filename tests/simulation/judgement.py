@@ -6,6 +6,7 @@ from typing import Final
 
 from control_plane.decisions.model import Group
 from tests.harness.direct_reads import DirectReads
+from tests.simulation.high_pages import compared_pages
 from tests.simulation.process import Process
 from tests.simulation.world import Node, World, Writer
 from volume.errors import VolumeError
@@ -157,9 +158,9 @@ async def _compare_copies(world: World, volume: Volume) -> None:
     per_group = volume._opened.layout.pages_per_group
     for group in volume.read_point().group_ends:
         first = group * per_group + 1
-        for start in range(first, first + per_group, _PAGES_A_READ):
-            pages = list(range(start, min(start + _PAGES_A_READ, first + per_group)))
-            await _compare_pages(world, volume, group, pages)
+        pages = list(compared_pages(group) if world.has_high_pages else range(first, first + per_group))
+        for at in range(0, len(pages), _PAGES_A_READ):
+            await _compare_pages(world, volume, group, pages[at : at + _PAGES_A_READ])
 
 
 async def _compare_pages(world: World, volume: Volume, group: GroupId, pages: list[int]) -> None:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from tests.simulation.faults import Mischief
+from tests.simulation.high_pages import has_high_pages
 from tests.simulation.judgement import judge_at_rest, judge_damaged_layers
 from tests.simulation.nodes import small_limits
 from tests.simulation.sqlite_files import seed_sqlite
@@ -72,6 +73,7 @@ class Outcome:
     preallocations: int
     hedges: int
     bulk_files: int
+    groups_written: int
 
     def check_something_happened(self) -> None:
         """A run that tried nothing has shown nothing."""
@@ -112,7 +114,7 @@ def line_of(seed: int, seconds: float, echo: bool = False) -> str:
 
 
 async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
-    world = World(seed, trace)
+    world = World(seed, trace, has_high_pages=has_high_pages(seed))
     mischief = Mischief(world)
     await world.start()
     writer = await world.start_writer()
@@ -161,6 +163,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
         trace.logged["info:repair.cancelled"],
         *(world.counts[kind] for kind in ("fast_appends", "fast_commits", "preallocations", "hedges")),
         len(world.watch.bulk_files),
+        sum(map(bool, volume.read_point().group_ends.values())),
     )
     outcome.check_something_happened()
     await judge_damaged_layers(world, volume)

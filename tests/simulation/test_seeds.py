@@ -20,6 +20,7 @@ import volume.quorum
 import volume_client.opening
 import volume_client.writing.durable_frontier
 from tests.simulation import archives, failovers
+from tests.simulation.high_pages import has_high_pages
 from tests.simulation.simulation import Outcome, simulate
 from tests.simulation.world import is_encrypted
 
@@ -96,6 +97,14 @@ def test_encrypted_disks_keep_the_same_promises(worker: ProcessPoolExecutor, see
         if seeds == 1 or (done >= seeds and met["bits_flipped"] and met["reopened"]):
             return
     pytest.fail(f"the seeds have met only {met}")
+
+
+@pytest.mark.long
+def test_pages_beyond_32_bits_keep_the_same_promises(worker: ProcessPoolExecutor) -> None:
+    outcomes = list(worker.map(simulate, filter(has_high_pages, range(2000, 2060))))
+    assert all(outcome.groups_written == 4 for outcome in outcomes)
+    met = sum(map(_trouble, outcomes), Counter())
+    assert met["reopened"] and met["fast_commits"]
 
 
 @pytest.mark.long

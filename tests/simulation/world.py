@@ -3,17 +3,18 @@
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from db_instance.files import PagesMissing
+from db_instance.files.pages import Run
 from runtime.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
 from tests.checkers.file_system import check
-from tests.simulation import bank, control, histories, log_programs, notes, programs
+from tests.simulation import bank, control, high_pages, histories, log_programs, notes, programs
 from tests.simulation.bank import EXPECTED, Bank, Ledger
 from tests.simulation.control import Control
 from tests.simulation.disk_watch import DiskWatch
@@ -125,7 +126,8 @@ class World:
     newest: "World | None" = None
     """The hunter of deliberate bugs looks into this world while it runs."""
 
-    def __init__(self, seed: int, trace: Trace) -> None:
+    def __init__(self, seed: int, trace: Trace, *, has_high_pages: bool = False) -> None:
+        self.has_high_pages = has_high_pages
         self.dice = random.Random(seed)
         self.trace = trace
         self.network = Network(self.dice)
@@ -182,6 +184,8 @@ class World:
         self.caches = LeftCaches(seed)
         self._cache_mib = self.dice.choice([0, 1])
         self._pages_per_group = self.dice.choice([128, 256, 512])
+        if has_high_pages:
+            self._pages_per_group = high_pages.PAGES_PER_GROUP
         self.control = Control(
             self.network, self.dice, list(self.zones.items()), self._pages_per_group * 4096
         )
@@ -356,7 +360,9 @@ class World:
             volume = await instance.open_volume()
             self._check_what_was_recovered(volume)
             await self.caches.give_to(volume)
-            found = await _examine_files(volume)
+            if self.has_high_pages:
+                await high_pages.make_sparse(volume)
+            found = await _examine_files(volume, high_pages.USABLE if self.has_high_pages else ())
             assert not found, f"the file system contradicts itself: {found[:3]}"
             await instance.open_files(self.logs.engine.file_names)
         except VolumeError as error:
@@ -543,12 +549,12 @@ def _end_programs(writer: Writer) -> None:
         writer.logs.close()
 
 
-async def _examine_files(volume: Volume) -> list[str]:
+async def _examine_files(volume: Volume, usable: Sequence[Run]) -> list[str]:
     """The file system's own check, on what is in the volume."""
     pages = _PagesRead(volume.size_pages)
     while True:
         try:
-            return check(pages)
+            return check(pages, usable)
         except PagesMissing as missing:
             pages.found.update(zip(missing.pages, await volume.read(missing.pages), strict=True))
 
