@@ -5,7 +5,6 @@ import json
 import math
 import os
 from collections.abc import Callable
-from dataclasses import asdict
 from typing import Final
 
 from clients.as_json import json_object
@@ -42,6 +41,7 @@ from volume.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
 from volume.limits import TIER_LAST
+from volume.typed_json import as_object
 
 STATUS_LOOK_S: Final = 0.3
 """How long `status` waits for storage nodes. For slower ones, it shows their last report."""
@@ -224,7 +224,7 @@ class ControlServer:
             version=directory.version, wants_report=directory.gateways.lacks_report(request.gateway)
         )
         for endpoint in await directory.endpoints():
-            reply.endpoint.add(**asdict(endpoint))
+            reply.endpoint.add(**as_object(endpoint))
         for target in directory.targets():
             reply.target.add(
                 instance=target.id,
@@ -237,7 +237,7 @@ class ControlServer:
                 leaving=target.leaving,
             )
         for route in await directory.routes():
-            reply.cluster.add(**asdict(route))
+            reply.cluster.add(**as_object(route))
         return reply
 
     async def set_endpoint(self, request: pb.SetEndpointRequest) -> None:

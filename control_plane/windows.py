@@ -10,6 +10,7 @@ from control_plane.decisions.kept_history import (
     forkable_from,
     is_cut_short,
     is_due,
+    is_unmade_fork,
     time_of,
     window_from,
 )
@@ -50,13 +51,14 @@ class Windows:
         held, backed_up = self._segments(), needed_by_backups(await self._metadata.state())
         live = {each.id for each in volumes}
         self.short_since_s = {id: since_s for id, since_s in self.short_since_s.items() if id in live}
+        unmade = [each for each in volumes if is_unmade_fork(each)]
         for volume in volumes:
             own = held.get(volume.id, [])
             history = self._observer.deployment_clock.history()
             trusted_s = history.now_s - history.skipped_s(volume.window_s)
             present = Moment(history.now_s, max((each.known_vdl for _, each in own), default=LSN_ZERO))
             moments = await self._noted(volume, present, trusted_s - volume.window_s)
-            begins = window_from(volume, moments, trusted_s, volumes)
+            begins = window_from(volume, moments, trusted_s, unmade)
             self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), moments)
             if volume.id in backed_up:
                 begins = min(begins, self.archived_up_to(volume.id))
