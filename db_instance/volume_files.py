@@ -300,10 +300,9 @@ class VolumeFiles:
         """Commit, about once a second, the data that no program syncs. Do it at once if programs wait for that."""
         while True:
             self._hurry.clear()
-            try:
-                await asyncio.wait_for(self._hurry.wait(), until_tick(_FLUSH_S))
-            except TimeoutError:
-                pass
+            timer = asyncio.get_running_loop().call_later(until_tick(_FLUSH_S), self._hurry.set)
+            await self._hurry.wait()
+            timer.cancel()
             await self._commit_all(own=False)
 
     async def _all_durable(self) -> None:

@@ -34,22 +34,22 @@ def engine_processes() -> Iterator[int]:
     while waiting:
         pid = waiting.pop()
         yield int(pid)
-        waiting += _children(pid)
+        waiting += children_of(pid)
 
 
 def _engines() -> list[str]:
-    inits = [init for watchdog in _children(str(os.getpid())) for init in _children(watchdog)]
-    return [engine for init in inits for engine in _children(init)]
+    inits = [init for watchdog in children_of(str(os.getpid())) for init in children_of(watchdog)]
+    return [engine for init in inits for engine in children_of(init)]
 
 
-def _children(pid: str) -> list[str]:
+def children_of(pid: str) -> list[str]:
     return _read(f"/proc/{pid}/task/{pid}/children").decode().split()
 
 
 def _ticks(pid: str, generations: int) -> int:
     """The list of children is read last. So a child that ends meanwhile is missed once, and never counted twice."""
     own = sum(map(int, _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[11:15]))
-    children = _children(pid) if generations else []
+    children = children_of(pid) if generations else []
     return own + sum(_ticks(child, generations - 1) for child in children)
 
 

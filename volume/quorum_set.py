@@ -77,6 +77,10 @@ class QuorumSet:
     def slot_lsns(self, scl_by_node: Mapping[str, Lsn]) -> list[Lsn]:
         """For each slot, the LSN up to which it is complete."""
         lsns = [LSN_ZERO] * COPIES
+        if not self.is_changing:
+            for member in self.members:
+                lsns[member.slot] = scl_by_node.get(member.node, LSN_ZERO)
+            return lsns
         for member in self.voters:
             lsns[member.slot] = scl_by_node.get(member.node, LSN_ZERO)
         for member in self.members:

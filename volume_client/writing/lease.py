@@ -25,7 +25,8 @@ class Lease:
         """A storage node has answered a beat. `end_us`: the end of the lease that the beat asked for, by our clock."""
         if end_us > self._confirmed_us.get(node, 0):
             self._confirmed_us[node] = Lsn(end_us)
-            self.on_members(members)
+            if end_us / 1e6 > self.until_s:  # otherwise it cannot make the lease longer
+                self.on_members(members)
 
     def on_members(self, members: QuorumSet) -> None:
         """Count as for LSNs: the lease reaches as far as four slots have confirmed it, with all their members."""

@@ -5,33 +5,36 @@ time stays the same, no process has started or exited.
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Final
 
 from db_instance.engines.engine import Activity
-from runtime.processor_time import process_cpu_ns
-
-_QUERIES_MIN: Final = 2
-"""A client that is still logging in has a process, but no row in pg_stat_activity. So one query is not enough."""
+from runtime.processor_time import children_of, process_cpu_ns
 
 
 class Idleness:
-    """Counts the queries that have found a server idle since its postmaster last ran. `postmaster`: its process id."""
+    """Remembers whether the last query has found a server idle. `postmaster`: its process id."""
 
     def __init__(self, postmaster: int) -> None:
         self._postmaster = postmaster
-        self._cpu_ns: int | None = None
-        self._idle_queries = 0
+        self._idle_at_ns: int | None = None
+        """The postmaster's CPU time before the last query, if that query has proved the server idle."""
+        self._idle_children: list[str] = []
+        """The postmaster's children before the last query that has found no client."""
 
     def lasts(self) -> bool:
-        """Is the server still idle, as the last queries have found it?"""
-        return self._idle_queries >= _QUERIES_MIN and process_cpu_ns(self._postmaster) == self._cpu_ns
+        """Is the server still idle, as the last query has found it?"""
+        return self._idle_at_ns is not None and process_cpu_ns(self._postmaster) == self._idle_at_ns
 
     async def observe(self, query: Callable[[], Awaitable[Activity]]) -> Activity:
-        """Run the query, and note its result. A query that fails does not count as idle."""
-        cpu_ns = process_cpu_ns(self._postmaster)
-        before = self._idle_queries if cpu_ns is not None and cpu_ns == self._cpu_ns else 0
-        self._cpu_ns, self._idle_queries = cpu_ns, 0
+        """Run the query, and note its result.
+
+        A client that is logging in has a process, but no row in pg_stat_activity. So the server counts as idle only if an
+        earlier query has found no client among the same processes.
+        """
+        cpu_ns, self._idle_at_ns = process_cpu_ns(self._postmaster), None
+        children = children_of(str(self._postmaster))
         activity = await query()
         if not activity.connections and not activity.busy_with:
-            self._idle_queries = before + 1
+            if children and children == self._idle_children:
+                self._idle_at_ns = cpu_ns
+            self._idle_children = children
         return activity

@@ -42,6 +42,7 @@ class FakeInstance:
     role: str = ""
     alone: bool = False
     obeys: bool = True
+    hangs: bool = False
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def attend(self, request: instance_pb2.AttendRequest) -> instance_pb2.StatusReply:
@@ -55,6 +56,8 @@ class FakeInstance:
                 self.changed.clear()
             except TimeoutError:
                 pass
+        if self.hangs:
+            await asyncio.Event().wait()
         return instance_pb2.StatusReply(
             instance=self.id, role=self.role, state="ok", serves=self.can_serve, term=self.term, version=1
         )
@@ -236,6 +239,19 @@ async def test_an_overdue_writer_on_a_silent_machine_is_replaced_before_its_leas
     await cluster.failover.act()
     await cluster.failover.attendance.close()
     assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == writers
+
+
+async def test_an_idle_cluster_gets_a_round_when_an_answer_is_late_or_the_metadata_change(
+    cluster: Cluster,
+) -> None:
+    await _add_storage(cluster)
+    await cluster.until(lambda: cluster.failover._settled_in is cluster.metadata.known)
+    await cluster.metadata.put_nodes([], [replace((await cluster.metadata.instances())[0], machine="m1")])
+    await cluster.until(lambda: cluster.failover._settled_in is cluster.metadata.known)
+
+    cluster.network.hearing = cluster.network.overdue = {f"s{slot}" for slot in range(6)}
+    cluster.network.instances["db1"].hangs = True  # no error comes, so only the timer can notice it
+    await cluster.until_writes("db2")
 
 
 async def test_a_control_plane_that_starts_again_leaves_a_writer_that_is_well(cluster: Cluster) -> None:
