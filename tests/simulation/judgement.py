@@ -61,8 +61,12 @@ async def judge_damaged_layers(world: World, volume: Volume) -> None:
     for info in layers.layers:
         reader, path = layers.reader(info.name), layers.folder.path(info.name)
         head_bytes = node.disk.size_of(path) - reader.file.size  # of an encrypted file
-        for entry in list(reader.entries()):
-            node.disk.flip_bit(path, head_bytes + entry.offset + entry.size - 1)
+        if reader.content is reader.file:
+            offsets = [entry.offset + entry.size - 1 for entry in reader.entries()]
+        else:  # the index of a compressed layer does not tell where its blobs are stored
+            offsets = list(range(0, reader.file.size, 97))
+        for offset in offsets:
+            node.disk.flip_bit(path, head_bytes + offset)
     reads = DirectReads(
         world.network.host("judge", Process("judge")), _VOLUME, volume.epoch, timeline_epoch=volume.epoch
     )

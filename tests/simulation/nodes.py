@@ -98,7 +98,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_OPENING_S": 0.3,
         "_CALM_S": 0.1,
     },
-    storage_node.compressor: {"_PLAN_EVERY_S": 0.3, "_LAYER_BYTES_MAX": 0, "_SYNC_BYTES": 4_000},
+    storage_node.compressor: {"_PLAN_EVERY_S": 0.3, "_SYNC_BYTES": 4_000},
     storage_node.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_A_STEP": 8},
     storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
     storage_node.layers.coverage: {"SPARSE_DELTAS": 3},
