@@ -565,7 +565,7 @@ def test_a_layer_that_cannot_be_finished_leaves_no_file(why: str, monkeypatch: p
         disk.faults.slow_factor = 100.0
         disk.faults.full = why == "written"
         if why == "opened":
-            monkeypatch.setattr(layered.map, "_reader", _refuse)
+            monkeypatch.setattr(layered.map.folder, "_reader", _refuse)
         flushing = asyncio.create_task(layered.flush())
         await asyncio.sleep(0.001)
         if why == "synced":
