@@ -20,15 +20,26 @@ pytestmark = needs_mount
 _CONTENT = random.Random(1).randbytes(2 * MIB + 100)
 
 
-def _scan(path: Path) -> bytes:
-    with path.open("rb") as file:
+def _read(path: Path, advice: int) -> bytes:
+    """With POSIX_FADV_RANDOM the kernel asks for each block by itself, as it does for reads by key."""
+    with path.open("rb", buffering=0) as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        os.posix_fadvise(file.fileno(), 0, 0, advice)
         return b"".join(iter(lambda: file.read(8192), b""))
 
 
-@pytest.mark.parametrize("is_sealed", [False, True])
+@pytest.mark.parametrize(
+    ("advice", "is_sealed", "is_direct"),
+    [
+        (os.POSIX_FADV_NORMAL, False, True),
+        (os.POSIX_FADV_NORMAL, True, True),
+        (os.POSIX_FADV_RANDOM, False, True),
+        pytest.param(os.POSIX_FADV_RANDOM, True, True, marks=pytest.mark.long),
+        pytest.param(os.POSIX_FADV_NORMAL, False, False, marks=pytest.mark.long),
+    ],
+)
 def test_a_flipped_bit_in_the_local_cache_is_read_from_storage(
-    tmp_path: Path, is_sealed: bool, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, advice: int, is_sealed: bool, is_direct: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cache, "FREE_BYTES_MIN", 0)
     monkeypatch.setattr(cache, "_GATHER_S", 0)
@@ -36,21 +47,23 @@ def test_a_flipped_bit_in_the_local_cache_is_read_from_storage(
         (table := mounted.folder / "table").write_bytes(_CONTENT)
         mounted.reopen()
         files = CacheFolder(tmp_path / "cache")
+        if not is_direct:
+            files._direct._kernel = None
         local = cache.LocalCache(SealedCacheFiles(files, Key.random()) if is_sealed else files, GIB)
         mounted.call(lambda: mounted.volume.use(local))
         mounted.run(until_checked(local))
-        assert _scan(table) == _CONTENT
+        assert _read(table, advice) == _CONTENT
         mounted.run(local._write())
         os.fsync(files._pages)
         from_storage = mounted.volume.traffic()[0]
-        assert _scan(table) == _CONTENT
+        assert _read(table, advice) == _CONTENT
         assert local.hits >= 2 * MIB // PAGE_SIZE_BYTES
         assert mounted.volume.traffic()[0] == from_storage
 
         at = os.fstat(files._pages).st_size - MIB
         os.pwrite(files._pages, bytes([os.pread(files._pages, 1, at)[0] ^ 1]), at)
         os.fsync(files._pages)
-        assert _scan(table) == _CONTENT
+        assert _read(table, advice) == _CONTENT
         assert mounted.volume.traffic()[0] > from_storage
 
 
