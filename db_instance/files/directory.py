@@ -14,6 +14,7 @@ A page of a directory holds entries one after the other. A name never moves to a
 """
 
 import struct
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from db_instance.files.body import Body
@@ -38,17 +39,18 @@ class Entry(NamedTuple):
 
 
 class Directory:
-    __slots__ = ("_changed", "_first_with_room", "_names", "_pages", "_places", "_used", "body")
+    __slots__ = ("_changed", "_encoded", "_first_with_room", "_pages", "_places", "_used", "body")
 
     def __init__(self, body: Body, names: list[dict[bytes, Entry]]) -> None:
         self.body = body
         self._pages = names
         """The entries of each page."""
-        self._names = {name: entry for page in names for name, entry in page.items()}
         self._places = {name: index for index, page in enumerate(names) for name in page}
         self._used = [_HEAD.size + sum(map(_entry_bytes, page)) for page in names]
         self._first_with_room = 0
         self._changed: set[int] = set()
+        self._encoded: dict[int, bytes] = {}
+        """The encoded entries of the page that was taken last. The next commit often only adds a name to it."""
 
     @classmethod
     def load(cls, body: Body, pages: Pages) -> "Directory":
@@ -58,30 +60,36 @@ class Directory:
         return cls(body, [decode_page(data) for data in get_all(pages, numbers)])
 
     def __len__(self) -> int:
-        return len(self._names)
+        return len(self._places)
 
     def get(self, name: bytes) -> Entry | None:
-        return self._names.get(name)
+        index = self._places.get(name)
+        return None if index is None else self._pages[index][name]
 
     def neighbours(self, name: bytes) -> list[int]:
         """The inodes whose names are on the same page. A program that needs one of them often needs the others, too."""
         return [entry.ino for entry in self._pages[self._places[name]].values()]
 
     def entries(self) -> list[Entry]:
-        return list(self._names.values())
+        return [entry for page in self._pages for entry in page.values()]
 
     def add(self, entry: Entry, space: FreeSpace) -> None:
         """Add an entry. May take one free page."""
-        assert entry.name not in self._names
+        assert entry.name not in self._places
         index = self._find_room(_entry_bytes(entry.name), space)
-        self._names[entry.name] = self._pages[index][entry.name] = entry
+        self._pages[index][entry.name] = entry
+        if index in self._encoded:
+            self._encoded[index] += _encode_entries([entry])
         self._places[entry.name] = index
         self._used[index] += _entry_bytes(entry.name)
         self._changed.add(index)
 
     def remove(self, name: bytes) -> None:
         index = self._places.pop(name)
-        del self._names[name], self._pages[index][name]
+        del self._pages[index][name]
+        if not self._pages[index]:
+            self._pages[index].clear()  # frees the dictionary's table
+        self._encoded.pop(index, None)
         self._used[index] -= _entry_bytes(name)
         self._first_with_room = min(self._first_with_room, index)
         self._changed.add(index)
@@ -90,7 +98,10 @@ class Directory:
         """The pages that changed since this was last called."""
         changed = self.body.store(space) if self.body.changed else {}
         for index in self._changed:
-            changed[self.body.extents.find(index)[0]] = _encode_page(self._pages[index])
+            entries = self._encoded.get(index) or _encode_entries(self._pages[index].values())
+            self._encoded = {index: entries}
+            page = _HEAD.pack(_MAGIC, _HEAD.size + len(entries)) + entries
+            changed[self.body.extents.find(index)[0]] = page.ljust(PAGE, b"\0")
         self._changed.clear()
         return changed
 
@@ -131,14 +142,13 @@ def decode_page(data: bytes) -> dict[bytes, Entry]:
     return entries
 
 
-def _encode_page(entries: dict[bytes, Entry]) -> bytes:
-    body = b"".join(
+def _encode_entries(entries: Iterable[Entry]) -> bytes:
+    return b"".join(
         [
             _ENTRY.pack(ino & LOW_BITS, ino >> 32 << 4 | mode >> 12, len(name)) + name
-            for name, ino, mode in entries.values()
+            for name, ino, mode in entries
         ]
     )
-    return (_HEAD.pack(_MAGIC, _HEAD.size + len(body)) + body).ljust(PAGE, b"\0")
 
 
 def _entry_bytes(name: bytes) -> int:

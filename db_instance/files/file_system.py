@@ -60,7 +60,7 @@ class FileSystem:
 
     def note_name(self, parent: int, name: bytes, ino: int) -> None:
         """A program uses this name, which tells the inode's purpose."""
-        self._inodes.inode(ino).purpose = self.file_names.purpose(self.purpose_of(parent), name)
+        self._inodes.use(ino).purpose = self.file_names.purpose(self.purpose_of(parent), name)
 
     def purpose_of(self, ino: int) -> Purpose:
         inode = self._inodes.known(ino)
@@ -81,11 +81,27 @@ class FileSystem:
     def write(self, ino: int, offset: int, data: bytes | memoryview) -> None:
         inode = self._inodes.inode(ino)
         file = self._file(inode)
-        if data:
-            file.write(offset, data := bytes(data))
-            if file.half_block != NO_BLOCK and self.file_names.ends_whole(offset, data):
-                file.half_block = NO_BLOCK
-            self._after_write(inode)
+        if not (data := bytes(data)):
+            return
+        if not file.size and self._is_new_table(inode) and self._is_zero_blocks(offset, data):
+            # Engines give a new table its size in this way. Later zeros take pages, so that large files stay in order.
+            file.begin_as_hole(offset + len(data))
+            inode.mtime_ns = inode.ctime_ns = self._now_ns()
+            return
+        file.write(offset, data)
+        if file.half_block != NO_BLOCK and self.file_names.ends_whole(offset, data):
+            file.half_block = NO_BLOCK
+        self._after_write(inode)
+
+    def _is_new_table(self, inode: Inode) -> bool:
+        is_unwritten = not inode.is_temporary and not self._file(inode).has_changes
+        return inode.purpose is Purpose.TABLE and is_unwritten and self._inodes.is_changed(inode)
+
+    def _is_zero_blocks(self, offset: int, data: bytes) -> bool:
+        block_bytes = self.file_names.block_bytes
+        return (
+            offset >= 0 and offset % block_bytes == 0 == len(data) % block_bytes and data == bytes(len(data))
+        )
 
     def write_ended(self, ino: int) -> None:
         """The program's write is over, so its last block is whole."""
@@ -143,13 +159,11 @@ class FileSystem:
             if own:
                 inode.content.half_block = NO_BLOCK
             inode.content.freeze()
-        if inode is not None and not data_only:
-            self._inodes.change_touched(inode)
         order = self.file_names.order
         if inode is None or inode.purpose not in order:
-            return Sync(self._inodes, self.space, inode)
+            return Sync(self._inodes, self.space, inode, times=not data_only)
         earlier = [self._frozen(each) for each in order[: order.index(inode.purpose)]]
-        return Sync(self._inodes, self.space, inode, earlier)
+        return Sync(self._inodes, self.space, inode, earlier, times=not data_only)
 
     def _frozen(self, purpose: Purpose) -> Iterable[Inode]:
         """Set aside what was written to the files of this purpose. Returns a live view of them."""
@@ -173,8 +187,17 @@ class FileSystem:
         }
         return list(self._written)
 
+    @property
+    def written_files(self) -> int:
+        """At least the length of `dirty_inodes`."""
+        return len(self._written)
+
+    def release_unused(self) -> None:
+        """Drop the inodes from memory that were forgotten before their changes were committed."""
+        self._inodes.release_unused()
+
     def metadata(self) -> Sync:
-        """What to commit so that all names and attributes are durable."""
+        """What to commit so that all names and attributes are durable, except those of content that is not committed."""
         self._inodes.change_all_touched()
         return Sync(self._inodes, self.space, None)
 

@@ -58,6 +58,8 @@ class FreeRuns:
     def take(self, count: int, near: int = 0) -> list[Run]:
         """Take this many pages, which must be free. A growing file passes the page after its last one as `near`, and gets
         that page if it is free."""
+        if count == 1 and not near and self._runs:
+            return [self._take_lowest()]
         found = []
         self._give_back(near)
         page = near
@@ -69,6 +71,14 @@ class FreeRuns:
         if near:
             self._set_aside(page)
         return found
+
+    def _take_lowest(self) -> Run:
+        page, length = self._runs[0]
+        if length > 1:
+            self._runs[0] = Run(PageNumber(page + 1), length - 1)
+        else:
+            del self._runs[0]
+        return Run(page, 1)
 
     def _take(self, wanted: int, near: int) -> Run:
         if not self._runs:

@@ -48,13 +48,12 @@ class Inodes:
         self.other_pages: dict[PageNumber, bytes] = {}
         """Pages that the next commit must also contain."""
         self._waiting: deque[NextCommit] = deque()
+        self.waiting_pages = 0
+        """Pages of the commits that wait to be taken."""
+        self._unused: dict[int, Inode] = {}
+        """Inodes that no program uses, and that stay in memory only until their changes are committed."""
         self.lsn: Lsn = LSN_ZERO
         """The last commit that contains metadata, or content of a file that is no longer in memory."""
-
-    @property
-    def waiting_pages(self) -> int:
-        """Pages of the commits that wait to be taken."""
-        return sum(len(commit.pages) for commit in self._waiting)
 
     @property
     def has_changes(self) -> bool:
@@ -100,6 +99,9 @@ class Inodes:
         """The next commit contains this inode."""
         self._changed[inode.ino] = inode
 
+    def is_changed(self, inode: Inode) -> bool:
+        return inode.ino in self._changed
+
     def touch(self, inode: Inode) -> None:
         """A write has changed the inode's times. A later commit contains them."""
         self._touched[inode.ino] = inode
@@ -109,39 +111,60 @@ class Inodes:
             self.change(inode)
 
     def change_all_touched(self) -> None:
+        """The times of a file with uncommitted content are left to the sync of that content."""
         for inode in list(self._touched.values()):
-            self.change(inode)
-            self.settle()
+            if not (isinstance(inode.content, RegularFile) and inode.content.has_changes):
+                self.change(inode)
+                self.settle()
 
     def remove(self, inode: Inode) -> None:
-        """The inode was deleted."""
+        """The inode was deleted or released."""
         del self._inodes[inode.ino]
         self._changed.pop(inode.ino, None)
         self._touched.pop(inode.ino, None)
+        self._unused.pop(inode.ino, None)
+
+    def use(self, ino: int) -> Inode:
+        """The inode, which stays in memory until it is released."""
+        inode = self.inode(ino)
+        self._unused.pop(ino, None)
+        return inode
 
     def release(self, inode: Inode) -> None:
-        """Drop the inode from memory, unless something of it is not committed yet."""
+        """Drop the inode from memory. If something of it is not committed yet, `release_unused` does that later."""
         content = inode.content
+        if isinstance(content, TemporaryFile):
+            return  # only the memory knows its pages
         if (
             inode.ino in self._changed
             or inode.ino in self._touched
             or self._waiting
-            or isinstance(content, TemporaryFile)
             or (isinstance(content, RegularFile) and content.has_changes)
         ):
+            self._unused[inode.ino] = inode
             return
         if isinstance(content, RegularFile):
             self.lsn = max(self.lsn, content.lsn)
-        del self._inodes[inode.ino]
+        self.remove(inode)
+
+    def release_unused(self) -> None:
+        unused, self._unused = self._unused, {}
+        for inode in unused.values():
+            if inode.links:  # else it has become an orphan, and `Names.forget` must find it
+                self.release(inode)
 
     def settle(self) -> None:
         """An operation is over."""
         self._operations += 1
         if self._operations >= _OPERATIONS_MAX:
             self._waiting.append(self.collect({}))
+            self.waiting_pages += len(self._waiting[-1].pages)
 
     def take_waiting(self) -> NextCommit | None:
-        return self._waiting.popleft() if self._waiting else None
+        if not self._waiting:
+            return None
+        self.waiting_pages -= len(self._waiting[0].pages)
+        return self._waiting.popleft()
 
     def collect(self, data: dict[PageNumber, bytes]) -> NextCommit:
         """A commit of this data and all metadata that has changed."""

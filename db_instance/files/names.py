@@ -20,6 +20,9 @@ from db_instance.files.tree import Tree
 LINKS_MAX: Final = 65_000
 """The same limit as on ext4."""
 
+_SLASH: Final = ord("/")
+"""A search in bytes is several times faster for a number than for bytes."""
+
 
 class Names:
     def __init__(
@@ -43,9 +46,18 @@ class Names:
         self._inodes.other_pages[SUPERBLOCK] = encode_superblock(is_wide=False)
 
     def lookup(self, parent: int, name: bytes) -> int:
+        if (ino := self.find(parent, name)) is None:
+            raise OSError(errno.ENOENT, f"no {name!r}")
+        return ino
+
+    def find(self, parent: int, name: bytes) -> int | None:
+        """Like `lookup`, but None for a missing name. PostgreSQL asks for several of those for each file that it drops."""
         directory = self._tree.directory(parent)
-        entry = _find(directory, name)
-        self._inodes.load_together(entry.ino, directory.neighbours(name))
+        if (entry := directory.get(name)) is None:
+            _check_name(name)
+            return None
+        if self._inodes.known(entry.ino) is None:
+            self._inodes.load_together(entry.ino, directory.neighbours(name))
         return entry.ino
 
     def entries(self, ino: int) -> list[Entry]:
@@ -193,7 +205,7 @@ def _find(directory: Directory, name: bytes) -> Entry:
 def _check_name(name: bytes) -> None:
     if len(name) > NAME_BYTES_MAX:
         raise OSError(errno.ENAMETOOLONG, f"a name of {len(name)} bytes")
-    if name in (b"", b".", b"..") or b"/" in name or b"\0" in name:
+    if name in (b"", b".", b"..") or _SLASH in name or 0 in name:
         raise OSError(errno.EINVAL, f"{name!r} cannot be a name")
 
 

@@ -20,12 +20,22 @@ from volume.ids import LSN_ZERO, Lsn, PageNumber
 
 
 class Sync:
-    __slots__ = ("_commit", "_earlier", "_file", "_inode", "_inodes", "_space", "_taken")
+    __slots__ = ("_commit", "_earlier", "_file", "_inode", "_inodes", "_space", "_taken", "_times")
 
     def __init__(
-        self, inodes: Inodes, space: FreeSpace, inode: Inode | None, earlier: Iterable[Iterable[Inode]] = ()
+        self,
+        inodes: Inodes,
+        space: FreeSpace,
+        inode: Inode | None,
+        earlier: Iterable[Iterable[Inode]] = (),
+        *,
+        times: bool = False,
     ) -> None:
-        """`earlier`: live views of the files whose frozen content must be committed first, in this order."""
+        """`earlier`: live views of the files whose frozen content must be committed first, in this order.
+
+        `times`: also commit the times of the file's last write.
+        """
+        self._times = times
         self._earlier = earlier
         self._taken: list[RegularFile] = []
         self._inodes = inodes
@@ -72,6 +82,9 @@ class Sync:
                     return data
         if self._inode is not None and self._file is not None and self._inodes.holds(self._inode):
             data.update(self._take_portion(self._inode, self._file))
+            if self._times:  # not earlier, or the inode would be committed both before and with its content
+                self._times = False
+                self._inodes.change_touched(self._inode)
         return data
 
     def _take_portion(self, inode: Inode, file: RegularFile) -> dict[PageNumber, bytes]:
