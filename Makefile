@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -213,6 +213,9 @@ bench-machines: $(VENV)/dev-ready ## measure joining, the loss of a machine, TLS
 
 bench-many-groups: $(VENV)/dev-ready ## measure the control plane's CPU time with 10,000 protection groups
 	@$(BIN)/python -m bench.many_groups $(ARGS)
+
+bench-many-tables: $(VENV)/dev-ready ## compare creating, truncating and dropping small tables with a plain PostgreSQL
+	@$(BIN)/python -m bench.many_tables $(ARGS)
 
 bench-first-minute: $(VENV)/ready ## measure the time from an empty home to the first query, and idle memory
 	@$(BIN)/python -m bench.first_minute $(ARGS)
