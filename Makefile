@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -174,6 +174,9 @@ restores: $(VENV)/dev-ready ## destroy a cluster under load 20 times, and restor
 
 forks: $(VENV)/dev-ready ## compare clones, snapshots and backtracks row by row: make forks ARGS="--engine mysql --rounds 2"
 	@$(BIN)/python -m tests.cluster.fork_loop $(ARGS)
+
+large-volume: $(VENV)/dev-ready ## load 12 GB under faults, and verify it, a clone and a restore: make large-volume ARGS="--tables 2"
+	@$(BIN)/python -m tests.cluster.large_volume $(ARGS)
 
 bench: $(VENV)/dev-ready ## compare with PostgreSQL and six standbys, in 10 minutes: make bench ARGS="--quick --only TPC-B", or ARGS=--sustained
 	@$(BIN)/python -m bench.run $(ARGS)
