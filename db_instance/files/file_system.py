@@ -192,9 +192,9 @@ class FileSystem:
         """At least the length of `dirty_inodes`."""
         return len(self._written)
 
-    def release_unused(self) -> None:
-        """Drop the inodes from memory that were forgotten before their changes were committed."""
-        self._inodes.release_unused()
+    def trim(self) -> None:
+        """Reduce the memory of inodes whose changes are committed by now."""
+        self._inodes.trim()
 
     def metadata(self) -> Sync:
         """What to commit so that all names and attributes are durable, except those of content that is not committed."""

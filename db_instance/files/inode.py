@@ -98,13 +98,17 @@ class Inode:
         return Attributes(self.ino, *owner, size, blocks * (PAGE // 512), *times)
 
     def encode(self) -> bytes:
+        return self.encode_short().ljust(PAGE, b"\0")
+
+    def encode_short(self) -> bytes:
+        """The inode's page without the zeros that fill it."""
         owner = (self.mode, self.links, self.uid, self.gid, self.rdev, self.parent & LOW_BITS)
         flags = _TEMPORARY if self.is_temporary else 0
         head = _INODE.pack(
             _MAGIC, *owner, flags, self.parent >> 32, self.atime_ns, self.mtime_ns, self.ctime_ns
         )
         stored = b"" if self.is_temporary else self.body.stored
-        return (head + stored).ljust(PAGE, b"\0")
+        return head + stored
 
     @classmethod
     def decode(cls, ino: int, data: bytes) -> "Inode":

@@ -5,17 +5,22 @@ is a consistent tree, and an operation on several inodes is never torn.
 
 After every _OPERATIONS_MAX operations, `settle` puts their changes into a commit that waits for the next sync. A sync takes
 the waiting commits first, in their order. Each of them contains the tree as it was after some operation.
+
+The kernel keeps its reference to a file until it lacks memory. So beyond _OBJECTS_MAX inodes, those of small files without
+changes are packed: they stay in memory as bytes, and become objects again when they are needed.
 """
 
 import stat
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from db_instance.files.body import Body
 from db_instance.files.directory import Directory
 from db_instance.files.file import RegularFile
+from db_instance.files.file_names import Purpose
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.inode import Content, Inode
 from db_instance.files.pages import Pages, Run, get_all
@@ -24,6 +29,12 @@ from volume.ids import LSN_ZERO, Lsn, PageNumber
 
 _OPERATIONS_MAX: Final = 100
 """Operations in one commit. Each operation changes a few pages, so a commit has at most 1 MiB of metadata."""
+
+_OBJECTS_MAX: Final = 4096
+"""The objects of a file take 1.6 KB, and its packed inode 0.2 KB. Python rarely returns the memory of small objects."""
+
+_PACKED_EXTENTS_MAX: Final = 16
+"""An inode with this many extents has them in its own page, so unpacking it reads nothing."""
 
 
 @dataclass(slots=True)
@@ -40,6 +51,8 @@ class Inodes:
         self._space = space
         self._temporary = TemporarySpace()
         self._inodes: dict[int, Inode] = {}
+        self._packed: dict[int, bytes] = {}
+        """For each packed inode: one byte for its purpose, and the beginning of its page."""
         self._changed: dict[int, Inode] = {}
         self._touched: dict[int, Inode] = {}
         """Inodes of which a write has changed only the times. fdatasync need not commit them."""
@@ -61,25 +74,25 @@ class Inodes:
         return bool(self._changed or self._waiting or self._space.changed)
 
     def inode(self, ino: int) -> Inode:
-        inode = self._inodes.get(ino)
-        if inode is None:
-            (data,) = get_all(self._pages, [PageNumber(ino)])
-            inode = Inode.decode(ino, data)
-            inode.content = self._load_content(inode)
-            self._inodes[ino] = inode
-        return inode
+        inode = self._inodes.get(ino) or self.known(ino)
+        return inode or self._load(ino, get_all(self._pages, [PageNumber(ino)])[0])
 
     def load_together(self, ino: int, others: Iterable[int]) -> None:
         """If this inode must be read from storage, read the others at the same time."""
-        if ino not in self._inodes and self._pages.get(PageNumber(ino)) is None:
-            get_all(self._pages, [PageNumber(each) for each in others if each not in self._inodes])
+        if self.known(ino) is None and self._pages.get(PageNumber(ino)) is None:
+            absent = (each for each in others if each not in self._inodes and each not in self._packed)
+            get_all(self._pages, [PageNumber(each) for each in absent])
 
     def known(self, ino: int) -> Inode | None:
         """The inode, if it is in memory."""
-        return self._inodes.get(ino)
+        inode = self._inodes.get(ino)
+        if inode is None and (packed := self._packed.pop(ino, None)):
+            inode = self._load(ino, packed[1:])
+            inode.purpose = Purpose(packed[0])
+        return inode
 
     def holds(self, inode: Inode) -> bool:
-        """False once the inode was deleted."""
+        """False once the inode was deleted, or has been released or packed without any changes."""
         return self._inodes.get(inode.ino) is inode
 
     def new_content(self, mode: int, *, is_temporary: bool = False) -> Content:
@@ -118,7 +131,7 @@ class Inodes:
                 self.settle()
 
     def remove(self, inode: Inode) -> None:
-        """The inode was deleted or released."""
+        """The inode was deleted, released or packed."""
         del self._inodes[inode.ino]
         self._changed.pop(inode.ino, None)
         self._touched.pop(inode.ino, None)
@@ -131,27 +144,43 @@ class Inodes:
         return inode
 
     def release(self, inode: Inode) -> None:
-        """Drop the inode from memory. If something of it is not committed yet, `release_unused` does that later."""
-        content = inode.content
-        if isinstance(content, TemporaryFile):
+        """Drop the inode from memory. If something of it is not committed yet, `trim` does that later."""
+        if isinstance(inode.content, TemporaryFile):
             return  # only the memory knows its pages
-        if (
-            inode.ino in self._changed
-            or inode.ino in self._touched
-            or self._waiting
-            or (isinstance(content, RegularFile) and content.has_changes)
-        ):
+        if self._waiting or not self._is_clean(inode):
             self._unused[inode.ino] = inode
-            return
-        if isinstance(content, RegularFile):
-            self.lsn = max(self.lsn, content.lsn)
-        self.remove(inode)
+        else:
+            self._drop(inode)
 
-    def release_unused(self) -> None:
+    def trim(self) -> None:
+        """Release the inodes that had to wait for a commit, and pack the oldest ones."""
         unused, self._unused = self._unused, {}
         for inode in unused.values():
             if inode.links:  # else it has become an orphan, and `Names.forget` must find it
                 self.release(inode)
+        excess = max(0, len(self._inodes) - _OBJECTS_MAX)
+        for inode in list(islice(filter(self._may_pack, self._inodes.values()), excess)):
+            self._packed[inode.ino] = bytes([inode.purpose.value]) + inode.encode_short()
+            self._drop(inode)
+
+    def _may_pack(self, inode: Inode) -> bool:
+        return (
+            type(inode.content) is RegularFile
+            and inode.links > 0
+            and inode.purpose in (Purpose.TABLE, Purpose.OTHER)
+            and len(inode.body.extents) <= _PACKED_EXTENTS_MAX
+            and inode.ino not in self._unused
+            and self._is_clean(inode)
+        )
+
+    def _is_clean(self, inode: Inode) -> bool:
+        has_content = isinstance(inode.content, RegularFile) and inode.content.has_changes
+        return not (has_content or inode.ino in self._changed or inode.ino in self._touched)
+
+    def _drop(self, inode: Inode) -> None:
+        if isinstance(inode.content, RegularFile):
+            self.lsn = max(self.lsn, inode.content.lsn)
+        self.remove(inode)
 
     def settle(self) -> None:
         """An operation is over."""
@@ -183,6 +212,12 @@ class Inodes:
         data.update(self._space.take_bitmaps())
         return NextCommit(data, self._space.take_freed(), has_metadata=True)
 
+    def _load(self, ino: int, data: bytes) -> Inode:
+        inode = Inode.decode(ino, data)
+        inode.content = self._load_content(inode)
+        self._inodes[ino] = inode
+        return inode
+
     def _load_content(self, inode: Inode) -> Content:
         if inode.is_temporary:
             return self.new_content(inode.mode, is_temporary=True)
@@ -195,5 +230,6 @@ class Inodes:
     def _load_body(self, inode: Inode) -> Body:
         body = Body.load(inode.body.stored, self._pages)
         # A commit may free some of these pages, and cannot wait for a bitmap to be read.
-        self._space.load(body.extent_pages())
+        if extent_pages := body.extent_pages():
+            self._space.load(extent_pages)
         return body

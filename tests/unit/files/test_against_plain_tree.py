@@ -201,6 +201,10 @@ class ContentOperations(RuleBasedStateMachine):
             self.volume.commit(dict.fromkeys(pages, ZERO_PAGE))
 
     @rule()
+    def trim(self) -> None:
+        self.files.trim()
+
+    @rule()
     def become_durable(self) -> None:
         self.volume.durable = self.volume.lsn
 
@@ -375,6 +379,7 @@ def test_a_crash_at_any_commit_leaves_a_tree_that_once_was(
     # Small files are then synced in several portions, and a few operations are a commit of their own.
     monkeypatch.setattr("db_instance.files.new_blocks.PORTION_PAGES", 3)
     monkeypatch.setattr("db_instance.files.inodes._OPERATIONS_MAX", 4)
+    monkeypatch.setattr("db_instance.files.inodes._OBJECTS_MAX", 0)
     # Files leave the volume's end for a hole of two pages.
     monkeypatch.setattr("db_instance.files.free_runs._LONG", 2)
     monkeypatch.setattr("db_instance.files.free_runs._FOR_INODES", 20)
