@@ -186,11 +186,11 @@ class VolumeFiles:
             # No other task runs between this read's end and the next try, so these pages are still the newest.
             fetched = dict(zip(wanted, await self.volume.read(wanted), strict=True))
 
-    def read_now(self, ino: int, offset: int, size: int) -> Content | None:
-        """A part of a file, if it can be read without waiting."""
+    def read_now(self, ino: int, offset: int, size: int) -> list[Content] | None:
+        """A part of a file in pieces, if it can be read without waiting."""
         try:
             if not (runs := self.tree.runs_of(ino, offset, size)):
-                return self.tree.read(ino, offset, size)
+                return [self.tree.read(ino, offset, size)]
         except PagesMissing:
             return None
         pieces = []
@@ -198,14 +198,14 @@ class VolumeFiles:
             if (piece := self.volume.runs.get_run(run)) is None:
                 return None
             pieces.append(piece)
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return pieces
 
     async def read(self, ino: int, offset: int, size: int) -> bytes:
         """A part of a file, as it is at the moment of return. Unlike `begin_read`, this holds each page until all are there."""
         return await self.call(self.tree.read, ino, offset, size)
 
     def begin_read(
-        self, ino: int, offset: int, size: int, done: Callable[[Content | None], None], *, keep: bool
+        self, ino: int, offset: int, size: int, done: Callable[[list[Content] | None], None], *, keep: bool
     ) -> None:
         """Read what `read_now` has not found, without a task. `keep`: store the pages in the local cache.
 
@@ -223,7 +223,7 @@ class VolumeFiles:
             if data is None:
                 fetch()
             else:  # a program may have changed the file meanwhile
-                done(data if _attempt(self.tree.runs_of, ino, offset, size) == runs else None)
+                done([data] if _attempt(self.tree.runs_of, ino, offset, size) == runs else None)
 
         runs = _attempt(self.tree.runs_of, ino, offset, size)
         if not (runs and len(runs) == 1 and self.volume.runs.read_local(runs[0], on_local)):

@@ -44,7 +44,7 @@ def read_natively(
     def read_singly(unusual: list[PageNumber]) -> Mapping[PageNumber, PageParts]:
         return read_pages(segment, unusual, read_lsn, required_scl, in_blocks=False).singles
 
-    layers = segment.layers.readers_at(read_lsn, timeline)
+    layers = segment.layers.search_handles(read_lsn, timeline)
     if reply := search_natively(id, pages, in_memory, layers, read_lsn, timeline, read_singly):
         searched = len(pages) - len(in_memory[0])
         segment.on_searched(searched, read_lsn)

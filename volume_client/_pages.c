@@ -1,8 +1,11 @@
-/* Unpacks and verifies the pages of a storage node's reply, and hashes pages. native_pages.py names the Python twins.
+/* Unpacks and verifies the pages of a storage node's reply, and hashes and writes pages. native_pages.py names the Python twins.
  *
  * A reply that is damaged or unusual gives None. The twin then reads it, and reports what is wrong.
  */
 #include "page_reply.h"
+
+#include <errno.h>
+#include <unistd.h>
 
 /* LZ4_decompress_safe_usingDict, from the library that the twin uses */
 static int (*lz4_decompress)(const u8 *from, u8 *to, int size, int capacity, const u8 *dictionary, int dictionary_size);
@@ -157,6 +160,41 @@ static PyObject *hash_pages(PyObject *Py_UNUSED(module), PyObject *data) {
     return hashes;
 }
 
+typedef struct {
+    long long offset;
+    const char *pages;
+    Py_ssize_t size;
+} Piece;
+
+/* Returns 0 or an errno. A short write is no error: the hashes of the local cache will notice it. */
+static int write_all(int fd, const Piece *pieces, Py_ssize_t count) {
+    for (const Piece *piece = pieces; piece < pieces + count; piece++)
+        while (pwrite(fd, piece->pages, (size_t)piece->size, piece->offset) < 0)
+            if (errno != EINTR) return errno;
+    return 0;
+}
+
+static PyObject *write_pieces(PyObject *Py_UNUSED(module), PyObject *args) {
+    int fd, error = 0;
+    PyObject *list, *kept; /* a tuple, because other threads could change the list */
+    if (!PyArg_ParseTuple(args, "iO!", &fd, &PyList_Type, &list) || !(kept = PyList_AsTuple(list))) return NULL;
+    Py_ssize_t count = PyTuple_Size(kept);
+    Piece *pieces = PyMem_Calloc((size_t)count, sizeof *pieces);
+    bool is_ok = pieces || PyErr_NoMemory();
+    for (Py_ssize_t i = 0; is_ok && i < count; i++)
+        is_ok = PyArg_ParseTuple(PyTuple_GetItem(kept, i), "Ly#", &pieces[i].offset, &pieces[i].pages, &pieces[i].size);
+    if (is_ok && count) {
+        Py_BEGIN_ALLOW_THREADS
+        error = write_all(fd, pieces, count);
+        Py_END_ALLOW_THREADS
+    }
+    PyMem_Free(pieces);
+    Py_DECREF(kept);
+    if (!error) return is_ok ? Py_NewRef(Py_None) : NULL;
+    errno = error;
+    return PyErr_SetFromErrno(PyExc_OSError);
+}
+
 static PyObject *bind_libraries(PyObject *Py_UNUSED(module), PyObject *args) {
     const char *lz4, *xxhash;
     if (!PyArg_ParseTuple(args, "yy", &lz4, &xxhash)) return NULL;
@@ -171,6 +209,7 @@ static PyMethodDef functions[] = {
     {"hash_pages", hash_pages, METH_O, NULL},
     {"reply_id", reply_id, METH_O, NULL},
     {"unpack_reply", unpack_reply, METH_VARARGS, NULL},
+    {"write_pieces", write_pieces, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_pages", .m_size = -1, .m_methods = functions};

@@ -25,6 +25,9 @@ class NativePages(Protocol):
     def hash_pages(self, data: bytes | memoryview, /) -> bytes:
         """The twin is the function of this name in local/index.py."""
 
+    def write_pieces(self, fd: int, pieces: list[tuple[int, bytes]], /) -> None:
+        """The twin is `write_buffered` in local/page_writes.py."""
+
 
 def _load() -> NativePages | None:
     try:

@@ -1,14 +1,12 @@
 """Answers a read with _page_search.c, which does the work of PageSearch and of pages_message for each page."""
 
 from array import array
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from itertools import chain
-from operator import attrgetter
-from typing import Final
 
 from storage_node.layers import layer_file
-from storage_node.layers.layer_file import LayerReader
+from storage_node.layers.layer_file import SearchHandle
 from storage_node.layers.remote import ChunksMissing
 from storage_node.segment.page_changes import PageChanges
 from volume import page_parts
@@ -22,8 +20,6 @@ try:
 except ImportError:
     find_pages = None
 
-_handle_of: Final = attrgetter("search_handle")
-
 
 @lru_cache(maxsize=64)
 def _encode_ranges(annulled: tuple[tuple[Lsn, Lsn], ...]) -> bytes:
@@ -34,7 +30,7 @@ def search_natively(
     id: int,
     pages: list[PageNumber],
     in_memory: tuple[dict[PageNumber, PageParts], dict[PageNumber, PageChanges]],
-    layers: Iterator[LayerReader],
+    layers: Iterable[SearchHandle],
     read_lsn: Lsn,
     timeline: Timeline,
     read_singly: Callable[[list[PageNumber]], Mapping[PageNumber, PageParts]],
@@ -52,7 +48,7 @@ def search_natively(
         layer_file._READ_BYTES,
         layer_file._HOLE_PAGES,
     )
-    handles, annulled = map(_handle_of, layers), _encode_ranges(timeline.annulled)
+    handles, annulled = iter(layers), _encode_ranges(timeline.annulled)
     try:
         return find_pages(id, pages, *in_memory, handles, read_lsn, annulled, limits, read_singly)
     except ChunksMissing:

@@ -79,9 +79,7 @@ class MemoryTable:
         are in memory. Raises CorruptPage."""
         known, changed = {}, {}
         by_page = self.by_page
-        for page in pages:
-            if page not in by_page:
-                continue
+        for page in filter(by_page.__contains__, pages):
             if (parts := self.hot_pages.find(page, by_page[page], lsn)) is not None:
                 known[page] = parts
             elif (changes := changes_up_to(by_page[page], lsn)) is not None:

@@ -103,10 +103,12 @@ class OpenFiles:
     async def read(self, inode: int, offset: int, size: int) -> bytes:
         files = self.volume_files
         if (data := files.read_now(inode, offset, size)) is not None:
-            return bytes(data)
+            return b"".join(data)
         files.prefetch(inode, offset + size, size, keep=True)
         found = asyncio.Queue[bytes | None]()
-        files.begin_read(inode, offset, size, lambda data: found.put_nowait(data and bytes(data)), keep=True)
+        files.begin_read(
+            inode, offset, size, lambda data: found.put_nowait(data and b"".join(data)), keep=True
+        )
         return await found.get() or await files.read(inode, offset, size)
 
     async def write(self, inode: int, offset: int, data: bytes) -> None:

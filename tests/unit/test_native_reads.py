@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import groupby
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +27,7 @@ from volume.page_block import block_of, pack_block
 from volume.redo_record import encode_record
 from volume_client import native_pages
 from volume_client.local.index import hash_pages
+from volume_client.local.page_writes import write_buffered
 from volume_client.native_pages import native
 from volume_client.versions import Versions
 
@@ -91,6 +93,9 @@ class Segment:
             writer.finish()
             await self.layers.add(writer)
 
+    def readers_at(self, lsn: int) -> list[LayerReader]:
+        return [self.layers.reader(info.name) for info in self.layers.seen_at(lsn, self.log.timeline)]
+
     def reads(self, count: int) -> Iterator["Read"]:
         for _ in range(count):
             first = self.dice.choice(PAGES)
@@ -128,7 +133,7 @@ class Read:
         known = self._search(self.pages[3:4]).packed_singly(self.pages[3:4]).singles if self.lsn % 2 else {}
         in_memory = known, self._newer([page for page in self.pages if page not in known])
         timeline = self.segment.log.timeline
-        layers = map(change, self.segment.layers.readers_at(self.lsn, timeline))
+        layers = [change(reader).search_handle for reader in self.segment.readers_at(self.lsn)]
         return native_search.search_natively(
             7, self.pages, in_memory, layers, self.lsn, timeline, self._singly
         )
@@ -237,9 +242,20 @@ def test_the_search_survives_an_index_that_is_nonsense(seed: int) -> None:
                 native.unpack_reply(reply, read.pages)
 
 
+def test_the_handles_follow_the_lsn_and_new_layers() -> None:
+    segment = Segment(1)
+    log, layers = segment.log, segment.layers
+    for _ in range(2):
+        for lsn in (log.chain[0].lsn, log.lsn, log.lsn):
+            expected = [reader.search_handle for reader in segment.readers_at(lsn)]
+            assert layers.search_handles(lsn, log.timeline) == expected
+        record = encode_record(log.write(100, cpl=True))
+        run(layers.write_delta({100: [record]}, layers.complete_lsn, log.lsn, log.timeline))
+
+
 def test_a_layer_of_an_unknown_format_is_left_to_the_twin() -> None:
     segment = Segment(1)
-    for reader in segment.layers.readers_at(segment.log.lsn, segment.log.timeline):
+    for reader in segment.readers_at(segment.log.lsn):
         reader.format = 99
     assert Read(segment, PAGES, segment.log.lsn - segment.log.lsn % 2).natively() is None
 
@@ -249,3 +265,18 @@ def test_both_hashes_of_pages_are_the_same(size: int, monkeypatch: pytest.Monkey
     data = random.Random(size).randbytes(size)
     monkeypatch.setattr(native_pages, "native", None)
     assert native.hash_pages(memoryview(data)) == hash_pages(data)
+
+
+@pytest.mark.parametrize("is_native", [False, True])
+def test_both_ways_of_writing_pieces_give_the_same_file(
+    is_native: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(native_pages, "native", native if is_native else None)
+    with (tmp_path / "pages").open("wb") as file:
+        write_buffered(file.fileno(), [])
+        write_buffered(file.fileno(), [(5, b"abc"), (0, b""), (1, b"de"), (6, b"f")])
+        with pytest.raises(TypeError):
+            write_buffered(file.fileno(), [(0, "text")])
+        with pytest.raises(OSError, match="Invalid argument"):
+            write_buffered(file.fileno(), [(-1, b"g")])
+    assert (tmp_path / "pages").read_bytes() == b"\0de\0\0afc"

@@ -14,11 +14,10 @@ from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar
 
 from volume_client.local.direct_reads import DirectReads, OnRead
+from volume_client.local.page_writes import Piece as Piece
+from volume_client.local.page_writes import write_pieces
 
 T = TypeVar("T")
-
-Piece = tuple[int, bytes]
-"""An offset in the file of pages, and the pages from there on."""
 
 _READERS: Final = 8
 _READ_S: Final = 2.0
@@ -120,7 +119,7 @@ class CacheFolder:
         self._folder.mkdir(mode=0o700, exist_ok=True)
         self._pages = _reopen(self._pages, self._folder / "pages", os.O_RDWR | os.O_CREAT)
         with suppress(OSError):
-            self._direct.fd = _reopen(self._direct.fd, self._folder / "pages", os.O_RDONLY | os.O_DIRECT)
+            self._direct.fd = _reopen(self._direct.fd, self._folder / "pages", os.O_RDWR | os.O_DIRECT)
 
     async def read(self, offset: int, size: int) -> bytes:
         done: asyncio.Future[bytes | OSError] = asyncio.get_running_loop().create_future()
@@ -132,7 +131,7 @@ class CacheFolder:
         return await self._readers.run(lambda: os.pread(self._pages, size, offset))
 
     async def write(self, pieces: Sequence[Piece]) -> None:
-        await self._writer.run(lambda: [os.pwrite(self._pages, pages, at) for at, pages in pieces])
+        await self._writer.run(lambda: write_pieces(self._pages, self._direct.fd, pieces))
 
     async def load_index(self) -> bytes:
         try:

@@ -87,6 +87,12 @@ class CacheIndex:
         slot = run.start % self.slots
         return self._tags[slot : slot + len(run)] == self._tags_of(run)
 
+    def has_any(self, run: range) -> bool:
+        turn, slot = divmod(run.start, self.slots)
+        if slot + len(run) > self.slots:
+            return bool(self.among(run))
+        return turn + 1 in self._tags[slot : slot + len(run)]
+
     def _tags_of(self, run: range) -> "array[int]":
         return array("I", [run.start // self.slots + 1]) * len(run)
 

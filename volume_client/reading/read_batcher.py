@@ -24,7 +24,7 @@ Fetch = Callable[[GroupId, list[PageNumber]], Awaitable[Versions]]
 BeginFetch = Callable[[GroupId, list[PageNumber], Callable[[Versions | VolumeError], None]], None]
 
 _LARGE_REQUESTS_MAX: Final = 12
-"""How many large requests are under way at once: two for each of six segments. More would only wait at the nodes."""
+"""Two large requests for each of six segments; more would only wait at the nodes. Tasks can add as many again."""
 
 _LARGE_PAGES: Final = 16
 """A request for this many pages is a large one."""
@@ -104,8 +104,9 @@ class ReadBatcher:
         return min(READ_PAGES_MAX, self._pages_per_group - (page - 1) % self._pages_per_group)
 
     def _begin_run(self, run: CachedRun, keep: bool) -> None:
-        """A read by key gets its first attempt without a task."""
-        if len(run.pages) >= _LARGE_PAGES or (self.local and self.local.has_any(run.pages)):
+        """A run gets its first attempt without a task, unless it may have to wait for other large requests."""
+        may_wait = len(run.pages) >= _LARGE_PAGES and len(self._coming_runs) > _LARGE_REQUESTS_MAX
+        if may_wait or (self.local and self.local.has_any(run.pages)):
             self._lifetime.spawn(self._bring_run(run, keep))
             return
         pages = cast("list[PageNumber]", list(run.pages))

@@ -73,14 +73,16 @@ def test_a_read_that_waits_sees_a_write_that_overtakes_it(
             await asyncio.sleep(1)
             assert local.has(run)
         found = asyncio.Queue[object]()
-        files.begin_read(ino, 0, 4 * len(old), found.put_nowait, keep=True)
+        files.begin_read(
+            ino, 0, 4 * len(old), lambda data: found.put_nowait(data and b"".join(data)), keep=True
+        )
         files.tree.write(ino, 0, 2 * new)
         if is_committed:
             assert files.commit_small(files.tree.sync(ino, own=True))
         assert await found.get() in (None, 2 * new + 2 * old)
         assert (
             await files.read(ino, 0, 4 * len(old))
-            == files.read_now(ino, 0, 4 * len(old))
+            == b"".join(files.read_now(ino, 0, 4 * len(old)))
             == 2 * new + 2 * old
         )
         layer.close()

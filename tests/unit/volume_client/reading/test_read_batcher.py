@@ -41,6 +41,7 @@ class Storage:
     def begin_fetch(self, group: GroupId, pages: list[PageNumber], done) -> None:
         found = Versions.of(self.newest(page, self.vdl) for page in pages)
         answer = self._dice.choice([found, found, PeerUnavailable("try again")])
+        self.asked += [pages] if answer is found else []
         asyncio.get_running_loop().call_later(self._dice.random(), done, answer)
 
     def newest(self, page: PageNumber, lsn: Lsn) -> Version:
