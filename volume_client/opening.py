@@ -35,6 +35,9 @@ events = get_logger("volume_client.opening")
 _LATECOMERS_S: Final = 0.3
 """How long to wait for the other segments after a quorum has answered. Then the writer begins with more copies."""
 
+_GROUPS_AT_ONCE: Final = 256
+"""Each batch of groups has its own deadline, so a volume with thousands of groups can still be opened."""
+
 _PHASE_S: Final = 6.0
 _COMPLETION_S: Final = 20.0
 _COMPLETION_POLL_S: Final = 0.02
@@ -120,12 +123,15 @@ async def _in_all(
     within_s: float,
     latecomers_s: float,
 ) -> dict[GroupId, dict[str, T]]:
-    found = await asyncio.gather(
-        *(
-            _in_group(group, quorum, ask, needed, within_s, latecomers_s)
-            for group, quorum in layout.groups.items()
+    groups = list(layout.groups.items())
+    found: list[dict[str, T]] = []
+    for at in range(0, len(groups), _GROUPS_AT_ONCE):
+        found += await asyncio.gather(
+            *(
+                _in_group(group, quorum, ask, needed, within_s, latecomers_s)
+                for group, quorum in groups[at : at + _GROUPS_AT_ONCE]
+            )
         )
-    )
     return dict(zip(layout.groups, found, strict=True))
 
 
