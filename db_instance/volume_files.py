@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, ParamSpec, Protocol, TypeVar
 
 from db_instance.files import ROOT, TEMPORARY_FIRST, FileSystem, PagesMissing, Sync, VolumeTooSmall
-from db_instance.files.file_names import FileNames
+from db_instance.files.file_names import FileNames, Purpose
 from runtime.clock import Clock, until_tick
 from runtime.sealed import SEAL_BYTES, Key, Sealer
 from volume.ids import Lsn, PageNumber
@@ -31,6 +31,10 @@ _COPY_BYTES: Final = 64 * 1024
 
 _SMALL_COMMIT_PAGES: Final = 128
 """A commit with fewer pages than this also takes pages of the next file."""
+
+_MANY_FILES: Final = 16
+"""A checkpoint writes all its files, and then syncs one after the other. So if this many files were written, the sync of a
+table starts the background flush. That needs few commits, and leaves nothing to the following syncs."""
 
 _DIRTY_BYTES_MAX: Final = 64 * MIB
 """Writes wait while more than this is not committed yet."""
@@ -273,7 +277,13 @@ class VolumeFiles:
 
     async def sync(self, ino: int, *, data_only: bool = False) -> None:
         """fsync: return when the file or directory is durable, with the names that lead to it."""
-        await self.finish(self.tree.sync(ino, own=True, data_only=data_only))
+        await self.finish(self.begin_sync(ino, data_only=data_only))
+
+    def begin_sync(self, ino: int, *, data_only: bool) -> Sync:
+        """What a program's fsync must commit. Pass it to `commit_small` or `finish`."""
+        if self.tree.written_files >= _MANY_FILES and self.tree.purpose_of(ino) is Purpose.TABLE:
+            self._hurry.set()
+        return self.tree.sync(ino, own=True, data_only=data_only)
 
     def commit_small(self, sync: Sync) -> bool:
         """Commit up to two portions of a sync. True if nothing is left: then wait for `sync.lsn`, else call `finish`."""
@@ -304,6 +314,7 @@ class VolumeFiles:
             await self._hurry.wait()
             timer.cancel()
             await self._commit_all(own=False)
+            self.tree.trim()
 
     async def _all_durable(self) -> None:
         """Wait until all commits so far are durable."""

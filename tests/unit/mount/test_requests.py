@@ -84,6 +84,15 @@ def test_a_block_that_came_in_halves_is_committed_whole() -> None:
     assert kernel.committed(node) == HALF + bytes(1024)
 
 
+def test_a_thread_that_wrote_whole_blocks_does_not_end_the_write_of_another() -> None:
+    kernel = Kernel()
+    node = kernel.create(b"a")
+    kernel.ask(Operation.WRITE, node, struct.pack("<QQI20x", 0, 0, 8192) + b"w" * 8192, OTHER)
+    kernel.write(node, 8192, HALF)
+    kernel.ask(Operation.GETATTR, node, b"", OTHER)
+    assert kernel.committed(node) == b"w" * 8192
+
+
 def test_a_node_is_forgotten_with_its_last_reference() -> None:
     kernel = Kernel()
     node = kernel.create(b"a")
