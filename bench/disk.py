@@ -24,7 +24,7 @@ BUFFERS: Final = "512MB"
 QUIET_S: Final = 50.0
 """Storage nodes wait up to 45 s before they begin background work."""
 
-ROW_SHARE: Final = 0.95
+ROW_SHARE: Final = 0.9
 """The text that COPY receives has this share of the table's size."""
 
 COLUMNS: Final = ("State", "Six copies, MB", "Times the table", "Images, MB", "Deltas, MB", "Hot log, MB")
