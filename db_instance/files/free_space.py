@@ -2,7 +2,7 @@
 
 Each group of 32768 pages has one bitmap page, at a fixed place in the group. Bit n of its bytes (the lowest bit of a byte
 first) is 1 while page n of the group is used. The bit of the bitmap page itself has another meaning: it is 0 while all free
-pages of the group are empty.
+pages of the group are empty, apart from those that `leave_unemptied` has named.
 
 A bitmap page is read when an operation needs its group, to find free pages or to free one. The others are read in the
 background. Those of partly used groups stay in memory: 4 KiB for each 128 MiB. For full groups, see full_groups.py.
@@ -108,6 +108,8 @@ class FreeSpace:
         self._free = 0
         """The number of pages in `_runs`."""
         self._stale = StalePages()
+        self._unemptied: set[Run] = set()
+        """Freed runs that will not become stale."""
         self._unclean: set[int] = set()
         """Groups whose bitmaps say that free pages may be stale."""
         self._far_from = ABOVE_ALL_PAGES
@@ -199,6 +201,10 @@ class FreeSpace:
             self._mark(run, used=False)
             self._freed.append(run)
 
+    def leave_unemptied(self, runs: Iterable[Run]) -> None:
+        """These runs, which were just freed, keep their content until another file gets them."""
+        self._unemptied.update(runs)
+
     def take_bitmaps(self) -> dict[PageNumber, bytes]:
         """The bitmaps that have changed since the last call, and the pages that depend on them."""
         changed = {}
@@ -283,7 +289,8 @@ class FreeSpace:
     def _reclaim(self) -> None:
         while self._waiting and self._waiting[0][0] <= self._durable():
             runs = self._waiting.popleft()[1]
-            self._stale.add(runs)
+            self._stale.add(run for run in runs if run not in self._unemptied)
+            self._unemptied.difference_update(runs)
             for run in runs:
                 self._free += run.length
                 self._runs.add(run)

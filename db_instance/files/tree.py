@@ -13,6 +13,7 @@ from typing import Final
 
 from db_instance.files.directory import Directory, Entry
 from db_instance.files.file import RegularFile
+from db_instance.files.file_names import Purpose
 from db_instance.files.free_space import ORPHANS, FreeSpace
 from db_instance.files.inode import Inode
 from db_instance.files.inodes import Inodes
@@ -22,12 +23,18 @@ from volume.ids import PageNumber
 _PAGES_PER_OPERATION: Final = 4
 """The most pages that one operation needs: one for an inode, and one each for two directories and the orphans."""
 
+_UNEMPTIED_PAGES_MAX: Final = 64 * 1024
+"""At its promotion, PostgreSQL deletes the WAL files that it had kept for reuse. A clone shares their pages with its source,
+so emptying them would only take space, and new WAL reuses them first. This many pages of earlier writers' logs stay."""
+
 
 class Tree:
     def __init__(self, space: FreeSpace, inodes: Inodes, now_ns: Callable[[], int]) -> None:
         self._space = space
         self._inodes = inodes
         self._now_ns = now_ns
+        self._mounted_ns = now_ns()
+        self._unemptied_pages = 0
 
     def directory(self, ino: int) -> Directory:
         inode = self._inodes.inode(ino)
@@ -76,7 +83,12 @@ class Tree:
     def delete(self, orphan: Inode) -> None:
         if isinstance(orphan.content, RegularFile):
             orphan.content.discard()
-        self._space.free([*orphan.body.runs(), Run(PageNumber(orphan.ino), 1)])
+        runs = orphan.body.runs()
+        self._space.free([*runs, Run(PageNumber(orphan.ino), 1)])
+        if orphan.purpose is Purpose.LOG and orphan.mtime_ns < self._mounted_ns:
+            self._unemptied_pages += sum(run.length for run in runs)
+            if self._unemptied_pages <= _UNEMPTIED_PAGES_MAX:
+                self._space.leave_unemptied(runs)
         self.directory(ORPHANS).remove(_orphan_name(orphan))
         self._change_directory(ORPHANS, links=0)
         self._inodes.remove(orphan)

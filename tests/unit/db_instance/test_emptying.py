@@ -6,9 +6,11 @@ import stat
 import struct
 from pathlib import Path
 
+import pytest
+
 from db_instance.emptying import empty_free_pages
 from db_instance.engines.postgres.file_names import FILE_NAMES
-from db_instance.files import ROOT
+from db_instance.files import ROOT, tree
 from db_instance.volume_files import LocalPages, VolumeFiles
 from storage_node.layers.coverage import NEWEST
 from tests.simulation.sim_clock import SimClock
@@ -79,6 +81,40 @@ def test_an_idle_writer_discards_only_the_wal_files_that_it_has_written_and_recy
         again = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
         assert {path: await again.read_file(path) for path in kept} == kept
         assert await again.read_file(recycled) == bytes(size)
+        await volume.close()
+
+    in_world(story)
+
+
+@pytest.mark.parametrize(
+    ("folder", "pages_max", "stays"), [(b"pg_wal", 8, 1), (b"pg_wal", 7, 0), (b"base", 8, 0)]
+)
+def test_only_a_bounded_part_of_an_earlier_writers_wal_is_not_emptied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: bytes, pages_max: int, stays: int
+) -> None:
+    monkeypatch.setattr(tree, "_UNEMPTIED_PAGES_MAX", pages_max)
+
+    async def story(world: World) -> None:
+        volume = await world.open("w1")
+        files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        await files.open(0, 0)
+        parent = await files.call(files.tree.names.create, ROOT, folder, stat.S_IFDIR, 0, 0)
+        ino = await files.call(files.tree.names.create, parent, b"file", stat.S_IFREG, 0, 0)
+        await files.call(files.tree.write, ino, 0, b"w" * 8 * 4096)
+        await files.flush()
+        pages = [page for run in files.tree.runs_in(ino, 0, 8 * 4096) for page in run]
+
+        files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        await files.open(0, 0)
+        await files.call(files.tree.note_name, ROOT, folder, parent)
+        await files.call(files.tree.note_name, parent, b"file", ino)
+        await files.call(files.tree.names.unlink, parent, b"file")
+        await files.call(files.tree.names.forget, ino)
+        await files.flush()
+        emptying = asyncio.create_task(empty_free_pages(volume, files, SimClock()))
+        await asyncio.sleep(5)
+        emptying.cancel()
+        assert set(await volume.read(pages)) == {(b"w" if stays else b"\0") * 4096}
         await volume.close()
 
     in_world(story)
