@@ -30,6 +30,9 @@ _REST_GROWTH_BYTES: Final = MIB // 4
 _REST_FLUSH_BYTES: Final = 4 * MIB
 """A segment that has hardly grown for a while flushes at this size. So an idle node holds little memory."""
 
+_REST_FLUSH_RECORDS: Final = 4096
+"""An idle node flushes this many records, however small. They may empty pages, whose space only compaction frees."""
+
 _REST_SURPLUS_BYTES: Final = 32 * MIB
 """A few frames can keep a whole file of the hot log, although the rest of it is in layers or belongs to deleted volumes. An
 idle node flushes all segments if the files are this much larger than the log in memory."""
@@ -111,6 +114,7 @@ class Flusher:
             if segment.memory.size_bytes >= self._share * _SEGMENT_FLUSH_BYTES
             or segment.memory.record_count >= self._share * _SEGMENT_FLUSH_RECORDS
             or self._rests_with_much_log(segment)
+            or (self._host.rests and segment.memory.record_count >= _REST_FLUSH_RECORDS)
         ]
         if not due and live and self.hot_bytes > _NODE_FLUSH_BYTES:
             due = [max(live, key=lambda segment: segment.memory.size_bytes)]

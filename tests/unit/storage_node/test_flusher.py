@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from tests.unit.volume_client.volume_world import World, in_world
 from volume.limits import MIB
 
@@ -16,6 +18,21 @@ def test_a_segment_flushes_when_its_writer_rests() -> None:
         await asyncio.sleep(2)
         assert flusher.hot_bytes > 4 * MIB
         await asyncio.sleep(10)
+        assert flusher.hot_bytes == 0
+        await volume.close()
+
+    in_world(scene)
+
+
+def test_an_idle_node_flushes_many_empty_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("storage_node.flusher._REST_FLUSH_RECORDS", 100)
+
+    async def scene(world: World) -> None:
+        volume, flusher = await world.open("w1"), world.nodes["a"].flusher
+        volume.empty(range(1, 101))
+        await asyncio.sleep(10)
+        assert flusher.hot_bytes
+        await asyncio.sleep(30)
         assert flusher.hot_bytes == 0
         await volume.close()
 
