@@ -41,11 +41,12 @@ class Durations:
 
 
 def memory_metrics() -> Iterator[Metric]:
-    """The memory that this process uses."""
+    """The memory that this process uses, and its tasks. A leak shows in one of them."""
     resident = int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     yield GaugeMetricFamily("sixfold_memory_bytes", "Memory used", value=resident)
     most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
     yield GaugeMetricFamily("sixfold_memory_max_bytes", "Most memory used so far", value=most)
+    yield GaugeMetricFamily("sixfold_tasks", "Tasks of the event loop", value=len(asyncio.all_tasks()))
 
 
 async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:
