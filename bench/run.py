@@ -14,6 +14,7 @@ A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md descr
 import argparse
 import os
 import re
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -35,12 +36,16 @@ from bench.script import add_comparison_options, data_folder, parser_of, positiv
 from bench.side import value_of
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.turns import order, take_turns
+from db_instance.load_skipping import UNUSED_S
 from sixfold.layout import parse_size
 
 POSTGRES_PORT_STEP: Final = 100
 """A Sixfold cluster uses about fifty ports from its base port on."""
 
 SETTLE_AFTER_FILL_S_MAX: Final = 120.0
+_READER_UNUSED_S: Final = UNUSED_S + 1
+"""The benchmark's own queries must not keep a reader from skipping the next COPY."""
+
 _CHECKPOINT_IS_DUE: Final = "SELECT now() - checkpoint_time > '30 s' FROM pg_control_checkpoint()"
 _CHECKPOINTS: Final = "SELECT num_timed + num_requested FROM pg_stat_checkpointer"
 _PLAINTEXT: Final = """SELECT count(*) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid)
@@ -74,17 +79,25 @@ def _transactions(
 
 
 def _copy(size_bytes: int, sides: Sequence[Database], side: Database) -> Sample:
-    """Megabytes a second. For the CPU time, a megabyte counts as a transaction."""
-    megabytes = max(1, round(size_bytes / 1e6))
+    """Megabytes a second, until a checkpoint is complete and a reader has the rows.
+
+    For the CPU time, a megabyte counts as a transaction.
+    """
+
+    def load() -> Run:
+        began_s = time.monotonic()
+        say(f"{side.name}: committed after {copy_rows(connection, size_bytes):.1f} s")
+        connection.execute("CHECKPOINT")
+        with side.replication() as replication:
+            if replication:
+                lag_ms(replication)
+        return Run(max(1, round(size_bytes / 1e6)), size_bytes / 1e6 / (time.monotonic() - began_s))
+
     with psycopg.connect(side.dsn, autocommit=True) as connection:
         connection.execute(f"DROP TABLE IF EXISTS {TABLE}")
         connection.execute(SETUP)
-        found = observe(
-            side,
-            sides,
-            lambda: Run(megabytes, size_bytes / 1e6 / copy_rows(connection, size_bytes)),
-            probes_lag=False,
-        )
+        time.sleep(_READER_UNUSED_S if isinstance(side, SixfoldSide) else 0)
+        found = observe(side, sides, load, probes_lag=False)
         connection.execute(f"DROP TABLE {TABLE}")
     os.sync()  # the next database must not wait for this one's data
     return found

@@ -48,8 +48,8 @@ class WalReplication:
     """Connections to a PostgreSQL primary and to one of its standbys."""
 
     writer: psycopg.Connection[Any]
-    reader: psycopg.Connection[Any]
     reader_dsn: str
+    reader: psycopg.Connection[Any] | None = None
 
     def position(self) -> str:
         return str(value_of(self.writer, "SELECT pg_current_wal_flush_lsn()"))
@@ -57,7 +57,7 @@ class WalReplication:
     def has_replayed(self, position: str) -> bool:
         """False while the reader restarts, so that the restart counts as lag."""
         try:
-            if self.reader.closed:
+            if self.reader is None or self.reader.closed:
                 self.reader = psycopg.connect(self.reader_dsn, autocommit=True)
             return bool(value_of(self.reader, "SELECT pg_last_wal_replay_lsn() >= %s::pg_lsn", position))
         except psycopg.OperationalError:
@@ -70,8 +70,10 @@ def wal_replication(writer_dsn: str, reader_dsn: str | None) -> Iterator[WalRepl
         yield None
         return
     with psycopg.connect(writer_dsn, autocommit=True) as writer:
-        replication = WalReplication(writer, psycopg.connect(reader_dsn, autocommit=True), reader_dsn)
+        replication = WalReplication(writer, reader_dsn)
         try:
+            replication.has_replayed("0/0")  # connects, unless the reader is restarting
             yield replication
         finally:
-            replication.reader.close()
+            if replication.reader is not None:
+                replication.reader.close()
