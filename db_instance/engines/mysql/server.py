@@ -63,6 +63,7 @@ SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
        (SELECT count_star FROM performance_schema.events_transactions_summary_global_by_event_name) AS transactions,
        (SELECT sum_number_of_bytes_write FROM performance_schema.file_summary_by_event_name
          WHERE event_name = 'wait/io/file/sql/relaylog') AS received,
+       (SELECT sum(total_connections) FROM performance_schema.accounts WHERE {IS_CLIENT}) AS sessions,
        (SELECT user FROM mysql.user WHERE create_user_priv = 'Y' AND host <> 'localhost' AND account_locked = 'N'
          ORDER BY user <> '{Login().user}', authentication_string <> '', user LIMIT 1) AS user,
        (SELECT schema_name FROM information_schema.schemata ORDER BY schema_name <> '{Login().database}',
@@ -257,6 +258,7 @@ class Mysql:
             login=Login(row["user"] or Login().user, row["db"]),
             transactions=row["transactions"] or 0,
             received_bytes=row["received"] or 0,
+            sessions=int(row["sessions"] or 0),
             busy_with="an event" if row["events"] else "",
             disabled=self._disabled,
             conflict_disconnects=self._applier.disconnected if self._applier else 0,

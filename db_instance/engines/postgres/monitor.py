@@ -35,6 +35,7 @@ _OF_WRITER: Final = f"""
 SELECT {_COMMON},
        (pg_current_wal_flush_lsn() - '0/0')::bigint AS position,
        ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int AS timeline,
+       current_setting('synchronous_standby_names') <> '' AS forbids_skipping,
        CASE WHEN current_setting('wal_level') = 'minimal' THEN 'wal_level=minimal'
             WHEN current_setting('max_wal_senders') = '0' THEN 'max_wal_senders=0' ELSE '' END AS refuses_readers
 """
@@ -42,6 +43,8 @@ SELECT {_COMMON},
 _OF_READER: Final = f"""
 SELECT {_COMMON},
        pg_is_in_recovery() AS in_recovery,
+       (SELECT sum(pg_stat_get_db_sessions(oid))::bigint FROM pg_database) AS sessions,
+       current_setting('recovery_min_apply_delay') <> '0' AS forbids_skipping,
        (pg_last_wal_replay_lsn() - '0/0')::bigint AS position,
        coalesce(latest_end_lsn - '0/0', 0)::bigint AS known_end,
        greatest(0, extract(epoch FROM now() - pg_last_xact_replay_timestamp()))::float8 AS commit_age_s,
@@ -81,6 +84,7 @@ class Monitor:
             position=row.position,
             login=self._sessions.hint,
             refuses_readers=row.refuses_readers,
+            forbids_skipping=row.forbids_skipping,
             transactions=row.transactions,
             busy_with=row.busy_with,
         )
@@ -106,6 +110,8 @@ class Monitor:
             transactions=row.transactions,
             busy_with=row.busy_with,
             received_bytes=row.position,
+            sessions=row.sessions,
+            forbids_skipping=row.forbids_skipping,
             trouble=""
             if row.in_recovery
             else "a user promoted it manually; use `sixfold failover` to change the writer",
