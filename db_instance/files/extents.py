@@ -14,9 +14,9 @@ it reads as zeros. A gigabyte that was written in sequence needs only a few exte
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from db_instance.files.pages import LOW_BITS, Run
 from volume.errors import CorruptPage
@@ -67,6 +67,17 @@ class Extents:
                 return PageNumber(page + block - first), first + count - block
         following = self._extents[at].block if at < len(self._extents) else BLOCKS_MAX
         return NO_PAGE, following - block
+
+    def pages_of(self, blocks: Iterable[int]) -> list[PageNumber]:
+        """The page of each block, or NO_PAGE. Neighbouring blocks cost one search."""
+        pages: list[int] = []
+        first = end = page = 0
+        for block in blocks:
+            if not first <= block < end:
+                page, length = self.find(block)
+                first, end = block, block + length
+            pages.append(page and page + block - first)
+        return cast(list[PageNumber], pages)
 
     def put(self, block: int, page: PageNumber, count: int) -> None:
         """Give pages to blocks that are a hole."""

@@ -66,6 +66,11 @@ class FileSystem:
         inode = self._inodes.known(ino)
         return Purpose.OTHER if inode is None else inode.purpose
 
+    def is_beyond_table(self, ino: int, end: int) -> bool:
+        """Is the file a table, and shorter than this?"""
+        inode = self._inodes.known(ino)
+        return inode is not None and inode.purpose is Purpose.TABLE and end > self._file(inode).size
+
     def is_log(self, ino: int) -> bool:
         return self.purpose_of(ino) in (Purpose.LOG, Purpose.SECOND_LOG)
 
