@@ -4,6 +4,7 @@ make bench-disk ARGS="--size 100MB"
 """
 
 import argparse
+import json
 import os
 import time
 from collections.abc import Iterable, Iterator
@@ -22,7 +23,11 @@ from sixfold.layout import parse_size
 
 BUFFERS: Final = "512MB"
 QUIET_S: Final = 50.0
-"""Storage nodes wait up to 45 s before they begin background work."""
+"""Storage nodes wait up to 45 s after a new layer before they compress or compact."""
+
+CLONE_S: Final = 60.0
+REPORT_S: Final = 10.0
+"""Within this time, the nodes drop the segments of a deleted volume and report their new sizes."""
 
 ROW_SHARE: Final = 0.9
 """The text that COPY receives has this share of the table's size."""
@@ -49,9 +54,6 @@ class NodeFiles:
         """The space that these files take on disk. Linked files count once."""
         return sum({each.st_ino: 512 * each.st_blocks for each in self._matching(*patterns)}.values()) / 1e6
 
-    def unshared_megabytes(self, pattern: str) -> float:
-        return sum(512 * each.st_blocks for each in self._matching(pattern) if each.st_nlink == 1) / 1e6
-
     def settle(self, longest_s: float) -> None:
         """Wait until the nodes have stopped writing layers."""
         began_s = changed_s = time.monotonic()
@@ -76,6 +78,18 @@ def load(ours: SixfoldSide, size: int) -> float:
     return float(table_bytes) / 1e6
 
 
+def clone_megabytes(ours: SixfoldSide) -> float:
+    """The space that only an unwritten clone uses, after a while in which the nodes work on the layers that it shares."""
+    ours.command("clone", "copy")
+    time.sleep(CLONE_S)
+    ours.command("clone", "second", "--cluster", "copy")  # this writes the log of the first one to layers
+    ours.command("delete", "second")
+    time.sleep(REPORT_S)
+    (copy,) = (each for each in json.loads(ours.command("clusters", "--json")) if each["name"] == "copy")
+    ours.command("delete", "copy")
+    return float(copy["own_bytes"]) / 1e6
+
+
 def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
     def add_row(state: str) -> None:
         total = files.megabytes("*", "*/*", "*/*/*")
@@ -87,10 +101,8 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
         ours.up()
         files, table_mb = NodeFiles(ours), load(ours, settings.size)
         add_row(f"right after the load of {table_mb:,.0f} MB")
-        ours.command("clone", "copy")
-        files.settle(settings.wait)
-        own_mb = files.unshared_megabytes("segments/2-*/*.layer")
-        ours.command("delete", "copy")
+        own_mb = clone_megabytes(ours)
+        say(f"the clone had {own_mb:.1f} MB of its own")
         files.settle(settings.wait)
         add_row("with its history")
         ours.command("window", "0 s")

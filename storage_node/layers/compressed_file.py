@@ -30,7 +30,9 @@ COMPRESSED_PREFIX: Final = struct.pack("<8sH", b"SXLAYER1", COMPRESSED_FORMAT)
 _CHUNK_BYTES: Final = 32 * KIB
 """A read of one page decompresses a whole chunk. Larger chunks are hardly smaller on disk."""
 
-_LEVEL: Final = 1
+_PARAMETERS: Final = zstandard.ZstdCompressionParameters.from_level(1, source_size=_CHUNK_BYTES, min_match=4)
+"""Pages are packed with lz4 already, so the remaining matches are short. Level 5 saves 1 % more, for five times the CPU."""
+
 _CACHED_CHUNKS: Final = 32
 _HEADER: Final = struct.Struct("<10s2xI")
 _FOOTER: Final = struct.Struct("<QIII")
@@ -130,7 +132,7 @@ class CompressedWriter:
 
         Raises CorruptPage, OSError.
         """
-        compressor, table = zstandard.ZstdCompressor(_LEVEL), array("I")
+        compressor, table = zstandard.ZstdCompressor(compression_params=_PARAMETERS), array("I")
         self._append(header := _HEADER.pack(COMPRESSED_PREFIX, _CHUNK_BYTES))
         for number in chunks_of(0, original.size):
             try:
