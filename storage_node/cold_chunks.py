@@ -5,6 +5,7 @@ as a whole. A bulk delta is searched for as long as it has no image, but its ove
 a load is the engine's log, whose files are soon reused. Everything else is hot, so a scan never waits for zstd.
 """
 
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -64,8 +65,19 @@ def reads_through(holders: Sequence[Holder]) -> Iterator[tuple[SegmentStore, Lsn
     """For each read that searches the layer: its segment, its LSN, and the layers that it searches first."""
     for segment, info in holders:
         for lsn in read_lsns(segment):
-            if info in (seen := segment.layers.seen_at(lsn, segment.chain.timeline)):
-                yield segment, lsn, seen[: seen.index(info)]
+            seen = segment.layers.seen_at(lsn, segment.chain.timeline)
+            if (at := _index_of(info, seen)) is not None:
+                yield segment, lsn, seen[:at]
+
+
+def _index_of(info: LayerInfo, newest_first: Sequence[LayerInfo]) -> int | None:
+    """A binary search, because this runs for every layer of every clone."""
+    at = bisect_left(newest_first, -info.lsn_to, key=lambda each: -each.lsn_to)
+    while at < len(newest_first) and newest_first[at].lsn_to == info.lsn_to:
+        if newest_first[at].name == info.name:
+            return at
+        at += 1
+    return None
 
 
 def seems_colder(holders: Sequence[Holder]) -> bool:
