@@ -161,12 +161,12 @@ def measure(settings: argparse.Namespace, cpu: TextTable, memory: TextTable, fol
 
 def main() -> int:
     parser = parser_of("bench.many_tables", __doc__)
-    parser.add_argument("--rounds", type=positive, default=6, help="of each workload (default %(default)s)")
+    parser.add_argument("--rounds", type=positive, default=4, help="of each workload (default %(default)s)")
     parser.add_argument("--readers", type=int, choices=(0, 1), default=1, help="default %(default)s")
     parser.add_argument(
         "--copies",
         type=int,
-        default=25,
+        default=20,
         help="of the database, for the memory; 0 leaves that out (default %(default)s)",
     )
     parser.add_argument(
