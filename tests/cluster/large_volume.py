@@ -11,9 +11,11 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from statistics import median
+
+from psycopg import OperationalError
 
 from bench.processes import cpu_seconds
 from db_instance.engines.postgres.binaries import find_binaries
@@ -52,6 +54,13 @@ def load(cluster: Cluster, table: int, rows: int, zone_to_kill: str = "") -> Non
                 cluster.kill(zone_to_kill)
             copy.write(subprocess.check_output(["seq", str(rows // 2 + 1), str(rows)]))
         connection.execute(f"ALTER TABLE accounts_{table} ADD PRIMARY KEY (aid)")
+
+
+def has_table(cluster: Cluster, address: str, table: int) -> bool:
+    """A reader refuses connections while it skips the load."""
+    with suppress(OperationalError), cluster.connect(address) as connection:
+        return connection.execute(f"SELECT to_regclass('accounts_{table}')").fetchone() != (None,)
+    return False
 
 
 def verify_rows(cluster: Cluster, address: str, tables: int, rows: int) -> None:
@@ -165,6 +174,7 @@ def verify_everywhere(cluster: Cluster, backup: Path, tables: int, rows: int) ->
         reader = next(
             each for each in cluster.spec().instances_of("main") if each.id != cluster.status()["writer"]
         )
+        cluster.until(lambda: has_table(cluster, reader.sql, tables))
         verify_rows(cluster, reader.sql, tables, rows)
     cluster.must("remove-reader", reader.id)
     with step("verified the source"):
