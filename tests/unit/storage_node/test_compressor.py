@@ -11,6 +11,7 @@ from control_plane.backup.nodes import chunks_of
 from proto import storage_pb2 as pb
 from storage_node import bulk_file, compactor, compressor, segment_reads
 from storage_node.cold_chunks import Holder
+from storage_node.layers import native_search
 from storage_node.layers.compressed_file import COMPRESSED_FORMAT
 from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT
 from storage_node.node import StorageNode
@@ -178,6 +179,8 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
         def check(pages: dict[int, bytes], lsn: int) -> None:
             found = segment_reads.read_pages(segment, list(pages), lsn, LSN_ZERO).unpack(list(pages))
             assert [content for _, content in found] == list(pages.values())
+            is_native = segment_reads.read_natively(segment, 1, list(pages), lsn, LSN_ZERO) is not None
+            assert is_native or native_search.find_pages is None
 
         nodes, (_, host) = [world.nodes[name] for name in "abcdef"], world.control_of("backup")
         volume, segment = await world.open("w1"), nodes[0].host.segment(VOLUME, GROUP)
