@@ -27,7 +27,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from volume.errors import CorruptRecord, UnknownFormat
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
-from volume.limits import FRAME_BYTES_MAX, PAGE_SIZE_BYTES
+from volume.limits import FRAME_BYTES_MAX as FRAME_BYTES_MAX
+from volume.limits import PAGE_SIZE_BYTES
 from volume.page import checksum, extend_checksum
 from volume.redo_record import HEADER as RECORD_HEADER
 from volume.redo_record import RedoRecord, encode_record, iter_records, lsn_of
