@@ -111,7 +111,12 @@ class ReadBatcher:
             return
         pages = cast("list[PageNumber]", list(run.pages))
         group = group_of(pages[0], self._pages_per_group)
-        self._begin_fetch(group, self._as_stored(group, pages), partial(self._on_fetched, run, keep))
+        try:
+            self._begin_fetch(group, self._as_stored(group, pages), partial(self._on_fetched, run, keep))
+        except (
+            Exception
+        ):  # the task meets the same error and reports it; otherwise the run would never arrive
+            self._lifetime.spawn(self._bring_run(run, keep))
 
     def _on_fetched(self, run: CachedRun, keep: bool, answer: Versions | VolumeError) -> None:
         if self._lifetime.ended.done():
