@@ -1,4 +1,4 @@
-/* Turns the pages of a commit into frames of log. writing/native_framing.py names the Python twins, which give the same bytes. */
+/* Turns the pages of a commit into frames of log. writing/commit_framing.py names the Python twins, which give the same bytes. */
 #include "frames.h"
 #include "records.h"
 

@@ -83,6 +83,7 @@ IO_MODULES: Final = {
 
 PROTO_EDGES: Final = {
     "storage_node/server.py",
+    "storage_node/status_report.py",
     "storage_node/connected_writer.py",
     "storage_node/gossip.py",
     "storage_node/copying.py",
