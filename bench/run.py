@@ -179,7 +179,13 @@ def _prepare(settings: argparse.Namespace, side: Database) -> None:
         say(f"filling pgbench's tables: {side.name}")
         pgbench.fill(side, scale=settings.scale)
     if not settings.sustained:
-        pgbench.warm_up(side)
+        # A reader without a connection would skip the warm-up as a bulk load, and begin with empty buffers.
+        with side.replication() as replication:
+            if replication:
+                lag_ms(replication)
+            pgbench.warm_up(side)
+            if replication:
+                lag_ms(replication)
     if settings.sustained or isinstance(side, SixfoldSide):
         _checkpoint(side)
     with side.replication() as replication:
