@@ -83,7 +83,7 @@ class Copier:
         if not reach.covers(segment.flushed_lsn):
             return False  # another peer may be further, or this peer later
         copied = await self._copy_all(source, segment, listed)
-        if not await layer_changes.mend(segment, copied, reach):
+        if not await layer_changes.repair(segment, copied, reach):
             return False
         events.info("segment.mended", segment=str(segment.id), source=source.node, layers=len(copied))
         return True

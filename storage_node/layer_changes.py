@@ -142,7 +142,7 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reac
 
 
 @runs_to_its_end
-async def mend(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reach) -> bool:
+async def repair(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reach) -> bool:
     """Replace the layers of a damaged segment by copied ones. The segment keeps the log above them, so its SCL does not
     fall below the log that it has acknowledged.
 

@@ -489,7 +489,7 @@ def test_damaged_layers_are_replaced_by_a_peers(
         for _ in range(more):
             peer.offer(*framed([log.write(1)], log.timeline.epoch))
         await peer.flush()
-        mended = await layer_changes.mend(ours, await _copied(peer, other, ours), reach_of(peer))
+        mended = await layer_changes.repair(ours, await _copied(peer, other, ours), reach_of(peer))
         if not mended:
             assert timeline == "cut", "only what was annulled makes it wait"
             assert ours.failed is not None
@@ -525,7 +525,7 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
         _synced(ours)
         if mended:
             ours.fail("a bit flipped", SegmentHealth.DAMAGED)
-        take = layer_changes.mend if mended else layer_changes.adopt
+        take = layer_changes.repair if mended else layer_changes.adopt
         before, files, frames = _says(ours), other.list(_FOLDER), ours.memory.frames
         copied = await _copied(peer, disk, ours)
         assert len(copied) > 1
@@ -587,7 +587,7 @@ def test_damage_is_not_mended_once_the_disk_has_failed_as_well(fault: str) -> No
         assert ours.failed is not None
         assert ours.failed.startswith("write ")
         assert ours.condition.health is (SegmentHealth.FULL if fault == "full" else SegmentHealth.FAILED)
-        assert not await layer_changes.mend(ours, await _copied(peer, disk, ours), reach_of(peer))
+        assert not await layer_changes.repair(ours, await _copied(peer, disk, ours), reach_of(peer))
         assert ours.failed is not None
 
     _with_store(work)
@@ -601,7 +601,7 @@ def test_a_segment_that_fails_while_it_is_mended_stays_failed() -> None:
         await peer.flush()
         ours.fail("a bit flipped", SegmentHealth.DAMAGED)
         copied = await _copied(peer, disk, ours)
-        mending = asyncio.create_task(layer_changes.mend(ours, copied, reach_of(peer)))
+        mending = asyncio.create_task(layer_changes.repair(ours, copied, reach_of(peer)))
         await asyncio.sleep(0)
         assert not mending.done()
         ours.fail("its hot log")
@@ -721,7 +721,7 @@ def test_a_copied_layer_that_is_missing_is_mended_under_another_name() -> None:
         own_disk.remove(f"{_FOLDER}/{info.name}")
         again = await SegmentStore.load(own_disk, _NODE, _FOLDER)
         assert again.condition.health is SegmentHealth.DAMAGED
-        assert await layer_changes.mend(again, await _copied(peer, disk, again), reach_of(peer))
+        assert await layer_changes.repair(again, await _copied(peer, disk, again), reach_of(peer))
         for page in (1, 2):
             assert read(again, page, log.end, log.end) == log.page_at(page, log.end)
         assert (await SegmentStore.load(own_disk.durable_copy(), _NODE, _FOLDER)).failed is None
@@ -743,7 +743,7 @@ def test_a_mended_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> Non
         assert [info.kind for info in peer.layers.layers] == ["image"]
         ours.fail("a bit flipped", SegmentHealth.DAMAGED)
         layers = await _copied(peer, disk, ours)
-        assert await layer_changes.mend(ours, layers, reach_of(peer))
+        assert await layer_changes.repair(ours, layers, reach_of(peer))
         assert (ours.chain.known_vdl, ours.report().runs) == (log.end, [])
         loaded = await SegmentStore.load(own_disk.durable_copy(), _NODE, _FOLDER)
         assert loaded.chain.known_vdl == log.end
