@@ -12,7 +12,7 @@ from pathlib import Path
 from clients.trust import with_upkeep
 from runtime import events
 from runtime.addresses import address_argument, host_and_port
-from runtime.aws_signature import KEY_FILE, KeyPair, ensure_key_pair, read_key_pair
+from runtime.aws_signature import KEY_FILE, AccessKey, ensure_key_pair, read_key_pair
 from runtime.control_planes import control_argument
 from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
@@ -24,7 +24,7 @@ async def serve(
     listener: socket.socket,
     control: str,
     folder: Path,
-    keys: KeyPair,
+    keys: AccessKey,
     stopping: asyncio.Event,
     tls: Tls | None = None,
     deployment: str = "",
@@ -32,11 +32,11 @@ async def serve(
     await _until_first_client(listener, stopping)
     if stopping.is_set():
         return 0
-    from api.plane import Plane
+    from api.plane import ControlClient
     from api.web_server import serve_until
 
     transport, abroad = SocketTransport(tls, deployment=deployment), SocketTransport(tls)
-    await serve_until(stopping, listener, Plane(transport, control, folder, abroad=abroad), keys, tls)
+    await serve_until(stopping, listener, ControlClient(transport, control, folder, abroad=abroad), keys, tls)
     await transport.close()
     await abroad.close()
     return 0

@@ -18,26 +18,26 @@ from api import cloudwatch, secrets
 from api.console.routes import BrowserConsole, host_of
 from api.data.service import DataApi
 from api.errors import ApiError, from_plane
-from api.plane import Plane, Visitor
+from api.plane import Caller, ControlClient
 from api.query import error_xml
 from api.rds import dispatch
 from runtime import events
-from runtime.aws_signature import BadSignature, KeyPair, Signed, check_request
+from runtime.aws_signature import AccessKey, BadSignature, SignatureScope, check_request
 from volume.errors import VolumeError
-from volume.rights import KEY_HOLDER, Who, key_id_in
+from volume.rights import KEY_HOLDER, Principal, key_id_in
 
 log = events.get_logger("api")
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 BODY_S_MAX: Final = 30.0
 
-SignedService = Callable[[Plane, Request, bytes, Signed], Awaitable[Response]]
-"""A handler for requests with a valid signature. It must call `Plane.admit`, and may raise ApiError and
+SignedService = Callable[[ControlClient, Request, bytes, SignatureScope], Awaitable[Response]]
+"""A handler for requests with a valid signature. It must call `ControlClient.admit`, and may raise ApiError and
 VolumeError.
 """
 
 
-def make_app(plane: Plane, keys: KeyPair) -> Starlette:
+def make_app(plane: ControlClient, keys: AccessKey) -> Starlette:
     console = BrowserConsole(plane, read_body)
     services: dict[str, SignedService] = {
         "console": console.new_code,
@@ -53,7 +53,7 @@ class _SignedRequests:
     """ASGI middleware that verifies the signature of an AWS request and dispatches it to its service."""
 
     def __init__(
-        self, others: ASGIApp, plane: Plane, keys: KeyPair, services: dict[str, SignedService]
+        self, others: ASGIApp, plane: ControlClient, keys: AccessKey, services: dict[str, SignedService]
     ) -> None:
         self._others = others
         self._plane = plane
@@ -73,7 +73,7 @@ class _SignedRequests:
             if signed.service not in self._services:
                 known = ", ".join(self._services)
                 raise ApiError("InvalidAction", f"Sixfold does not support {signed.service}, only {known}")
-            plane = replace(self._plane, visitor=Visitor(who, host_of(request), "api"))
+            plane = replace(self._plane, visitor=Caller(who, host_of(request), "api"))
             return await self._services[signed.service](plane, request, body, signed)
         except ApiError as error:
             return error_response(request, error)
@@ -85,7 +85,7 @@ class _SignedRequests:
                 request, ApiError("InternalFailure", "internal error: see api/log/api.log", 500)
             )
 
-    async def _check(self, request: Request, body: bytes) -> tuple[Who, Signed]:
+    async def _check(self, request: Request, body: bytes) -> tuple[Principal, SignatureScope]:
         key_id = key_id_in(request.headers.get("authorization", ""))
         path, query = (request.scope[name].decode("latin-1") for name in ("raw_path", "query_string"))
         try:
@@ -98,7 +98,7 @@ class _SignedRequests:
             return who, check_request(keys, request.method, path, query, headers, body, time.time())
         except BadSignature as error:
             await self._plane.people.note(
-                Who("", key_id=key_id), host_of(request), "api", "a request", str(error)
+                Principal("", key_id=key_id), host_of(request), "api", "a request", str(error)
             )
             raise ApiError(error.code, str(error), 403) from None
 

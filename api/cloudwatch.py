@@ -23,12 +23,12 @@ from api.aurora_metrics import (
 )
 from api.errors import ApiError, invalid
 from api.json_protocol import BadBody, read_json
-from api.plane import Plane
+from api.plane import ControlClient
 from api.query import QueryCodec
 from api.records import Fields
 from proto.meter_pb2 import GetSeriesReply, GetSeriesRequest
-from runtime.aws_signature import Signed
-from volume.rights import Act
+from runtime.aws_signature import SignatureScope
+from volume.rights import Action
 
 _CODEC: Final = QueryCodec("cloudwatch")
 _QUERIES_MAX: Final = 500
@@ -40,14 +40,14 @@ _SHORT_PERIODS_S: Final = (1, 5, 10, 20, 30)
 """CloudWatch accepts these periods even for metrics with one value a minute."""
 
 
-async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
+async def answer(plane: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
     if "cbor" in request.headers.get("content-type", ""):
         raise ApiError(
             "UnsupportedOperation", "Sixfold's CloudWatch supports the JSON and Query protocols, not CBOR"
         )
     if target := request.headers.get("x-amz-target"):
         action = _offered(target.rpartition(".")[2])
-        plane = await plane.admit(Act.LOOK, f"cloudwatch:{action}")
+        plane = await plane.admit(Action.LOOK, f"cloudwatch:{action}")
         try:
             given = await asyncio.to_thread(read_json, "cloudwatch", action, body)
         except BadBody as error:
@@ -55,7 +55,7 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
         content = await asyncio.to_thread(json.dumps, await _ACTIONS[action](plane, given))
         return Response(content, media_type="application/x-amz-json-1.0")
     action, given = _CODEC.read(body)
-    plane = await plane.admit(Act.LOOK, f"cloudwatch:{_offered(action)}")
+    plane = await plane.admit(Action.LOOK, f"cloudwatch:{_offered(action)}")
     result = await _ACTIONS[action](plane, given)
     return Response(await asyncio.to_thread(_CODEC.write, action, result), media_type="text/xml")
 
@@ -68,7 +68,7 @@ def _offered(action: str) -> str:
     return action
 
 
-async def list_metrics(plane: Plane, given: Fields) -> Fields:
+async def list_metrics(plane: ControlClient, given: Fields) -> Fields:
     since_s = time.time() - _RECENT_S if "RecentlyActive" in given else 0
     reply = await plane.ask(GetSeriesRequest(since_s=since_s, newest=True), GetSeriesReply)
     found = {
@@ -99,7 +99,7 @@ def _has_all(dimensions: Dimensions, filters: Iterable[Fields]) -> bool:
     )
 
 
-async def get_metric_data(plane: Plane, given: Fields) -> Fields:
+async def get_metric_data(plane: ControlClient, given: Fields) -> Fields:
     """Handle GetMetricData. NextToken holds the query and the next point's time, so new samples do not shift
     the pages.
     """
@@ -160,7 +160,7 @@ def _position(token: str | None, queries: int) -> tuple[int, int | None]:
     return int(found[1]), int(found[2])
 
 
-async def get_metric_statistics(plane: Plane, given: Fields) -> Fields:
+async def get_metric_statistics(plane: ControlClient, given: Fields) -> Fields:
     plain = {name: statistic(name) for name in given.get("Statistics", [])}
     extended = {name: statistic(name) for name in given.get("ExtendedStatistics", [])}
     if not plain and not extended:
@@ -174,7 +174,7 @@ async def get_metric_statistics(plane: Plane, given: Fields) -> Fields:
     return {"Label": given["MetricName"], "Datapoints": points}
 
 
-async def _values(plane: Plane, given: Fields) -> dict[int, list[float]]:
+async def _values(plane: ControlClient, given: Fields) -> dict[int, list[float]]:
     """Return one metric's values by period. As in CloudWatch, an unknown instance or another unit yields
     none.
     """

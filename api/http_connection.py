@@ -15,7 +15,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from runtime.addresses import address_at
 from runtime.callers import Caller
-from runtime.lobby import Lobby
+from runtime.lobby import PendingConnections
 
 _STATE_KEY: Final = "connection"
 
@@ -23,7 +23,7 @@ _STATE_KEY: Final = "connection"
 class HttpConnection(H11Protocol):
     """uvicorn's HTTP connection, which counts as pending unless a handler is working for it."""
 
-    def __init__(self, lobby: Lobby, app_state: dict[str, Any], **given: Any) -> None:
+    def __init__(self, lobby: PendingConnections, app_state: dict[str, Any], **given: Any) -> None:
         super().__init__(app_state={**app_state, _STATE_KEY: self}, **given)
         self._lobby = lobby
         self._working = 0

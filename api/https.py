@@ -6,7 +6,7 @@ import asyncio
 from typing import cast
 
 from runtime.door import caller_at
-from runtime.lobby import Lobby
+from runtime.lobby import PendingConnections
 from runtime.tls import Tls
 from runtime.tls_layer import FIRST_BYTE, TlsLayer
 
@@ -14,7 +14,7 @@ from runtime.tls_layer import FIRST_BYTE, TlsLayer
 class HttpOrHttps(asyncio.Protocol):
     """A pending connection that waits for the first bytes, adds TLS if needed, and hands over to `http`."""
 
-    def __init__(self, tls: Tls, http: asyncio.Protocol, lobby: Lobby) -> None:
+    def __init__(self, tls: Tls, http: asyncio.Protocol, lobby: PendingConnections) -> None:
         self._lobby = lobby
         self._tls = tls
         self._http = http

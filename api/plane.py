@@ -7,12 +7,12 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
-from clients.rights import RIGHTS, People
+from clients.rights import RIGHTS, AccessClient
 from clients.service import Reply, Service
 from proto.rights_pb2 import ActForReply, ActForRequest, Behalf
 from runtime.transport import Transport
 from volume.errors import NotAllowed
-from volume.rights import KEY_HOLDER, Act, Who, may, why_not
+from volume.rights import KEY_HOLDER, Action, Principal, may, why_not
 
 ASK_S_MAX: Final = 55.0
 """Stopping a cluster may take almost this long. AWS's clients time out after a minute."""
@@ -20,10 +20,10 @@ ASK_S_MAX: Final = 55.0
 _service_of: Final = cache(Service)
 
 
-class Visitor(NamedTuple):
+class Caller(NamedTuple):
     """The authenticated caller of an API or console request."""
 
-    who: Who
+    who: Principal
     address: str
     via: str
     """Either "api" or "console"."""
@@ -31,27 +31,27 @@ class Visitor(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Plane:
+class ControlClient:
     """A control plane client that can act on behalf of one caller."""
 
     transport: Transport
     address: str
     folder: Path
     """The API process's own directory. In a local deployment, its parent is the data directory."""
-    visitor: Visitor | None = None
+    visitor: Caller | None = None
     """The control plane checks each request against this caller's role, and audits it under this name."""
     abroad: Transport | None = None
     """The transport for other regions. They are other deployments, so it sends no deployment ID."""
 
     @property
-    def people(self) -> People:
-        return People(self.transport, self.address)
+    def people(self) -> AccessClient:
+        return AccessClient(self.transport, self.address)
 
     @property
-    def who(self) -> Who:
+    def who(self) -> Principal:
         return self.visitor.who if self.visitor else KEY_HOLDER
 
-    async def admit(self, action: Act, what: str) -> "Plane":
+    async def admit(self, action: Action, what: str) -> "ControlClient":
         """Authorize one operation of the caller, and return the client for it. Raises NotAllowed."""
         if not may(self.who, action):
             await self.note(what, refusal := why_not(self.who, action, what))

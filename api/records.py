@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from api.plane import Plane
+from api.plane import ControlClient
 from proto import clusters_pb2 as pb
 from volume.protection import cluster_in_key, cluster_record
 
@@ -23,7 +23,7 @@ MADE_BY: Final = "madeBy"
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class ApiRecord:
     """One API record. It is deleted with its cluster, snapshot or instance."""
 
     key: str
@@ -33,7 +33,7 @@ class Kept:
     version: int = 0
     """0 if the record is not stored yet."""
 
-    def with_fields(self, changes: Fields) -> "Kept":
+    def with_fields(self, changes: Fields) -> "ApiRecord":
         return replace(self, fields=self.fields | changes)
 
     def saved(self) -> pb.Record:
@@ -51,11 +51,11 @@ class Kept:
         )
 
 
-async def get_records(plane: Plane, prefix: str) -> dict[str, Kept]:
+async def get_records(plane: ControlClient, prefix: str) -> dict[str, ApiRecord]:
     """The records whose keys begin with the prefix, by key."""
     reply = await plane.ask(pb.GetRecordsRequest(prefix=prefix), pb.GetRecordsReply)
     return {
-        each.key: Kept(each.key, _fields_of(each), each.cluster, each.instance, each.version)
+        each.key: ApiRecord(each.key, _fields_of(each), each.cluster, each.instance, each.version)
         for each in reply.record
     }
 
@@ -67,6 +67,6 @@ def _fields_of(record: pb.Record) -> Fields:
     return cluster_record(record.json) if cluster_in_key(record.key) else dict(json.loads(record.json))
 
 
-async def put_records(plane: Plane, *records: pb.Record) -> None:
+async def put_records(plane: ControlClient, *records: pb.Record) -> None:
     """Apply the record changes atomically."""
     await plane.ask(pb.PutRecordsRequest(record=records), pb.ChangeReply)

@@ -16,10 +16,10 @@ from starlette.responses import JSONResponse, Response
 from api.arns import arn
 from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
-from api.plane import Plane
-from api.records import Fields, Kept, get_records, put_records
-from runtime.aws_signature import Signed
-from volume.rights import Act
+from api.plane import ControlClient
+from api.records import ApiRecord, Fields, get_records, put_records
+from runtime.aws_signature import SignatureScope
+from volume.rights import Action
 
 _PREFIX: Final = arn("secret", "", "secretsmanager")
 """A record's key is this prefix and the name. The secret's ARN also has a random suffix."""
@@ -40,13 +40,13 @@ _DESCRIBED: Final = (
 _DAY_S: Final = 24 * 3600
 
 
-def new_secret(name: str, fields: Fields, cluster: str = "") -> Kept:
+def new_secret(name: str, fields: Fields, cluster: str = "") -> ApiRecord:
     """Build the record of a new secret. With `cluster`, the secret is deleted with that cluster."""
     own = {"Name": name, "ARN": f"{_PREFIX}{name}-{uuid.uuid4().hex[:6]}", "CreatedDate": time.time()}
-    return Kept(_PREFIX + name, {"VersionId": str(uuid.uuid4())} | fields | own, cluster)
+    return ApiRecord(_PREFIX + name, {"VersionId": str(uuid.uuid4())} | fields | own, cluster)
 
 
-async def find_secret(plane: Plane, secret_id: str) -> Kept | None:
+async def find_secret(plane: ControlClient, secret_id: str) -> ApiRecord | None:
     """Find a secret by name or ARN, with or without the suffix.
 
     A secret past its recovery window is removed.
@@ -63,13 +63,13 @@ async def find_secret(plane: Plane, secret_id: str) -> Kept | None:
     return None
 
 
-async def _existing(plane: Plane, given: Fields) -> Kept:
+async def _existing(plane: ControlClient, given: Fields) -> ApiRecord:
     if secret := await find_secret(plane, given["SecretId"]):
         return secret
     raise ApiError("ResourceNotFoundException", "Secrets Manager can't find the specified secret.")
 
 
-def _refuse_deleted(secret: Kept) -> None:
+def _refuse_deleted(secret: ApiRecord) -> None:
     if "DeletedDate" in secret.fields:
         raise ApiError(
             "InvalidRequestException",
@@ -81,7 +81,7 @@ def _only(fields: Fields, *names: str) -> Fields:
     return {name: fields[name] for name in names if name in fields}
 
 
-async def _create_secret(plane: Plane, given: Fields) -> Fields:
+async def _create_secret(plane: ControlClient, given: Fields) -> Fields:
     if not re.fullmatch(r"[A-Za-z0-9/_+=.@-]+", given["Name"]):
         raise ApiError("InvalidParameterException", "A name consists of letters, digits and /_+=.@-")
     if len(_only(given, *_VALUES)) != 1:
@@ -102,7 +102,7 @@ async def _create_secret(plane: Plane, given: Fields) -> Fields:
     return _only(secret.fields, "ARN", "Name", "VersionId")
 
 
-async def _get_secret_value(plane: Plane, given: Fields) -> Fields:
+async def _get_secret_value(plane: ControlClient, given: Fields) -> Fields:
     secret = await _existing(plane, given)
     _refuse_deleted(secret)
     version = secret.fields["VersionId"]
@@ -113,7 +113,7 @@ async def _get_secret_value(plane: Plane, given: Fields) -> Fields:
     }
 
 
-async def _describe_secret(plane: Plane, given: Fields) -> Fields:
+async def _describe_secret(plane: ControlClient, given: Fields) -> Fields:
     fields = (await _existing(plane, given)).fields
     return _only(fields, *_DESCRIBED) | {
         "VersionIdsToStages": {fields["VersionId"]: [_STAGE]},
@@ -122,7 +122,7 @@ async def _describe_secret(plane: Plane, given: Fields) -> Fields:
     }
 
 
-async def _delete_secret(plane: Plane, given: Fields) -> Fields:
+async def _delete_secret(plane: ControlClient, given: Fields) -> Fields:
     at_once, days = given.get("ForceDeleteWithoutRecovery"), given.get("RecoveryWindowInDays", 30)
     if not 7 <= days <= 30 or (at_once and "RecoveryWindowInDays" in given):
         raise ApiError(
@@ -142,14 +142,14 @@ async def _delete_secret(plane: Plane, given: Fields) -> Fields:
     return _only(secret.fields, "ARN", "Name", "DeletionDate")
 
 
-async def _restore_secret(plane: Plane, given: Fields) -> Fields:
+async def _restore_secret(plane: ControlClient, given: Fields) -> Fields:
     secret = await _existing(plane, given)
     fields = _only(secret.fields, *secret.fields.keys() - {"DeletedDate", "DeletionDate"})
-    await put_records(plane, Kept(secret.key, fields, secret.cluster, version=secret.version).saved())
+    await put_records(plane, ApiRecord(secret.key, fields, secret.cluster, version=secret.version).saved())
     return _only(fields, "ARN", "Name")
 
 
-_OPERATIONS: Final[dict[str, Callable[[Plane, Fields], Awaitable[Fields]]]] = {
+_OPERATIONS: Final[dict[str, Callable[[ControlClient, Fields], Awaitable[Fields]]]] = {
     "CreateSecret": _create_secret,
     "GetSecretValue": _get_secret_value,
     "DescribeSecret": _describe_secret,
@@ -158,14 +158,14 @@ _OPERATIONS: Final[dict[str, Callable[[Plane, Fields], Awaitable[Fields]]]] = {
 }
 
 
-async def answer(plane: Plane, request: Request, body: bytes, _: Signed) -> Response:
+async def answer(plane: ControlClient, request: Request, body: bytes, _: SignatureScope) -> Response:
     action = request.headers.get("x-amz-target", "").removeprefix("secretsmanager.")
     if action not in _OPERATIONS:
         known = ", ".join(_OPERATIONS)
         raise ApiError(
             "InvalidAction", f"Sixfold's Secrets Manager does not support {action[:64]}, only {known}."
         )
-    plane = await plane.admit(Act.USE, f"secretsmanager:{action}")
+    plane = await plane.admit(Action.USE, f"secretsmanager:{action}")
     try:
         given = await asyncio.to_thread(read_json, "secretsmanager", action, body)
     except BadBody as error:

@@ -4,14 +4,14 @@ import time
 from dataclasses import replace
 from typing import Final
 
-from api.plane import Plane
+from api.plane import ControlClient
 from proto import capacity_pb2, clusters_pb2
 
 _RESUME_S_MAX: Final = 30.0
 """An instance that still does not serve this long after a resume has another problem."""
 
 
-async def wake(plane: Plane, cluster: str, what: str) -> None:
+async def wake(plane: ControlClient, cluster: str, what: str) -> None:
     """Resume the cluster. Any database client can do that, so the caller does not need the role `operate`."""
     who = f"{what} (from {plane.visitor.address})" if plane.visitor else what
     request = capacity_pb2.WakeRequest(cluster=cluster, who=who)

@@ -9,9 +9,9 @@ import uvicorn
 from api.app import make_app
 from api.http_connection import HttpConnection, tracking_waits
 from api.https import HttpOrHttps
-from api.plane import Plane
-from runtime.aws_signature import KeyPair
-from runtime.lobby import GUESTS_MAX, Lobby
+from api.plane import ControlClient
+from runtime.aws_signature import AccessKey
+from runtime.lobby import GUESTS_MAX, PendingConnections
 from runtime.tls import Tls
 
 REQUESTS_MAX: Final = 512
@@ -25,7 +25,11 @@ _LAST_REQUESTS_S: Final = 1
 
 
 async def serve_until(
-    stopping: asyncio.Event, listener: socket.socket, plane: Plane, keys: KeyPair, tls: Tls | None = None
+    stopping: asyncio.Event,
+    listener: socket.socket,
+    plane: ControlClient,
+    keys: AccessKey,
+    tls: Tls | None = None,
 ) -> None:
     config = uvicorn.Config(
         tracking_waits(make_app(plane, keys)),
@@ -39,7 +43,7 @@ async def serve_until(
         timeout_graceful_shutdown=_LAST_REQUESTS_S,
     )
     config.load()
-    lobby = Lobby(stay_s=_CLIENT_S_MAX)
+    lobby = PendingConnections(stay_s=_CLIENT_S_MAX)
 
     def accept(**given: Any) -> asyncio.Protocol:
         http = HttpConnection(lobby, **given)

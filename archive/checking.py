@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, BaseEntry, Mark, Span
-from archive.pieces import Piece
+from archive.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackupEntry, LogPosition, Span
+from archive.pieces import LogChunk
 from archive.recipes import pieces_from
-from archive.store import Archive
+from archive.store import BackupStore
 from volume.errors import ArchiveDamaged, CorruptRecord, UnknownFormat
 from volume.ids import GroupId, Lsn
 from volume.page import extend_checksum
@@ -15,7 +15,7 @@ from volume.redo_record import HEADER
 
 
 @dataclass(slots=True)
-class ArchiveFindings:
+class VerificationResult:
     """The result of a verification: what was read, and the problems found."""
 
     bases: int = 0
@@ -25,16 +25,16 @@ class ArchiveFindings:
     problems: list[str] = field(default_factory=list)
 
 
-class ArchiveCheck:
+class BackupVerifier:
     """One verification run over a backup."""
 
-    def __init__(self, archive: Archive) -> None:
-        self.found = ArchiveFindings()
+    def __init__(self, archive: BackupStore) -> None:
+        self.found = VerificationResult()
         self._archive = archive
-        self._marks: dict[BaseEntry, Mark] = {}
+        self._marks: dict[BaseBackupEntry, LogPosition] = {}
         self._layers: set[str] = set()
 
-    async def run(self, index: ArchiveIndex) -> ArchiveFindings:
+    async def run(self, index: BackupIndex) -> VerificationResult:
         """Verify all base backups and the log. Raises StoreUnavailable."""
         for entry in index.bases:
             with self._noting(entry.name):
@@ -55,7 +55,7 @@ class ArchiveCheck:
         except CorruptRecord as error:
             self.found.problems.append(f"read {name}: {error}")
 
-    async def _read_base(self, entry: BaseEntry) -> None:
+    async def _read_base(self, entry: BaseBackupEntry) -> None:
         base = await self._archive.base(entry)
         if base.mark.lsn != entry.lsn:
             raise ArchiveDamaged(f"read {entry.name}: it has the content of another base backup")
@@ -66,7 +66,7 @@ class ArchiveCheck:
             with self._noting(layer.name):
                 await self._read_layer(layer)
 
-    async def _read_layer(self, layer: ArchivedLayer) -> None:
+    async def _read_layer(self, layer: BackupLayer) -> None:
         crc = 0
         for offset in range(0, layer.size_bytes, PART_BYTES):
             data = await self._archive.layer_bytes(layer, offset, PART_BYTES)
@@ -76,7 +76,7 @@ class ArchiveCheck:
             raise ArchiveDamaged(f"read {layer.name}: it is corrupt (checksum mismatch)")
         self.found.layers += 1
 
-    async def _read_log(self, span: Span, mark: Mark, ahead: list[Mark]) -> None:
+    async def _read_log(self, span: Span, mark: LogPosition, ahead: list[LogPosition]) -> None:
         """Verify the chain of log chunks from `mark` on.
 
         Each base backup that it reaches is removed from `ahead`.
@@ -88,7 +88,7 @@ class ArchiveCheck:
             if ahead and ahead[0].lsn == mark.lsn:
                 del ahead[0]
 
-    async def _read_piece(self, before: Mark, piece: Piece) -> None:
+    async def _read_piece(self, before: LogPosition, piece: LogChunk) -> None:
         """Verify that each group's records are contiguous, and that together they cover every valid LSN."""
         end, sections, count = piece.head.end, piece.sections, 0
         gap = ArchiveDamaged(f"read {piece.name}: its records do not continue the log")

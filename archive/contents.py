@@ -16,7 +16,7 @@ from typing import Final
 from volume.database import EngineName
 from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.limits import MIB
-from volume.options import NO_OPTIONS, Options
+from volume.options import NO_OPTIONS, ClusterParameters
 from volume.timeline import Timeline
 
 PART_BYTES: Final = 16 * MIB
@@ -24,7 +24,7 @@ PART_BYTES: Final = 16 * MIB
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class LogPosition:
     """A durable position in a volume's log."""
 
     lsn: Lsn
@@ -40,7 +40,7 @@ class Mark:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class ClusterProperties:
     """The properties of a cluster that a restore needs besides its pages."""
 
     segment_size: int
@@ -53,7 +53,7 @@ class Facts:
     """As in Database. A restored cluster needs another number."""
     history: int = 0
     """The highest history number that the cluster's engine has used."""
-    options: Options = NO_OPTIONS
+    options: ClusterParameters = NO_OPTIONS
     """The cluster's parameters.
 
     Its accounts are safe only with them: they say who needs a password, a token or TLS.
@@ -61,7 +61,7 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True)
-class ArchivedLayer:
+class BackupLayer:
     """A layer file. The fields from `kind` to `emptied` are those of a storage node's LayerInfo."""
 
     kind: str
@@ -93,20 +93,20 @@ class ArchivedLayer:
 
 
 @dataclass(frozen=True, slots=True)
-class Base:
+class BaseBackup:
     """A base backup: the layers that hold a volume as of one commit."""
 
-    mark: Mark
+    mark: LogPosition
     """The commit as of which the layers can be read.
 
     As in a fork, the newest may also have later or annulled log.
     """
-    layers: tuple[tuple[ArchivedLayer, ...], ...]
+    layers: tuple[tuple[BackupLayer, ...], ...]
     """By group, newest first."""
     nodes: tuple[str, ...] = ()
     """By group: the node whose layers these are."""
 
-    def layers_of(self, group: GroupId) -> tuple[ArchivedLayer, ...]:
+    def layers_of(self, group: GroupId) -> tuple[BackupLayer, ...]:
         return self.layers[group] if group < len(self.layers) else ()
 
     def complete(self, group: GroupId) -> Lsn:
@@ -115,7 +115,7 @@ class Base:
 
 
 @dataclass(frozen=True, slots=True)
-class BaseEntry:
+class BaseBackupEntry:
     """The index's reference to a base backup."""
 
     name: str
@@ -131,10 +131,10 @@ class Span:
     volume: VolumeId
     since_us: int
     """Times after this one belong to the span, until the next span starts."""
-    start: Mark
+    start: LogPosition
     """Where its log started. Pruning may have deleted the log below its first base backup."""
-    facts: Facts
-    bases: tuple[BaseEntry, ...] = ()
+    facts: ClusterProperties
+    bases: tuple[BaseBackupEntry, ...] = ()
     """The base backups, in ascending order. The span can be restored from the first one on."""
     whole: bool = False
     """It has all log until the next span starts."""
@@ -152,16 +152,16 @@ class Span:
 
 
 @dataclass(frozen=True, slots=True)
-class KeptSnapshot:
+class BackupSnapshot:
     """A snapshot in a backup: a base backup that is kept until a user deletes it. It needs no log."""
 
     name: str
-    base: BaseEntry
-    facts: Facts
+    base: BaseBackupEntry
+    facts: ClusterProperties
 
 
 @dataclass(frozen=True, slots=True)
-class ArchiveIndex:
+class BackupIndex:
     """The index of a backup: its spans, snapshots and retention locks."""
 
     identity: str
@@ -170,7 +170,7 @@ class ArchiveIndex:
     number: int = 1
     spans: tuple[Span, ...] = ()
     """Oldest first."""
-    snapshots: tuple[KeptSnapshot, ...] = ()
+    snapshots: tuple[BackupSnapshot, ...] = ()
     snapshots_seen: tuple[VolumeId, ...] = ()
     """The cluster's snapshots that were copied. One that a user deletes here is not copied again."""
     generation: int = 0
@@ -184,12 +184,12 @@ class ArchiveIndex:
     def span(self, number: int) -> Span | None:
         return next((each for each in self.spans if each.number == number), None)
 
-    def with_span(self, span: Span) -> "ArchiveIndex":
+    def with_span(self, span: Span) -> "BackupIndex":
         spans = {each.number: each for each in (*self.spans, span)}
         return replace(self, spans=tuple(spans.values()))
 
     @property
-    def bases(self) -> list[BaseEntry]:
+    def bases(self) -> list[BaseBackupEntry]:
         return [
             *(base for span in self.spans for base in span.bases),
             *(each.base for each in self.snapshots),

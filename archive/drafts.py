@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable
 
-from archive.contents import Mark
+from archive.contents import LogPosition
 from archive.pieces import encode_piece
 from volume.errors import CorruptRecord
 from volume.frame import HEADER_SIZE, FrameHeader, clip_frame, read_header, split_frames
@@ -14,10 +14,10 @@ from volume.timeline import Timeline
 _Frames = list[tuple[FrameHeader, bytes]]
 
 
-class PieceDraft:
+class ChunkBuilder:
     """The builder of one log chunk."""
 
-    def __init__(self, start: Mark, timeline: Timeline) -> None:
+    def __init__(self, start: LogPosition, timeline: Timeline) -> None:
         self._start = start
         self._timeline = timeline
         self._frames: defaultdict[int, _Frames] = defaultdict(list)
@@ -58,7 +58,7 @@ class PieceDraft:
         if found != wanted or not all(map(timeline.counts, ends)):
             raise CorruptRecord(f"the nodes have {found} of the {wanted} records after lsn {start.lsn}")
         commit = _last_commit(each for frames in kept for each in frames)
-        end = Mark(up_to, commit.time_us or start.time_us, timeline, ends)
+        end = LogPosition(up_to, commit.time_us or start.time_us, timeline, ends)
         return encode_piece(
             start.lsn, end, commit.lsn, [b"".join(frame for _, frame in each) for each in kept]
         )

@@ -4,8 +4,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from archive.contents import ArchiveIndex
-from archive.store import Archive
+from archive.contents import BackupIndex
+from archive.store import BackupStore
 from runtime.events import get_logger
 from volume.errors import StoreUnavailable, VolumeBusy
 
@@ -18,14 +18,14 @@ RENEW_S: Final = 3600
 _TRIES: Final = 3
 
 
-async def hold(archive: Archive, holder: str, now_s: float) -> ArchiveIndex:
+async def hold(archive: BackupStore, holder: str, now_s: float) -> BackupIndex:
     """Take or renew a retention lock. Returns an index whose objects are all protected.
 
     A caller that cannot write gets the index without a lock: a restore must also work from a read-only or
     full store.
     """
 
-    def held(index: ArchiveIndex) -> ArchiveIndex:
+    def held(index: BackupIndex) -> BackupIndex:
         return replace(index, holds=(*_without(index, holder).holds, (holder, int(now_s + HOLD_S))))
 
     index = await archive.index()
@@ -38,11 +38,11 @@ async def hold(archive: Archive, holder: str, now_s: float) -> ArchiveIndex:
     return index
 
 
-async def release(archive: Archive, holder: str) -> None:
+async def release(archive: BackupStore, holder: str) -> None:
     """Release a retention lock. If the object store fails, the lock expires by itself."""
     with suppress(StoreUnavailable, VolumeBusy):
         await archive.change((await archive.index()).identity, lambda index: _without(index, holder))
 
 
-def _without(index: ArchiveIndex, holder: str) -> ArchiveIndex:
+def _without(index: BackupIndex, holder: str) -> BackupIndex:
     return replace(index, holds=tuple(each for each in index.holds if each[0] != holder))

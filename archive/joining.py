@@ -11,9 +11,9 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
-from archive.contents import ArchiveIndex, Span
+from archive.contents import BackupIndex, Span
 from archive.pieces import decode_piece, encode_piece
-from archive.store import Archive
+from archive.store import BackupStore
 from volume.errors import ArchiveDamaged, ObjectExists
 from volume.ids import LSN_ZERO, Lsn
 from volume.limits import MIB
@@ -47,7 +47,7 @@ def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterat
             total += size
 
 
-def with_joined(number: int, after: Lsn, up_to: Lsn, index: ArchiveIndex) -> ArchiveIndex:
+def with_joined(number: int, after: Lsn, up_to: Lsn, index: BackupIndex) -> BackupIndex:
     """Add a merged range to the index, unless another uploader has merged or dropped a part of it."""
     span = index.span(number)
     if span is None or after < span.bases[0].lsn or any(after < end for _, end in span.joined):
@@ -55,7 +55,7 @@ def with_joined(number: int, after: Lsn, up_to: Lsn, index: ArchiveIndex) -> Arc
     return index.with_span(replace(span, joined=(*span.joined, (after, up_to))))
 
 
-async def join(archive: Archive, index: ArchiveIndex, span: Span, run: list[Lsn]) -> bool:
+async def join(archive: BackupStore, index: BackupIndex, span: Span, run: list[Lsn]) -> bool:
     """Store the run as one log chunk, and then add it to the index. Raises ObjectMissing or ArchiveDamaged.
 
     Returns False if the small chunks must be kept: the listing was incomplete, or another object has the

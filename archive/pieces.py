@@ -7,7 +7,7 @@ the volume, epoch and VDL in the frame headers are stale.
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from archive.contents import Mark
+from archive.contents import LogPosition
 from archive.envelope import unwrap, wrap, wrapped_size
 from volume.errors import ArchiveDamaged
 from volume.frame import HEADER_SIZE, split_frames
@@ -17,11 +17,11 @@ from volume.redo_record import split_records
 
 
 @dataclass(frozen=True, slots=True)
-class PieceHead:
+class ChunkHeader:
     """The header of a log chunk."""
 
     after: Lsn
-    end: Mark
+    end: LogPosition
     """The next chunk starts here, which may be within a commit."""
     commit_lsn: Lsn
     """The last commit that ends in this chunk; 0 if none does."""
@@ -47,11 +47,11 @@ class Section:
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
+class LogChunk:
     """A stored log chunk: its name and its decoded header."""
 
     name: str
-    head: PieceHead
+    head: ChunkHeader
     head_bytes: int
 
     @property
@@ -69,15 +69,15 @@ class Piece:
         return self.head_bytes + sum(size for size, _ in self.head.sections)
 
 
-def encode_piece(after: Lsn, end: Mark, commit_lsn: Lsn, frames: Sequence[bytes]) -> bytes:
+def encode_piece(after: Lsn, end: LogPosition, commit_lsn: Lsn, frames: Sequence[bytes]) -> bytes:
     """Encode a log chunk. `frames` has one entry for each group."""
-    head = PieceHead(after, end, commit_lsn, tuple((len(each), checksum(each)) for each in frames))
+    head = ChunkHeader(after, end, commit_lsn, tuple((len(each), checksum(each)) for each in frames))
     return b"".join((wrap(head), *frames))
 
 
-def decode_piece(name: str, data: bytes) -> Piece:
+def decode_piece(name: str, data: bytes) -> LogChunk:
     """Decode a log chunk's header, which `data` must contain. Raises ArchiveDamaged or UnknownFormat."""
-    head = unwrap(PieceHead, data, name)
+    head = unwrap(ChunkHeader, data, name)
     if not name.endswith(f"/{head.after:016x}") or head.end.lsn <= head.after:
         raise ArchiveDamaged(f"read {name}: it contains another part of the log")
-    return Piece(name, head, wrapped_size(data, name))
+    return LogChunk(name, head, wrapped_size(data, name))

@@ -9,9 +9,17 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
-from archive.contents import ArchivedLayer, ArchiveIndex, Base, Facts, KeptSnapshot, Mark, Span
-from archive.pieces import Piece, Section
-from archive.store import Archive
+from archive.contents import (
+    BackupIndex,
+    BackupLayer,
+    BackupSnapshot,
+    BaseBackup,
+    ClusterProperties,
+    LogPosition,
+    Span,
+)
+from archive.pieces import LogChunk, Section
+from archive.store import BackupStore
 from runtime.time_search import stamp_at
 from volume.commit_stamps import JUMP_US, Neighbors, period_of, wall_us
 from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable
@@ -26,10 +34,10 @@ _ROOM: Final = 1 << 40
 
 
 @dataclass(frozen=True, slots=True)
-class GroupRecipe:
+class GroupRestorePlan:
     """The restore plan of one group: its layers, plus the sections' records in (complete, end]."""
 
-    layers: tuple[ArchivedLayer, ...]
+    layers: tuple[BackupLayer, ...]
     complete: Lsn
     """As in Base: it may be annulled, or above `end`."""
     end: Lsn
@@ -37,14 +45,14 @@ class GroupRecipe:
 
 
 @dataclass(frozen=True, slots=True)
-class Recipe:
+class RestorePlan:
     """A restore plan: a base backup, and the log chunks from there to the restore point."""
 
-    mark: Mark
+    mark: LogPosition
     """The restore point: the last commit that is restored."""
-    facts: Facts
-    base: Base
-    pieces: tuple[Piece, ...] = ()
+    facts: ClusterProperties
+    base: BaseBackup
+    pieces: tuple[LogChunk, ...] = ()
     is_end: bool = False
     """The backup has no later commit.
 
@@ -62,21 +70,21 @@ class Recipe:
         top = max([lsn, *map(self.base.complete, self.groups), *(up_to for _, up_to in old.annulled)])
         return old.annul(Epoch(old.epoch + 1), lsn, Lsn(top + _ROOM))
 
-    def of_group(self, group: GroupId) -> GroupRecipe:
+    def of_group(self, group: GroupId) -> GroupRestorePlan:
         complete, end = self.base.complete(group), self.mark.end_of(group)
         needed = (each for each in self.pieces if complete < min(end, each.head.end.end_of(group)))
         sections = tuple(section for each in needed if (section := each.sections.get(group)))
-        return GroupRecipe(self.base.layers_of(group), complete, end, sections)
+        return GroupRestorePlan(self.base.layers_of(group), complete, end, sections)
 
 
-async def recipe_of_snapshot(archive: Archive, index: ArchiveIndex, name: str) -> Recipe:
+async def recipe_of_snapshot(archive: BackupStore, index: BackupIndex, name: str) -> RestorePlan:
     """Plan the restore of a snapshot. Raises NotRestorable."""
     snapshot = snapshot_called(archive, index, name)
     base = await archive.base(snapshot.base)
-    return Recipe(base.mark, snapshot.facts, base)
+    return RestorePlan(base.mark, snapshot.facts, base)
 
 
-def snapshot_called(archive: Archive, index: ArchiveIndex, name: str) -> KeptSnapshot:
+def snapshot_called(archive: BackupStore, index: BackupIndex, name: str) -> BackupSnapshot:
     """Return the snapshot with this name. Raises NotRestorable."""
     for snapshot in index.snapshots:
         if snapshot.name == name:
@@ -86,8 +94,8 @@ def snapshot_called(archive: Archive, index: ArchiveIndex, name: str) -> KeptSna
 
 
 async def recipe_at(
-    archive: Archive, index: ArchiveIndex, time_us: int | None = None, now_us: int = _END_US
-) -> Recipe:
+    archive: BackupStore, index: BackupIndex, time_us: int | None = None, now_us: int = _END_US
+) -> RestorePlan:
     """Plan a restore to the last commit up to that time, in the volume that clients used then.
 
     Without a time, the restore point is the backup's last commit. `now_us` shows which commits are dated in
@@ -102,7 +110,7 @@ async def recipe_at(
         (usable[-1], _END_US) if time_us is None else await _locate(archive, index, time_us, now_us)
     )
     base = await archive.base([each for each in span.bases if each.time_us <= until_us][-1])
-    pieces: list[Piece] = []
+    pieces: list[LogChunk] = []
     async for piece in pieces_from(archive, span, base.mark.lsn, until_us):
         pieces.append(piece)
     is_last = not pieces or pieces[-1].head.end.time_us <= until_us
@@ -115,7 +123,9 @@ async def recipe_at(
     ):
         raise NotRestorable(f"the backup at {archive.url} has a gap after {_text(wall_us(mark.time_us))}")
     needed = tuple(each for each in pieces if each.head.after < mark.lsn)
-    return Recipe(mark, span.facts, base, needed, is_last and (time_us is None or span == index.spans[-1]))
+    return RestorePlan(
+        mark, span.facts, base, needed, is_last and (time_us is None or span == index.spans[-1])
+    )
 
 
 def earliest_us(span: Span) -> int:
@@ -123,7 +133,7 @@ def earliest_us(span: Span) -> int:
     return max(span.since_us + 1, wall_us(span.bases[0].time_us))
 
 
-async def _locate(archive: Archive, index: ArchiveIndex, time_us: int, now_us: int) -> tuple[Span, int]:
+async def _locate(archive: BackupStore, index: BackupIndex, time_us: int, now_us: int) -> tuple[Span, int]:
     """Return the span that covers the time, and the commit stamp that the time maps to there."""
     until_us = now_us
     for span in reversed(index.spans):
@@ -146,7 +156,7 @@ async def _locate(archive: Archive, index: ArchiveIndex, time_us: int, now_us: i
     raise NotRestorable(f"the backup at {archive.url} does not cover {_text(time_us)}; {advice}")
 
 
-async def _stamp_in(archive: Archive, span: Span, time_us: int, until_us: int) -> int:
+async def _stamp_in(archive: BackupStore, span: Span, time_us: int, until_us: int) -> int:
     """Map a time to a commit stamp of the span. Returns 0 if the span's first base backup is later."""
     newest = span.bases[-1].time_us
     with suppress(ArchiveDamaged):  # corruption must not prevent a restore to a time before it
@@ -159,7 +169,7 @@ async def _stamp_in(archive: Archive, span: Span, time_us: int, until_us: int) -
     return stamp if stamp >= span.bases[0].time_us else 0
 
 
-async def _neighbors(archive: Archive, span: Span, stamp: int) -> Neighbors:
+async def _neighbors(archive: BackupStore, span: Span, stamp: int) -> Neighbors:
     bases = [each for each in span.bases if each.time_us <= stamp]
     if not bases:
         return Neighbors(0, span.bases[0].time_us)
@@ -176,14 +186,14 @@ async def _neighbors(archive: Archive, span: Span, stamp: int) -> Neighbors:
 
 
 async def pieces_from(
-    archive: Archive, span: Span, lsn: Lsn, until_us: int = _END_US
-) -> AsyncIterator[Piece]:
+    archive: BackupStore, span: Span, lsn: Lsn, until_us: int = _END_US
+) -> AsyncIterator[LogChunk]:
     """Yield the log chunks from a base backup's LSN to the first with a commit after `until_us`.
 
     Raises ArchiveDamaged.
     """
     starts = await archive.piece_starts(span)
-    ahead: dict[Lsn, Piece | None] = {}
+    ahead: dict[Lsn, LogChunk | None] = {}
     while True:
         if lsn not in ahead:
             at = bisect_right(starts, lsn)
@@ -206,7 +216,9 @@ async def pieces_from(
         raise ArchiveDamaged(f"the backup at {archive.url} is damaged: {span.piece_name(lsn)} is missing")
 
 
-async def _last_commit(archive: Archive, start: Mark, pieces: list[Piece], until_us: int) -> Mark:
+async def _last_commit(
+    archive: BackupStore, start: LogPosition, pieces: list[LogChunk], until_us: int
+) -> LogPosition:
     marks = [start, *(each.head.end for each in pieces)]
     for before, piece in reversed(list(zip(marks, pieces, strict=False))):
         head = piece.head
@@ -217,7 +229,9 @@ async def _last_commit(archive: Archive, start: Mark, pieces: list[Piece], until
     return start
 
 
-async def _commit_within(archive: Archive, before: Mark, piece: Piece, until_us: int) -> Mark | None:
+async def _commit_within(
+    archive: BackupStore, before: LogPosition, piece: LogChunk, until_us: int
+) -> LogPosition | None:
     log = {group: await archive.records(section) for group, section in piece.sections.items()}
     commits = (commit_of(record) for records in log.values() for _, record in records)
     last = max((each for each in commits if each and each.time_us <= until_us), default=None)
@@ -227,7 +241,7 @@ async def _commit_within(archive: Archive, before: Mark, piece: Piece, until_us:
     for group in map(GroupId, range(len(piece.head.end.ends))):
         lsns = (lsn_of(record) for _, record in log.get(group, ()))
         ends.append(max((lsn for lsn in lsns if lsn <= last.lsn), default=before.end_of(group)))
-    return Mark(last.lsn, last.time_us, piece.head.end.timeline, tuple(ends))
+    return LogPosition(last.lsn, last.time_us, piece.head.end.timeline, tuple(ends))
 
 
 def _text(time_us: int) -> str:

@@ -12,7 +12,7 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
-from archive.contents import ArchiveIndex, Span
+from archive.contents import BackupIndex, Span
 from volume.commit_stamps import wall_us
 from volume.ids import Lsn
 
@@ -24,8 +24,8 @@ _PIECE: Final = re.compile(r"(?:log/(\d+)|joined/(\d+)-[0-9a-f]+)/([0-9a-f]{16})
 
 
 def trimmed(
-    index: ArchiveIndex, now_s: float, keep_s: float, step_s: float, skipped_s: float = 0.0
-) -> ArchiveIndex:
+    index: BackupIndex, now_s: float, keep_s: float, step_s: float, skipped_s: float = 0.0
+) -> BackupIndex:
     """Return the index with only what the last `keep_s` seconds need.
 
     The newest restorable state is kept, however old it is. Of older base backups, one in each `step_s` is
@@ -41,7 +41,7 @@ def trimmed(
     return new if new.bases == index.bases else replace(new, generation=index.generation + 1)
 
 
-def without_ended_holds(index: ArchiveIndex, now_s: float) -> ArchiveIndex:
+def without_ended_holds(index: BackupIndex, now_s: float) -> BackupIndex:
     return replace(
         index, holds=tuple((holder, until_s) for holder, until_s in index.holds if until_s > now_s)
     )
@@ -75,7 +75,7 @@ def _thinned(span: Span, now_s: float, step_s: float) -> Span:
     return replace(span, bases=(*span.bases[:1], *later))
 
 
-def unused(index: ArchiveIndex, parts: Set[str], listed: Iterable[str]) -> list[str]:
+def unused(index: BackupIndex, parts: Set[str], listed: Iterable[str]) -> list[str]:
     """Return the listed objects that may be deleted.
 
     `parts` are the layer parts of all indexed base backups.
@@ -86,7 +86,7 @@ def unused(index: ArchiveIndex, parts: Set[str], listed: Iterable[str]) -> list[
     return sorted(name for name in listed if name not in named and _is_past(index, name))
 
 
-def _is_past(index: ArchiveIndex, name: str) -> bool:
+def _is_past(index: BackupIndex, name: str) -> bool:
     """Is the object obsolete? False for one that an uploader may be about to index, or that is not ours."""
     if found := _OF_BASE.fullmatch(name):
         return int(found[1] or found[2]) < index.generation

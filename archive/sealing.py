@@ -5,7 +5,7 @@ key alone opens the backup, and a rotation of the master key replaces one object
 """
 
 from runtime.master_key import WrappedKey
-from runtime.object_store import Objects
+from runtime.object_store import ObjectStore
 from runtime.sealed import Key
 from runtime.sealed_objects import KEY_OBJECT
 from volume.errors import ObjectMissing
@@ -17,7 +17,7 @@ def archive_key(cluster_key: Key) -> Key:
     return cluster_key.derive(b"archive")
 
 
-async def stored_key(objects: Objects) -> WrappedKey | None:
+async def stored_key(objects: ObjectStore) -> WrappedKey | None:
     """Return the wrapped key, or None if the backup is not encrypted.
 
     Raises InvalidRequest if it is corrupt.
@@ -28,5 +28,5 @@ async def stored_key(objects: Objects) -> WrappedKey | None:
         return None
 
 
-async def store_key(objects: Objects, key: WrappedKey) -> None:
+async def store_key(objects: ObjectStore, key: WrappedKey) -> None:
     await objects.put(KEY_OBJECT, as_json(key), replace=True)

@@ -3,11 +3,11 @@
 from dataclasses import replace
 from itertools import count
 
-from archive.contents import ArchiveIndex, KeptSnapshot
+from archive.contents import BackupIndex, BackupSnapshot
 from volume.ids import VolumeId
 
 
-def with_snapshot(index: ArchiveIndex, volume: VolumeId, new: KeptSnapshot) -> ArchiveIndex:
+def with_snapshot(index: BackupIndex, volume: VolumeId, new: BackupSnapshot) -> BackupIndex:
     """Add a snapshot. An older one of the same name is kept, as NAME~1, NAME~2 and so on."""
     if volume in index.snapshots_seen:
         return index
@@ -17,7 +17,7 @@ def with_snapshot(index: ArchiveIndex, volume: VolumeId, new: KeptSnapshot) -> A
     return replace(index, snapshots=(*older, new), snapshots_seen=(*index.snapshots_seen, volume))
 
 
-def without_snapshot(index: ArchiveIndex, old: KeptSnapshot) -> ArchiveIndex:
+def without_snapshot(index: BackupIndex, old: BackupSnapshot) -> BackupIndex:
     others = tuple(each for each in index.snapshots if each.base != old.base)
     if others == index.snapshots:
         return index

@@ -10,10 +10,18 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, Base, BaseEntry, Span, index_name
+from archive.contents import (
+    PART_BYTES,
+    BackupIndex,
+    BackupLayer,
+    BaseBackup,
+    BaseBackupEntry,
+    Span,
+    index_name,
+)
 from archive.envelope import INDEX_FORMAT, unwrap, wrap, wrapped_size
-from archive.pieces import Piece, Section, decode_piece
-from runtime.object_store import Objects
+from archive.pieces import LogChunk, Section, decode_piece
+from runtime.object_store import ObjectStore
 from volume.errors import (
     ArchiveDamaged,
     InvalidRequest,
@@ -40,14 +48,14 @@ _OUTDATED: Final = b"outdated"
 _TRIES: Final = 8
 
 
-class Archive:
+class BackupStore:
     """The client of one backup location."""
 
-    def __init__(self, objects: Objects) -> None:
+    def __init__(self, objects: ObjectStore) -> None:
         self.objects: Final = objects
         self.url: Final = objects.url
 
-    async def index(self) -> ArchiveIndex:
+    async def index(self) -> BackupIndex:
         """The newest index. Raises NotRestorable if there is none."""
         listed = max(await self._numbers("index"), default=1)
         number, data = max(0, listed - 2), None
@@ -59,9 +67,9 @@ class Archive:
             raise NotRestorable(f"there is no backup at {self.url}")
         if data is None or number < listed or (number <= 2 and not await self._has_index(1)):
             raise StoreUnavailable(f"read {self.url}: an index is missing, or the store has not listed it")
-        return replace(unwrap(ArchiveIndex, data, f"{self.url}/{index_name(number)}"), number=number)
+        return replace(unwrap(BackupIndex, data, f"{self.url}/{index_name(number)}"), number=number)
 
-    async def is_newest(self, index: ArchiveIndex) -> bool:
+    async def is_newest(self, index: BackupIndex) -> bool:
         return not await self._has_index(index.number + 1) and await self._has_index(index.number)
 
     async def _has_index(self, number: int) -> bool:
@@ -95,7 +103,7 @@ class Archive:
         elif number > 1:
             await self.objects.delete([index_name(number)])
 
-    async def claim(self, identity: str, cluster: str) -> ArchiveIndex:
+    async def claim(self, identity: str, cluster: str) -> BackupIndex:
         """Start a backup in an empty location, or find our own there. Raises InvalidRequest."""
         with suppress(NotRestorable):
             return await self.own_index(identity)
@@ -105,7 +113,7 @@ class Archive:
             )
         try:
             for _ in range(2):  # the store must refuse the second write
-                await self.create(index_name(1), wrap(ArchiveIndex(identity, cluster), INDEX_FORMAT))
+                await self.create(index_name(1), wrap(BackupIndex(identity, cluster), INDEX_FORMAT))
         except ObjectExists:
             return await self.own_index(identity)
         await self.objects.delete([index_name(1)])
@@ -113,7 +121,7 @@ class Archive:
             f"{self.url} overwrites objects; a backup needs an object store that supports If-None-Match"
         )
 
-    async def own_index(self, identity: str) -> ArchiveIndex:
+    async def own_index(self, identity: str) -> BackupIndex:
         """Return the newest index. Raises InvalidRequest if the backup is another cluster's."""
         index = await self.index()
         if index.identity != identity:
@@ -122,7 +130,7 @@ class Archive:
             )
         return index
 
-    async def change(self, identity: str, rule: Callable[[ArchiveIndex], ArchiveIndex]) -> ArchiveIndex:
+    async def change(self, identity: str, rule: Callable[[BackupIndex], BackupIndex]) -> BackupIndex:
         """Apply a rule to the newest index by compare-and-swap, and retry if another writer wins."""
         for _ in range(_TRIES):
             old = await self.own_index(identity)
@@ -137,14 +145,14 @@ class Archive:
                 await self._drop_index(new.number)
         raise VolumeBusy(f"cannot update the index of {self.url}: other processes keep changing it")
 
-    async def base(self, entry: BaseEntry) -> Base:
-        return unwrap(Base, await self._needed(entry.name), f"{self.url}/{entry.name}")
+    async def base(self, entry: BaseBackupEntry) -> BaseBackup:
+        return unwrap(BaseBackup, await self._needed(entry.name), f"{self.url}/{entry.name}")
 
     async def piece_starts(self, span: Span) -> list[Lsn]:
         """Return the LSNs after which the listed log chunks start, in ascending order."""
         return sorted({*map(Lsn, await self._numbers(span.folder)), *dict(span.joined)})
 
-    async def piece(self, span: Span, after: Lsn) -> Piece | None:
+    async def piece(self, span: Span, after: Lsn) -> LogChunk | None:
         """Read the header of the log chunk that starts after this LSN; None if there is none."""
         name = span.piece_name(after)
         try:
@@ -159,7 +167,7 @@ class Archive:
         """Each record's page and bytes, ascending by LSN."""
         return list(section.records(await self._needed(section.name, section.offset, section.size)))
 
-    async def layer_bytes(self, layer: ArchivedLayer, offset: int, size: int) -> bytes:
+    async def layer_bytes(self, layer: BackupLayer, offset: int, size: int) -> bytes:
         """Read a range of a layer file; fewer bytes at its end.
 
         The caller verifies the file's own checksums.

@@ -6,17 +6,17 @@ The process may be killed at any point, and two may run concurrently.
 from collections.abc import Collection
 from typing import Final
 
-from archive.contents import ArchiveIndex
+from archive.contents import BackupIndex
 from archive.joining import join, runs_to_join
 from archive.retention import unused
-from archive.store import Archive
+from archive.store import BackupStore
 from volume.commit_stamps import make_stamp, period_of
 from volume.errors import ArchiveDamaged, VolumeBusy
 
 _DELETES_AT_ONCE: Final = 1000
 
 
-async def join_old_pieces(archive: Archive, identity: str, before_us: int) -> int:
+async def join_old_pieces(archive: BackupStore, identity: str, before_us: int) -> int:
     """Merge the log chunks from before that time. Returns how many small ones were replaced."""
     index, count = await archive.own_index(identity), 0
     sizes = await archive.objects.sizes("log")
@@ -29,7 +29,7 @@ async def join_old_pieces(archive: Archive, identity: str, before_us: int) -> in
     return count
 
 
-async def delete_unused(archive: Archive, identity: str) -> int:
+async def delete_unused(archive: BackupStore, identity: str) -> int:
     """Delete unused objects, but only if all kept ones are confirmed to exist. Returns the bytes freed."""
     index = await archive.own_index(identity)
     sizes = await archive.objects.sizes()
@@ -42,7 +42,7 @@ async def delete_unused(archive: Archive, identity: str) -> int:
     return sum(sizes[name] for name in names)
 
 
-async def confirm_stored(archive: Archive, index: ArchiveIndex, listed: Collection[str]) -> set[str]:
+async def confirm_stored(archive: BackupStore, index: BackupIndex, listed: Collection[str]) -> set[str]:
     """Confirm that the index's base backups, their layers and its merged log chunks exist.
 
     These objects replace older ones. Returns the parts of those layers. Raises ArchiveDamaged if an object is

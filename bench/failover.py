@@ -23,7 +23,7 @@ from bench.script import parser_of, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.as_json import json_object
-from control_plane.decisions.model import Appointment
+from control_plane.decisions.model import WriterTerm
 from launcher import pids
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -97,7 +97,7 @@ class Cluster:
     def __init__(self, side: SixfoldSide) -> None:
         self._control = side.folder.load().control.address
 
-    def newest(self) -> Appointment:
+    def newest(self) -> WriterTerm:
         with ControlClient(self._control) as control:
             return control.writers()[0]
 

@@ -45,7 +45,7 @@ ROW_BYTES: Final = 440
 """Of a row of bench/load.py in a table."""
 
 
-class Took(NamedTuple):
+class Timings(NamedTuple):
     seconds: float
     cpu_seconds: float
     """Of the whole cluster and the command: other programs on the machine change this less."""
@@ -72,11 +72,11 @@ class Forks:
         say(f"{what}: {' '.join((ours, template, copied))}")
         self._table.add(what, ours, template, copied)
 
-    def _took(self, work: Callable[[], object]) -> Took:
+    def _took(self, work: Callable[[], object]) -> Timings:
         roots = [os.getpid(), *self._ours.pids()]
         before = cpu_seconds(roots)
         took_s = seconds(work)
-        return Took(took_s, cpu_seconds(roots) - before)
+        return Timings(took_s, cpu_seconds(roots) - before)
 
     def _clone(self, name: str) -> None:
         """Return after the clone's first answer."""

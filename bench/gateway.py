@@ -29,7 +29,7 @@ from bench.tables import TextTable
 from clients.clusters import CLUSTERS
 from control_plane.decisions.choosing_writer import STEADY_S
 from launcher import pids
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -194,7 +194,7 @@ def _one_failover(bench: Bench, *, kill: bool) -> tuple[float, int]:
             each.start()
         _until(lambda: all(len(each.times) > 10 for each in clients))
         if kill:
-            bench.control.set_wanted(old, Wanted.KILLED)
+            bench.control.set_wanted(old, DesiredState.KILLED)
         else:
             bench.control.fail_over("")
         _until(lambda: bench.writer().name not in ("", old))
@@ -203,7 +203,7 @@ def _one_failover(bench: Bench, *, kill: bool) -> tuple[float, int]:
     finally:
         for each in clients:
             each.ended = True
-    bench.control.set_wanted(old, Wanted.RUNNING)
+    bench.control.set_wanted(old, DesiredState.RUNNING)
     gap_s = max(after - before for each in clients for before, after in pairwise(each.times))
     return gap_s, sum(each.errors for each in clients)
 

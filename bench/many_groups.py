@@ -17,19 +17,19 @@ from prometheus_client import CollectorRegistry
 from bench.script import parser_of, report
 from bench.tables import TextTable
 from clients.storage import STORAGE
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.decisions import rules
-from control_plane.decisions.membership import Patience
+from control_plane.decisions.membership import RepairTimeouts
 from control_plane.decisions.model import Node, NodeId, segments_by_node
 from control_plane.decisions.placement import place
 from control_plane.decisions.state import State
 from control_plane.gauges import Gauges
-from control_plane.joined_machines import JoinedMachines
+from control_plane.joined_machines import ContainerMachines
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
-from control_plane.repairs import Repairs
-from control_plane.supervisor import CLUSTER_EVERY_S, IDLE_EVERY_S, LOOK_S_MAX, Supervisor
+from control_plane.observer import NodePoller
+from control_plane.repairs import RepairController
+from control_plane.supervisor import CLUSTER_EVERY_S, IDLE_EVERY_S, LOOK_S_MAX, StorageController
 from control_plane.volumes import Volumes
 from proto import storage_pb2 as pb
 from runtime import events
@@ -111,13 +111,13 @@ def cluster_of(groups: int) -> State:
 async def measure(groups: int, folder: Path) -> list[str]:
     metadata = Metadata(SqliteStore(folder / f"{groups}.db"))
     world: Any = World(await metadata.change(lambda _: cluster_of(groups)))
-    agents = Agents(world)
-    observer = Observer(agents, metadata, world)
+    agents = RpcClients(world)
+    observer = NodePoller(agents, metadata, world)
     volumes = Volumes(metadata, agents, observer, world)
-    repairs = Repairs(metadata, agents, observer, world, Patience(), volumes.is_asking)
+    repairs = RepairController(metadata, agents, observer, world, RepairTimeouts(), volumes.is_asking)
     gauges = Gauges(CollectorRegistry(), metadata)
-    supervisor = Supervisor(
-        observer, volumes, repairs, JoinedMachines(world), gauges, None, world, random.Random()
+    supervisor = StorageController(
+        observer, volumes, repairs, ContainerMachines(world), gauges, None, world, random.Random()
     )
 
     async def one_round(pause_s: float) -> float:
@@ -131,7 +131,7 @@ async def measure(groups: int, folder: Path) -> list[str]:
     idle_s = min([await one_round(IDLE_EVERY_S) for _ in range(IDLE_ROUNDS)])
     lost = len(world.segments.pop(LOST))
     for _ in range(2):  # until the node counts as gone
-        await one_round(Patience().unreachable_s / 2)
+        await one_round(RepairTimeouts().unreachable_s / 2)
     rounds = []
     while segments_by_node(await metadata.volumes())[LOST]:
         rounds.append(await one_round(CLUSTER_EVERY_S))

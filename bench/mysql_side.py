@@ -14,7 +14,7 @@ from bench.commands import run
 from bench.errors import BenchFailed
 from bench.failover import Cluster
 from bench.lag import Replication
-from bench.sample import Observed
+from bench.sample import ObservedDatabase
 from bench.side import HOST
 from bench.sixfold_side import ANSWER_S_MAX, LOOK_EVERY_S, REPOSITORY, SixfoldSide
 from db_instance.engines import programs
@@ -24,7 +24,7 @@ from volume.database import Login
 Connection = pymysql.connections.Connection
 
 
-class MySqlSide(Observed, Protocol):
+class MySqlSide(ObservedDatabase, Protocol):
     """One of the databases that are compared."""
 
     name: str

@@ -53,7 +53,7 @@ WORKLOADS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Reported:
+class PgbenchResult:
     transactions: int
     tps: float
     cpu_ms: float
@@ -97,12 +97,12 @@ def latencies_of(log: str) -> list[float]:
     return [percentile(latencies_us, each) / 1000 for each in PERCENTILES]
 
 
-def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] = ()) -> Reported:
+def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] = ()) -> PgbenchResult:
     """Run the workload, and record the database's CPU time."""
     before = cpu_seconds(side.pids())
     done = _run(side, workload, seconds, inside)
     until_idle(side.pids(), longest_s=3, look_s=0.2)  # copies that are behind still work for this run
-    return Reported(
+    return PgbenchResult(
         done.transactions, done.tps, 1000 * (cpu_seconds(side.pids()) - before) / done.transactions
     )
 

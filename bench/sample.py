@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from bench.lag import Replication, probing
 from bench.processes import ProcessClass, cpu_seconds, cpu_seconds_by_class, until_idle
-from bench.turns import Running
+from bench.turns import RunningDatabase
 
 CATCH_UP_S_MAX: Final = 10.0
 
@@ -20,7 +20,7 @@ class Commits(NamedTuple):
     fast_path: float
 
 
-class Observed(Running, Protocol):
+class ObservedDatabase(RunningDatabase, Protocol):
     """A running database."""
 
     def classes(self) -> dict[int, ProcessClass]:
@@ -61,7 +61,11 @@ class Sample:
 
 
 def observe(
-    side: Observed, sides: Sequence[Running], load: Callable[[], Run], *, probes_lag: bool = True
+    side: ObservedDatabase,
+    sides: Sequence[RunningDatabase],
+    load: Callable[[], Run],
+    *,
+    probes_lag: bool = True,
 ) -> Sample:
     """Run `load` against `side`. `sides` are all databases that are running."""
     classes, resting = side.classes(), [pid for each in sides if each is not side for pid in each.pids()]

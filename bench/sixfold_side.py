@@ -23,7 +23,7 @@ from bench.processes import ProcessClass
 from bench.sample import Commits
 from bench.side import dsn_of, wal_replication
 from launcher import pids
-from launcher.local_cluster import ClusterFolder, ProcessSpec
+from launcher.local_cluster import DataDirectory, ProcessSpec
 from runtime.addresses import host_and_port
 from volume.database import Login
 
@@ -42,7 +42,7 @@ class SixfoldSide:
     def __init__(self, folder: Path, base_port: int, shared_buffers: str, code: Path = REPOSITORY) -> None:
         self.name = "Sixfold" if code == REPOSITORY else "before"
         self._code = code
-        self.folder = ClusterFolder(folder)
+        self.folder = DataDirectory(folder)
         self.dsn = dsn_of(base_port, Login().user, Login().database)
         self._options = ("--base-port", str(base_port), "--set", f"shared_buffers={shared_buffers}")
 

@@ -8,13 +8,13 @@ from bench.processes import until_idle
 SETTLE_S_MAX: Final = 15.0
 
 
-class Running(Protocol):
+class RunningDatabase(Protocol):
     def pids(self) -> list[int]:
         """The processes whose trees are this database."""
         ...
 
 
-S = TypeVar("S", bound=Running)
+S = TypeVar("S", bound=RunningDatabase)
 T = TypeVar("T")
 
 

@@ -12,15 +12,15 @@ from runtime.transport import Transport
 from volume.database import Database, Login, LoginRules
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
-from volume.options import Admin, Options
+from volume.options import Admin, ClusterParameters
 from volume.read_point import ReadPoint
 from volume.regions import Progress
-from volume.writer_group import Founding, GroupOrders, Peer
+from volume.writer_group import GroupAssignment, GroupBootstrap, Peer
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 
 
-class WriterNews(NamedTuple):
+class WriterState(NamedTuple):
     """A writer's latest read point, with the state that readers need to follow it."""
 
     point: ReadPoint
@@ -33,7 +33,7 @@ class WriterNews(NamedTuple):
     allows_skipping: bool
 
 
-async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> WriterNews:
+async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> WriterState:
     """Fetch the writer's read point. Raises VolumeError, also if the writer has another volume."""
     point = await INSTANCE.ask(transport, writer, pb.GetReadPointRequest(), pb.ReadPoint)
     if point.volume != volume:
@@ -41,7 +41,7 @@ async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> Wri
     if len(point.group) != len(point.group_end):
         raise InvalidRequest(f"read point of {writer}: groups and ends do not pair up")
     ends = {GroupId(group): Lsn(end) for group, end in zip(point.group, point.group_end, strict=True)}
-    return WriterNews(
+    return WriterState(
         ReadPoint(Lsn(point.lsn), Epoch(point.timeline_epoch), ends),
         point.stalled,
         login_from(point.login),
@@ -85,20 +85,20 @@ def login_from(told: pb.Login) -> Login:
     return Login(told.user, told.database) if told.user else Login()
 
 
-def options_message(options: Options) -> pb.Options:
+def options_message(options: ClusterParameters) -> pb.Options:
     admin = pb.Options.Admin(**asdict(options.admin)) if options.admin else None
     return pb.Options(
         version=options.version, settings=dict(options.settings), admin=admin, tokens=options.tokens
     )
 
 
-def options_from(told: pb.Options) -> Options:
+def options_from(told: pb.Options) -> ClusterParameters:
     admin = Admin(told.admin.user, told.admin.database, told.admin.verifier) if told.admin.user else None
-    return Options(told.version, tuple(sorted(told.settings.items())), admin, told.tokens)
+    return ClusterParameters(told.version, tuple(sorted(told.settings.items())), admin, told.tokens)
 
 
-def group_message(orders: GroupOrders) -> pb.GroupOrders:
-    founding = orders.founding or Founding("", ())
+def group_message(orders: GroupAssignment) -> pb.GroupOrders:
+    founding = orders.founding or GroupBootstrap("", ())
     return pb.GroupOrders(
         identity=orders.identity,
         generation=orders.generation,
@@ -110,7 +110,7 @@ def group_message(orders: GroupOrders) -> pb.GroupOrders:
     )
 
 
-def group_from(told: pb.GroupOrders) -> GroupOrders:
+def group_from(told: pb.GroupOrders) -> GroupAssignment:
     peers = tuple(Peer(each.id, each.sql, each.address) for each in told.peer)
-    founding = Founding(told.founds, tuple(sorted(told.positions.items()))) if told.founds else None
-    return GroupOrders(told.identity, told.generation, told.volume, peers, founding, told.joins)
+    founding = GroupBootstrap(told.founds, tuple(sorted(told.positions.items()))) if told.founds else None
+    return GroupAssignment(told.identity, told.generation, told.volume, peers, founding, told.joins)

@@ -5,7 +5,7 @@ from typing import Final
 from clients.instance import INSTANCE
 from proto import instance_pb2 as pb
 from runtime.transport import Transport
-from volume.database import SessionFacts
+from volume.database import SessionDetails
 
 _INSPECT_S: Final = 10.0
 """The timeout is long because the instance inspects one session at a time."""
@@ -13,10 +13,10 @@ _INSPECT_S: Final = 10.0
 
 async def inspect_session(
     transport: Transport, address: str, id: int, *, only_transaction: bool
-) -> SessionFacts:
+) -> SessionDetails:
     request = pb.InspectSessionRequest(id=id, only_transaction=only_transaction)
     it = await INSTANCE.ask(transport, address, request, pb.SessionFacts, _INSPECT_S)
-    return SessionFacts(
+    return SessionDetails(
         it.obstacle, it.variables, tuple(it.user_variable), tuple(it.statement), it.transaction
     )
 

@@ -10,19 +10,19 @@ from proto import regions_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.transport import Transport
 from volume.errors import InvalidRequest
-from volume.regions import Charter, Progress, Region, Reign, Standing
+from volume.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
 
 REGIONS: Final = Service(pb.DESCRIPTOR)
 
 FIRST_STANDING: Final = "follow"
-"""The file from which a new secondary's control plane loads its first `Standing` message."""
+"""The file from which a new secondary's control plane loads its first `RegionState` message."""
 
 _NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
 
 
 async def meet(
-    transport: Transport, region: Region, charter: Charter, awaits: str, timeout_s: float
-) -> tuple[Charter, Progress, bool]:
+    transport: Transport, region: Region, charter: GlobalTopology, awaits: str, timeout_s: float
+) -> tuple[GlobalTopology, Progress, bool]:
     """Exchange the topology with a region.
 
     Returns its topology, its progress, and whether it lacks a backup.
@@ -45,20 +45,20 @@ def region_from(told: pb.Region) -> Region:
     return Region(told.name, told.sql, told.control)
 
 
-def charter_from(told: pb.Charter) -> Charter:
+def charter_from(told: pb.Charter) -> GlobalTopology:
     regions = tuple(map(region_from, told.regions))
-    reigns = tuple(Reign(**json_object(each)) for each in told.reigns)
+    reigns = tuple(PrimaryTerm(**json_object(each)) for each in told.reigns)
     if not reigns or all(each.name != reigns[-1].primary for each in regions):
         raise InvalidRequest("the topology of the global database has no primary")
-    return Charter(told.id, regions, reigns, told.user, told.revision, told.max_lag_s)
+    return GlobalTopology(told.id, regions, reigns, told.user, told.revision, told.max_lag_s)
 
 
-def standing_from(told: pb.Standing) -> Standing:
+def standing_from(told: pb.Standing) -> RegionState:
     charter = charter_from(told.charter) if told.HasField("charter") else None
-    return Standing(told.own, charter, told.serial, told.pause, told.back_to_s)
+    return RegionState(told.own, charter, told.serial, told.pause, told.back_to_s)
 
 
-def standing_message(standing: Standing) -> pb.Standing | None:
+def standing_message(standing: RegionState) -> pb.Standing | None:
     return pb.Standing(**asdict(standing)) if standing.charter else None
 
 

@@ -6,10 +6,10 @@ from typing import Final
 
 from clients.service import Service
 from proto import rights_pb2 as pb
-from runtime.aws_signature import BadSignature, KeyPair
+from runtime.aws_signature import AccessKey, BadSignature
 from runtime.transport import Transport
 from volume.errors import VolumeError
-from volume.rights import Right, Who
+from volume.rights import AccessRole, Principal
 
 RIGHTS: Final = Service(pb.DESCRIPTOR)
 
@@ -17,7 +17,7 @@ _ASK_S_MAX: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
-class People:
+class AccessClient:
     """The client of a process that verifies users' signatures.
 
     It caches nothing, so revocation is immediate.
@@ -26,7 +26,7 @@ class People:
     transport: Transport
     control: str
 
-    async def key_of(self, key_id: str) -> tuple[Who, KeyPair]:
+    async def key_of(self, key_id: str) -> tuple[Principal, AccessKey]:
         """Return a key id's user and access key.
 
         Raises BadSignature if the token is invalid, or VolumeError.
@@ -35,9 +35,9 @@ class People:
         key = await RIGHTS.ask(self.transport, self.control, request, pb.GetKeyReply, _ASK_S_MAX)
         if not key.right:
             raise BadSignature("InvalidClientTokenId", key.problem)
-        return Who(key.name, Right(key.right), key_id=key_id), KeyPair(key_id, key.secret)
+        return Principal(key.name, AccessRole(key.right), key_id=key_id), AccessKey(key_id, key.secret)
 
-    async def note(self, who: Who, address: str, via: str, what: str, refusal: str = "") -> None:
+    async def note(self, who: Principal, address: str, via: str, what: str, refusal: str = "") -> None:
         """Add an entry to the audit log. If no control plane is reachable, the entry is lost."""
         behalf = pb.Behalf(key_id=who.key_id, address=address, via=via, unproven=who.right is None)
         request = pb.NoteRequest(behalf=behalf, what=what, refusal=refusal)

@@ -3,14 +3,14 @@
 import sys
 
 from control_plane.config import parse
-from launcher.nursery import Nursery
+from launcher.nursery import ForkServer
 
 
 def main() -> int:
     config = parse()
     # The fork server imports the modules of all services while this process imports those of the control
     # plane.
-    nursery = Nursery() if config.local_cluster else None
+    nursery = ForkServer() if config.local_cluster else None
     from control_plane.service import run
 
     return run(config, nursery)

@@ -10,7 +10,7 @@ from control_plane.decisions.machine_places import endpoint_at, port_of
 from control_plane.decisions.profiles import why_idle
 from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
-from control_plane.gateway_watch import GatewayWatch
+from control_plane.gateway_watch import GatewayRegistry
 from control_plane.metadata.metadata import Metadata
 from runtime.addresses import address_at, host_and_port
 from runtime.clock import RealClock
@@ -19,16 +19,16 @@ from volume.endpoint import (
     GATEWAY_PORT,
     PRIMARY_REGION,
     WRITER_ENDPOINT,
+    BalancingPolicy,
     ClusterRoute,
     Endpoint,
-    Spread,
     Target,
 )
 from volume.ids import MAIN_VOLUME
-from volume.regions import Charter
+from volume.regions import GlobalTopology
 
 
-class AddressBook:
+class RoutingTable:
     """The versioned routing table. Callers can wait for its next change."""
 
     def __init__(self, metadata: Metadata, base_port: Callable[[], int] = int) -> None:
@@ -38,7 +38,7 @@ class AddressBook:
         """By cluster."""
         self._primary = ""
         """The name of the primary region, if this region is a secondary."""
-        self.gateways: Final = GatewayWatch(RealClock(), self.note_change)
+        self.gateways: Final = GatewayRegistry(RealClock(), self.note_change)
         self._base_port = base_port
         self._metadata = metadata
         self._changed = asyncio.Event()
@@ -51,7 +51,7 @@ class AddressBook:
                 del self._targets[cluster]
             self.note_change()
 
-    def lead_to_primary(self, charter: Charter | None) -> None:
+    def lead_to_primary(self, charter: GlobalTopology | None) -> None:
         """Route the cluster endpoint of `main` to the primary region or, with None, to the local writer.
 
         Clients wait until the primary serves. Before that, its endpoint may still route back here.
@@ -75,7 +75,7 @@ class AddressBook:
             elif each.cluster == MAIN_VOLUME and self._primary:
                 found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
             else:
-                found += self._to_writer(state, replace(each, spread=Spread.WRITER))
+                found += self._to_writer(state, replace(each, spread=BalancingPolicy.WRITER))
         return [
             it if it.cluster == PRIMARY_REGION else replace(it, engine=state.engine_of(it.cluster))
             for it in found

@@ -4,15 +4,15 @@ import math
 from collections.abc import Mapping, Sequence
 
 from archive.envelope import wrap
-from archive.recipes import Recipe
+from archive.recipes import RestorePlan
 from clients.capacity import capacity_message
 from clients.instance import INSTANCE, group_message, options_message
 from clients.regions import standing_message
 from clients.storage import StorageClient
-from control_plane.decisions.fork_points import Bound, Found
-from control_plane.decisions.membership import Joined
+from control_plane.decisions.fork_points import Bound, CommitLookup
+from control_plane.decisions.membership import MembershipAck
 from control_plane.decisions.model import (
-    ClusterOrders,
+    ClusterAssignment,
     Fill,
     Group,
     Instance,
@@ -27,7 +27,7 @@ from control_plane.decisions.model import (
 from proto import instance_pb2
 from proto import storage_pb2 as pb
 from proto.archive_pb2 import ObjectAccess
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from runtime.storage_messages import tail_of
 from runtime.transport import Transport
 from volume.errors import InvalidRequest
@@ -39,7 +39,7 @@ from volume.segment_state import SegmentState
 from volume.timeline import Timeline
 
 
-class Agents:
+class RpcClients:
     """The RPC client for all storage nodes and instances."""
 
     def __init__(self, transport: Transport) -> None:
@@ -66,8 +66,8 @@ class Agents:
         group: Group,
         member: SlotHolder,
         nodes: Mapping[NodeId, Node],
-        access: Access,
-        recipe: Recipe,
+        access: ObjectStoreAccess,
+        recipe: RestorePlan,
     ) -> bool:
         """Create a segment from a backup. Returns False if the node is still working on it."""
         request = pb.RestoreSegmentRequest(
@@ -79,7 +79,7 @@ class Agents:
         )
         return (await self._node(nodes[member.node].address).ask(request, pb.RestoreSegmentReply)).made
 
-    async def set_keys(self, access: Access, address: str) -> None:
+    async def set_keys(self, access: ObjectStoreAccess, address: str) -> None:
         request = pb.SetKeysRequest(access=ObjectAccess(url=access.url, keys=access.keys))
         await self._node(address).ask(request, pb.SetKeysReply)
 
@@ -91,7 +91,7 @@ class Agents:
 
     async def look_back(
         self, volume: VolumeId, group: GroupId, bound: Bound, timeline: Timeline, address: str
-    ) -> Found:
+    ) -> CommitLookup:
         """Ask a segment for its last commit within the bound that is valid in the timeline."""
         request = pb.LookBackRequest(
             volume=volume,
@@ -102,7 +102,7 @@ class Agents:
             wants_next=bound.wants_next,
         )
         reply = await self._node(address).ask(request, pb.LookBackReply)
-        return Found(
+        return CommitLookup(
             reply.slot,
             Lsn(reply.scl),
             Epoch(reply.timeline_epoch),
@@ -132,7 +132,7 @@ class Agents:
         nodes: Mapping[NodeId, Node],
         promised: Epoch,
         lease_left_s: float = 0.0,
-    ) -> Joined:
+    ) -> MembershipAck:
         """Send the membership to a segment, which then rejects writers and peers with an older one.
 
         Idempotent.
@@ -149,7 +149,9 @@ class Agents:
         )
         address = nodes[member.node].address
         reply = await self._node(address).ask(request, pb.SetMembershipReply)
-        return Joined(Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised), reply.keeps_lease)
+        return MembershipAck(
+            Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised), reply.keeps_lease
+        )
 
     async def drop_segment(self, volume: VolumeId, group: Group, address: str) -> None:
         request = pb.DropSegmentRequest(
@@ -217,8 +219,8 @@ class Agents:
         return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
 
 
-def attend_request(instance: Instance, orders: ClusterOrders) -> instance_pb2.AttendRequest:
-    """The orders as a request, which `Agents.attend` can send many times."""
+def attend_request(instance: Instance, orders: ClusterAssignment) -> instance_pb2.AttendRequest:
+    """The orders as a request, which `RpcClients.attend` can send many times."""
     return instance_pb2.AttendRequest(
         instance=instance.id,
         term=orders.term,

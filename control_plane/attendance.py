@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from control_plane.agents import Agents, attend_request
-from control_plane.decisions.model import ClusterOrders, Instance, InstanceReport
-from control_plane.observer import Observer
+from control_plane.agents import RpcClients, attend_request
+from control_plane.decisions.model import ClusterAssignment, Instance, InstanceReport
+from control_plane.observer import NodePoller
 from runtime.clock import Clock, until_tick
 from volume.errors import DeadlineExceeded, VolumeError
 
@@ -29,7 +29,7 @@ _STARTING_AGAIN_S: Final = 0.01
 
 
 @dataclass(frozen=True, slots=True)
-class Attended:
+class PollResult:
     """The latest poll result for one instance."""
 
     report: InstanceReport | None
@@ -41,24 +41,24 @@ class Attended:
     is_idle: bool = False
 
 
-class Attendance:
+class InstanceWatch:
     """The long polls to the instances of one cluster, with their latest results."""
 
     def __init__(
-        self, agents: Agents, observer: Observer, clock: Clock, on_change: Callable[[], None]
+        self, agents: RpcClients, observer: NodePoller, clock: Clock, on_change: Callable[[], None]
     ) -> None:
-        self.seen: dict[str, Attended] = {}
+        self.seen: dict[str, PollResult] = {}
         self._agents = agents
         self._observer = observer
         self._clock = clock
         self._on_change = on_change
-        self._tasks: dict[str, tuple[Instance, ClusterOrders, asyncio.Task[None]]] = {}
+        self._tasks: dict[str, tuple[Instance, ClusterAssignment, asyncio.Task[None]]] = {}
 
-    def attend(self, instances: Sequence[Instance], orders: ClusterOrders) -> None:
+    def attend(self, instances: Sequence[Instance], orders: ClusterAssignment) -> None:
         """Send this assignment to these instances from now on, and stop polling all others."""
         self.attend_each(dict.fromkeys(instances, orders))
 
-    def attend_each(self, orders: Mapping[Instance, ClusterOrders]) -> None:
+    def attend_each(self, orders: Mapping[Instance, ClusterAssignment]) -> None:
         wanted = {instance.id: instance for instance in orders}
         for id, (instance, told, task) in list(self._tasks.items()):
             if told != orders.get(instance):
@@ -89,21 +89,21 @@ class Attendance:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _attend(self, instance: Instance, orders: ClusterOrders) -> None:
+    async def _attend(self, instance: Instance, orders: ClusterAssignment) -> None:
         request = attend_request(instance, orders)
         known = 0  # so that the first poll returns at once
         wait_s = WAIT_S
         if instance.is_new and instance.id not in self.seen:
             self._observer.forget_instance(instance.id)
         while True:
-            seen = self.seen.setdefault(instance.id, Attended(None, self._clock.monotonic()))
+            seen = self.seen.setdefault(instance.id, PollResult(None, self._clock.monotonic()))
             try:
                 report = await self._agents.attend(
                     instance.address, request, known, until_tick(wait_s), timeout_s=wait_s + SILENCE_S_MAX
                 )
             except VolumeError as error:
                 why = "no answer" if isinstance(error, DeadlineExceeded) else "it cannot be reached"
-                self._note(instance.id, Attended(seen.report, seen.answered_s, why))
+                self._note(instance.id, PollResult(seen.report, seen.answered_s, why))
                 starts = seen.report is None and self._clock.monotonic() - seen.answered_s < 1
                 await self._clock.sleep(_STARTING_AGAIN_S if starts else _AGAIN_S)
             else:
@@ -111,9 +111,9 @@ class Attendance:
                 is_idle = report.serves and not report.connections and _says_the_same(report, seen.report)
                 wait_s = IDLE_WAIT_S if is_idle else WAIT_S
                 self._observer.note_instance(instance.id, report)
-                self._note(instance.id, Attended(report, self._clock.monotonic(), is_idle=is_idle))
+                self._note(instance.id, PollResult(report, self._clock.monotonic(), is_idle=is_idle))
 
-    def _note(self, id: str, now: Attended) -> None:
+    def _note(self, id: str, now: PollResult) -> None:
         before, self.seen[id] = self.seen[id], now
         if _essence(before) != _essence(now):
             self._on_change()
@@ -130,7 +130,7 @@ def _says_the_same(report: InstanceReport, before: InstanceReport | None) -> boo
     return updated == report
 
 
-def _essence(seen: Attended) -> tuple[str, int, bool, bool]:
+def _essence(seen: PollResult) -> tuple[str, int, bool, bool]:
     if (report := seen.report) is None:
         return seen.failure, 0, False, False
     return seen.failure, report.version, report.serves, seen.is_idle

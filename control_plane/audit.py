@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, Metric
 
-from control_plane.decisions.audit_lines import LINES_MAX, AuditLine, Room, printable, with_lines
+from control_plane.decisions.audit_lines import LINES_MAX, AuditCategory, AuditEntry, printable, with_lines
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock
 from runtime.events import get_logger
 from volume.errors import VolumeError
-from volume.rights import Who
+from volume.rights import Principal
 
 events = get_logger("control")
 
@@ -30,25 +30,25 @@ _KINDS_MAX: Final = 100
 """Beyond this many distinct refusals of one category within _SAME_S, the rest share a single entry."""
 
 
-class Attempt(NamedTuple):
+class AuditedRequest(NamedTuple):
     """A request to audit: who sent it, from where, through which service, and what it asks for."""
 
-    who: Who
+    who: Principal
     address: str
     via: str
     what: str
 
 
-class Audit:
+class AuditLog:
     """The writer of the audit log, and the collector of its metric."""
 
     def __init__(self, metadata: Metadata, clock: Clock, registry: CollectorRegistry) -> None:
         self._metadata = metadata
         self._clock = clock
         self._number = 0
-        self._waiting: dict[int, AuditLine] = {}
+        self._waiting: dict[int, AuditEntry] = {}
         self._has_waiting = asyncio.Event()
-        self._recent: dict[AuditLine, tuple[int, AuditLine]] = {}
+        self._recent: dict[AuditEntry, tuple[int, AuditEntry]] = {}
         """The refusals since `_recent_since_s`, keyed by their entry without its time."""
         self._recent_since_s = 0.0
         self._refusals = {"stranger": 0, "person": 0}
@@ -62,30 +62,32 @@ class Audit:
             metric.add_metric([of], count)
         yield metric
 
-    async def begin(self, attempt: Attempt) -> tuple[int, AuditLine]:
-        number, line = self._new(_line(attempt, Room.CHANGES, "begun"))
+    async def begin(self, attempt: AuditedRequest) -> tuple[int, AuditEntry]:
+        number, line = self._new(_line(attempt, AuditCategory.CHANGES, "begun"))
         await self.store()
         return number, line
 
-    def end(self, number: int, line: AuditLine, result: str, reason: str = "") -> None:
+    def end(self, number: int, line: AuditEntry, result: str, reason: str = "") -> None:
         self._put(number, ended := replace(line, result=result, reason=reason))
         _log(ended)
 
-    def refuse(self, attempt: Attempt, reason: str) -> None:
-        room = Room.REFUSALS if attempt.who.right else Room.STRANGERS
+    def refuse(self, attempt: AuditedRequest, reason: str) -> None:
+        room = AuditCategory.REFUSALS if attempt.who.right else AuditCategory.STRANGERS
         self._refusals["person" if attempt.who.right else "stranger"] += 1
         self._count(_line(attempt, room, "refused", reason))
 
-    async def repeated_change(self, attempt: Attempt, result: str, reason: str = "") -> None:
+    async def repeated_change(self, attempt: AuditedRequest, result: str, reason: str = "") -> None:
         """Log a request that its caller repeats until the change is complete."""
-        if self._count(_line(attempt, Room.CHANGES, result, reason)) == 1:
+        if self._count(_line(attempt, AuditCategory.CHANGES, result, reason)) == 1:
             await self.store()
 
-    def _count(self, kind: AuditLine) -> int:
+    def _count(self, kind: AuditEntry) -> int:
         if self._clock.monotonic() - self._recent_since_s > _SAME_S or not self._recent:
             self._recent, self._recent_since_s = {}, self._clock.monotonic()
         if kind not in self._recent and sum(each.room is kind.room for each in self._recent) >= _KINDS_MAX:
-            kind = _line(Attempt(Who(""), "", "", "various"), kind.room, kind.result, "too many to list")
+            kind = _line(
+                AuditedRequest(Principal(""), "", "", "various"), kind.room, kind.result, "too many to list"
+            )
         if kind in self._recent:
             number, line = self._recent[kind]
             self._recent[kind] = self._put(number, replace(line, count=line.count + 1))
@@ -93,21 +95,21 @@ class Audit:
             self._recent[kind] = self._new(kind)
         return self._recent[kind][1].count
 
-    def _new(self, line: AuditLine) -> tuple[int, AuditLine]:
+    def _new(self, line: AuditEntry) -> tuple[int, AuditEntry]:
         """Add an entry. Its number is its time in microseconds, so the next leader needs no counter."""
         now_s = self._clock.now()
         self._number = max(self._number + 1, round(now_s * 1e6))
         _log(line)
         return self._put(self._number, replace(line, time_s=now_s))
 
-    def _put(self, number: int, line: AuditLine) -> tuple[int, AuditLine]:
+    def _put(self, number: int, line: AuditEntry) -> tuple[int, AuditEntry]:
         self._waiting[number] = line
         if len(self._waiting) > sum(LINES_MAX.values()):
             self._waiting = with_lines({}, self._waiting)
         self._has_waiting.set()
         return number, line
 
-    async def lines(self) -> list[AuditLine]:
+    async def lines(self) -> list[AuditEntry]:
         """Return all entries, oldest first."""
         return list(with_lines((await self._metadata.state()).audit, self._waiting).values())
 
@@ -115,7 +117,7 @@ class Audit:
         if not (lines := dict(self._waiting)):
             return
 
-        def current() -> dict[int, AuditLine]:
+        def current() -> dict[int, AuditEntry]:
             return {number: line for number, line in lines.items() if self._waiting.get(number) is line}
 
         try:
@@ -135,12 +137,12 @@ class Audit:
             await asyncio.sleep(_PAUSE_S)
 
 
-def _line(attempt: Attempt, room: Room, result: str, reason: str = "") -> AuditLine:
+def _line(attempt: AuditedRequest, room: AuditCategory, result: str, reason: str = "") -> AuditEntry:
     who, address, via, what = attempt
     name, token, address, via, what = map(printable, (who.name, who.key_id, address, via, what))
-    return AuditLine(0, room, name, token, address, via, what, printable(result), printable(reason))
+    return AuditEntry(0, room, name, token, address, via, what, printable(result), printable(reason))
 
 
-def _log(line: AuditLine) -> None:
+def _log(line: AuditEntry) -> None:
     about = {name: getattr(line, name) for name in ("who", "token", "address", "via", "what", "reason")}
     events.info("audit", result=line.result, **about)

@@ -13,7 +13,7 @@ from volume.errors import VolumeError
 
 
 @dataclass(eq=False, slots=True)
-class _Wish:
+class _QueuedChange:
     """A queued change, with its outcome."""
 
     rule: Rule
@@ -21,12 +21,12 @@ class _Wish:
     stored: State | None = None
 
 
-class Batches:
+class ChangeBatcher:
     """A queue of metadata changes that are stored together."""
 
     def __init__(self, metadata: Metadata) -> None:
         self._metadata = metadata
-        self._waiting: list[_Wish] = []
+        self._waiting: list[_QueuedChange] = []
         self._turn = asyncio.Lock()
 
     async def change(self, rule: Rule) -> State:
@@ -34,7 +34,7 @@ class Batches:
 
         The rule must be safe to retry: it runs again if another caller's write fails.
         """
-        self._waiting.append(wish := _Wish(rule))
+        self._waiting.append(wish := _QueuedChange(rule))
         try:
             await asyncio.sleep(0)  # lets other ready tasks queue their changes
             async with self._turn:
@@ -47,7 +47,7 @@ class Batches:
         assert wish.stored is not None
         return wish.stored
 
-    async def _store(self, wishes: list[_Wish]) -> None:
+    async def _store(self, wishes: list[_QueuedChange]) -> None:
         def all_rules(state: State) -> State:
             for each in wishes:
                 try:

@@ -9,10 +9,10 @@ from control_plane.decisions import pausing
 from control_plane.decisions.profiles import check_runs
 from control_plane.decisions.scaling import set_scaling
 from control_plane.decisions.state import State
-from control_plane.gateway_watch import GatewayWatch
+from control_plane.gateway_watch import GatewayRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.pauses import Pauses
-from control_plane.upkeep import Upkeep
+from control_plane.pauses import AutoPauseController
+from control_plane.upkeep import ClusterController
 from proto import capacity_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from runtime.clock import Clock
@@ -21,11 +21,16 @@ from volume.capacity import GatewayCounts
 from volume.ids import MAIN_VOLUME
 
 
-class CapacityEdge:
+class CapacityHandlers:
     """The RPC handlers for capacity, autoscaling, resume and gateway reports."""
 
     def __init__(
-        self, metadata: Metadata, upkeep: Upkeep, pauses: Pauses, gateways: GatewayWatch, clock: Clock
+        self,
+        metadata: Metadata,
+        upkeep: ClusterController,
+        pauses: AutoPauseController,
+        gateways: GatewayRegistry,
+        clock: Clock,
     ) -> None:
         self._metadata = metadata
         self._pauses = pauses

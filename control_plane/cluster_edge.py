@@ -9,12 +9,12 @@ from control_plane.cluster_report import describe_all
 from control_plane.clusters import Clusters
 from control_plane.decisions import pausing, profiles, rules
 from control_plane.decisions.memos import put_memos
-from control_plane.decisions.model import Memo
+from control_plane.decisions.model import ApiRecord
 from control_plane.decisions.state import State
-from control_plane.machines import Beginning, Machines, start_instance
+from control_plane.machines import ClusterStartOptions, Machines, start_instance
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
-from control_plane.upkeep import Upkeep
+from control_plane.observer import NodePoller
+from control_plane.upkeep import ClusterController
 from control_plane.volume_edge import bound_of, moment_of
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
@@ -26,19 +26,19 @@ from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
-from volume.options import NO_OPTIONS, Options, checked_settings, new_admin
+from volume.options import NO_OPTIONS, ClusterParameters, checked_settings, new_admin
 from volume.verifiers import SALT_BYTES
 
 
-class ClusterEdge:
+class ClusterHandlers:
     """The RPC handlers for clusters, snapshots, instances, API records and events."""
 
     def __init__(
         self,
         metadata: Metadata,
-        observer: Observer,
+        observer: NodePoller,
         clusters: Clusters,
-        upkeep: Upkeep,
+        upkeep: ClusterController,
         machines: Machines,
         clock: Clock,
     ) -> None:
@@ -63,7 +63,7 @@ class ClusterEdge:
         engine = _engine_for(state, request)
         inherited = state.profile(source).options if source else NO_OPTIONS
         if request.own_options:
-            inherited = Options(admin=inherited.admin)
+            inherited = ClusterParameters(admin=inherited.admin)
         options = _first_options(engine, inherited, request.options)
 
         def finish(state: State) -> State:
@@ -75,7 +75,7 @@ class ClusterEdge:
             state = pausing.with_gateway_for_tokens(state, name, self._clock.now())
             return with_records(state, request.record)
 
-        start = Beginning(request.with_writer, request.port, finish)
+        start = ClusterStartOptions(request.with_writer, request.port, finish)
         if not source:
             instance = await uninterrupted(self._clusters.create_empty(name, engine, start))
             return pb.MakeClusterReply(instance=instance)
@@ -179,7 +179,9 @@ class ClusterEdge:
 
 
 def with_records(state: State, records: Iterable[pb.Record]) -> State:
-    return put_memos(state, (Memo(it.key, it.json, it.version, it.cluster, it.instance) for it in records))
+    return put_memos(
+        state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
+    )
 
 
 def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
@@ -197,16 +199,18 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
     return engine
 
 
-def _first_options(engine: EngineName, inherited: Options, wish: pb.Options) -> Options:
+def _first_options(engine: EngineName, inherited: ClusterParameters, wish: pb.Options) -> ClusterParameters:
     """Return a new cluster's parameters. Those that the request leaves empty are inherited."""
     admin, told = inherited.admin, wish.admin
     if told.user or told.password or told.database:
         admin = new_admin(engine, told.user, told.database, told.password, os.urandom(SALT_BYTES))
     settings = checked_settings(engine, wish.settings) or inherited.settings
-    return Options(settings=settings, admin=admin, tokens=wish.tokens or inherited.tokens)
+    return ClusterParameters(settings=settings, admin=admin, tokens=wish.tokens or inherited.tokens)
 
 
-def _changed_options(engine: EngineName, options: Options, request: pb.ChangeClusterRequest) -> Options:
+def _changed_options(
+    engine: EngineName, options: ClusterParameters, request: pb.ChangeClusterRequest
+) -> ClusterParameters:
     if request.HasField("settings"):
         options = replace(options, settings=checked_settings(engine, request.settings.all))
     if request.HasField("tokens"):

@@ -7,7 +7,7 @@ from clients.capacity import capacity_message, scaling_message
 from control_plane.decisions.kept_history import forkable_from, time_of
 from control_plane.decisions.model import Instance, InstanceReport, SegmentReport
 from control_plane.decisions.state import State, VolumeRecord
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from proto import clusters_pb2 as pb
 from volume.endpoint import (
     BUILT_IN_ENDPOINTS,
@@ -17,11 +17,11 @@ from volume.endpoint import (
     Target,
 )
 from volume.ids import VolumeId
-from volume.options import Options
+from volume.options import ClusterParameters
 from volume.quorum import WRITE_QUORUM
 
 
-def describe_all(state: State, observer: Observer, targets: Iterable[Target]) -> pb.DescribeReply:
+def describe_all(state: State, observer: NodePoller, targets: Iterable[Target]) -> pb.DescribeReply:
     segments: dict[VolumeId, list[SegmentReport]] = defaultdict(list)
     for seen in observer.node_reports().values():
         for segment in seen.report.segments:
@@ -76,7 +76,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
     )
 
 
-def _options(options: Options) -> pb.Options:
+def _options(options: ClusterParameters) -> pb.Options:
     admin = pb.Admin(user=options.admin.user, database=options.admin.database) if options.admin else None
     return pb.Options(settings=dict(options.settings), admin=admin, tokens=options.tokens)
 

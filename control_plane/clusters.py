@@ -11,24 +11,24 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcon
 from typing import Final
 from weakref import WeakValueDictionary
 
-from control_plane.address_book import AddressBook
-from control_plane.agents import Agents
+from control_plane.address_book import RoutingTable
+from control_plane.agents import RpcClients
 from control_plane.decisions.backups import needed_by_backups
-from control_plane.decisions.choosing_writer import Appoint
+from control_plane.decisions.choosing_writer import Promote
 from control_plane.decisions.deleting import begin_deletion
-from control_plane.decisions.fork_points import ANY_LSN, Bound, Landing
+from control_plane.decisions.fork_points import ANY_LSN, Bound, RestorePoint
 from control_plane.decisions.kept_history import is_pending
-from control_plane.decisions.model import RESTORING, UNFINISHED, Appointment
+from control_plane.decisions.model import RESTORING, UNFINISHED, WriterTerm
 from control_plane.decisions.pausing import why_no_gateway, with_gateway_for_tokens
 from control_plane.decisions.restoring import give_name
 from control_plane.decisions.rules import check_free, rename
 from control_plane.decisions.state import Rule, State
-from control_plane.failover import Failover
+from control_plane.failover import FailoverController
 from control_plane.forks import Forks, landed_at
-from control_plane.group_keeper import GroupKeeper
-from control_plane.machines import WITH_WRITER, Beginning, Machines, start_cluster
+from control_plane.group_keeper import MultiWriterController
+from control_plane.machines import WITH_WRITER, ClusterStartOptions, Machines, start_cluster
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
 from volume.database import EngineName
@@ -49,15 +49,15 @@ class Clusters:
 
     def __init__(
         self,
-        agents: Agents,
+        agents: RpcClients,
         metadata: Metadata,
-        observer: Observer,
+        observer: NodePoller,
         forks: Forks,
         machines: Machines,
         clock: Clock,
     ) -> None:
         self.forks: Final = forks
-        self.directory: Final = AddressBook(metadata, lambda: machines.first_port)
+        self.directory: Final = RoutingTable(metadata, lambda: machines.first_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
         """Resumes the cluster for a named caller, and prevents auto-pause within the block (pauses.py)."""
         self._agents = agents
@@ -65,7 +65,7 @@ class Clusters:
         self._observer = observer
         self._machines = machines
         self._clock = clock
-        self._running: dict[str, tuple[Failover | GroupKeeper, asyncio.Task[None]]] = {}
+        self._running: dict[str, tuple[FailoverController | MultiWriterController, asyncio.Task[None]]] = {}
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._news = asyncio.Event()
 
@@ -96,30 +96,30 @@ class Clusters:
         """Return the lock that is held while the cluster is created, changed or deleted."""
         return self._turns.setdefault(name, asyncio.Lock())
 
-    def failover_of(self, name: str) -> Failover:
+    def failover_of(self, name: str) -> FailoverController:
         """Return the cluster's failover controller.
 
         Raises InvalidRequest if it has none, or is multi-writer.
         """
-        if isinstance(found := self._keeper_of(name), GroupKeeper):
+        if isinstance(found := self._keeper_of(name), MultiWriterController):
             raise InvalidRequest(_SEVERAL)
         return found
 
     def holding(self, name: str) -> AbstractAsyncContextManager[None]:
         """Make the gateways hold their clients during a block that restarts the cluster's writer."""
         keeper, _ = self._running.get(name, (None, None))
-        return keeper.holding() if isinstance(keeper, Failover) else nullcontext()
+        return keeper.holding() if isinstance(keeper, FailoverController) else nullcontext()
 
     def refuse_group(self, state: State, name: str) -> None:
         if state.has_group(name):
             raise InvalidRequest(_SEVERAL)
 
-    def absence_of(self, volume: str) -> Appointment | None:
+    def absence_of(self, volume: str) -> WriterTerm | None:
         """Return the pending term of the multi-writer member with this volume, if it is not serving."""
         keeper, _ = self._running.get(MAIN_VOLUME, (None, None))
-        return keeper.absent.get(volume) if isinstance(keeper, GroupKeeper) else None
+        return keeper.absent.get(volume) if isinstance(keeper, MultiWriterController) else None
 
-    def _keeper_of(self, name: str) -> Failover | GroupKeeper:
+    def _keeper_of(self, name: str) -> FailoverController | MultiWriterController:
         found = self._running.get(name or MAIN_VOLUME)
         if found is None:
             raise InvalidRequest(no_such_cluster(name or MAIN_VOLUME))
@@ -136,7 +136,11 @@ class Clusters:
         state = await self._metadata.state()
         for name in _to_keep(state) - self._running.keys():
             parts = self._agents, self._metadata, self._observer, self._machines, self._clock, self.directory
-            keeper = GroupKeeper(*parts, self.forks) if state.has_group(name) else Failover(*parts, name)
+            keeper = (
+                MultiWriterController(*parts, self.forks)
+                if state.has_group(name)
+                else FailoverController(*parts, name)
+            )
             self._running[name] = keeper, asyncio.create_task(keeper.run())
         for _, task in self._running.values():
             if task.done():
@@ -151,8 +155,8 @@ class Clusters:
             self.directory.update(name, ())
 
     async def create(
-        self, source: str, name: str, bound: Bound | None, start: Beginning = WITH_WRITER
-    ) -> tuple[Landing, str]:
+        self, source: str, name: str, bound: Bound | None, start: ClusterStartOptions = WITH_WRITER
+    ) -> tuple[RestorePoint, str]:
         """Clone the source, as it is or as it was at the bound.
 
         Returns the restore point and the instance's name.
@@ -161,7 +165,9 @@ class Clusters:
             landing = await self.forks.fork(source, fork, bound)
             return landing, await start_cluster(self._metadata, self._machines, name, fork, start)
 
-    async def create_empty(self, name: str, engine: EngineName, start: Beginning = WITH_WRITER) -> str:
+    async def create_empty(
+        self, name: str, engine: EngineName, start: ClusterStartOptions = WITH_WRITER
+    ) -> str:
         """Create a cluster whose first writer initializes a new database.
 
         Returns the name of its instance.
@@ -170,7 +176,7 @@ class Clusters:
             await self.forks.make_empty(fork, engine)
             return await start_cluster(self._metadata, self._machines, name, fork, start)
 
-    async def snapshot(self, source: str, name: str, finish: Rule) -> Landing:
+    async def snapshot(self, source: str, name: str, finish: Rule) -> RestorePoint:
         """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
         async with self._making(name, f"cannot copy {source}") as fork:
             landing = await self.forks.fork(source, fork)
@@ -207,7 +213,7 @@ class Clusters:
             await self._metadata.change(lambda state: finish(give_name(state, name)))
         else:
             await start_cluster(
-                self._metadata, self._machines, name, name + RESTORING, Beginning(finish=finish)
+                self._metadata, self._machines, name, name + RESTORING, ClusterStartOptions(finish=finish)
             )
         self.wake()
 
@@ -254,7 +260,7 @@ class Clusters:
         self.directory.note_change()
         events.info("cluster.deleted", cluster=name, instances=" ".join(instances))
 
-    async def backtrack(self, name: str, time_us: int) -> tuple[Landing, Appointment, int]:
+    async def backtrack(self, name: str, time_us: int) -> tuple[RestorePoint, WriterTerm, int]:
         """Switch the cluster to a fork of its volume as of that time.
 
         Returns the restore point, the new writer term, and the Unix time at which the cluster left the old
@@ -266,7 +272,7 @@ class Clusters:
             raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
         if time_us > 1e6 * self._clock.now():
             raise InvalidRequest(f"cannot backtrack {name}: that time is in the future")
-        if isinstance(keeper, GroupKeeper):
+        if isinstance(keeper, MultiWriterController):
             return await keeper.backtrack(Bound(ANY_LSN, time_us))
         until_s = math.ceil(self._clock.now())
         old_name, fork = f"{name}~{until_s}", f"{name}{UNFINISHED}{until_s}"
@@ -279,7 +285,7 @@ class Clusters:
         landed = landed_at(landing)
         history = await self._metadata.appointments(name)
         appointment = await keeper.appoint(
-            Appoint(history[0].writer, f"backtrack to {landed}", planned=True), history
+            Promote(history[0].writer, f"backtrack to {landed}", planned=True), history
         )
         keeper.wake()
         events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from control_plane.decisions.membership import Patience
+from control_plane.decisions.membership import RepairTimeouts
 from control_plane.decisions.model import Instance, Node, NodeId
 from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
@@ -78,7 +78,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
         "--replace-after",
         dest="replace_after_s",
         type=float,
-        default=Patience().unreachable_s,
+        default=RepairTimeouts().unreachable_s,
         metavar="SECONDS",
         help="a storage node that is unreachable for this long counts as lost, and its segments are"
         " rebuilt elsewhere (default %(default)s)",

@@ -13,7 +13,7 @@ from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
 from control_plane.own_machine import endpoints_at
-from launcher.local_cluster import ClusterFolder, ClusterSpec
+from launcher.local_cluster import DataDirectory, DeploymentSpec
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from volume.database import EngineName
@@ -22,7 +22,7 @@ from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 
-class FirstCluster(NamedTuple):
+class BootstrapInfo(NamedTuple):
     """The deployment's name, and the segment size and engine of `main`."""
 
     name: str
@@ -30,17 +30,17 @@ class FirstCluster(NamedTuple):
     engine: EngineName
 
 
-async def record_processes(config: Config, metadata: Metadata) -> FirstCluster:
+async def record_processes(config: Config, metadata: Metadata) -> BootstrapInfo:
     if config.machine is None:
-        folder = ClusterFolder(config.local_cluster) if config.local_cluster else None
+        folder = DataDirectory(config.local_cluster) if config.local_cluster else None
         return await _record_processes(config, folder, metadata)
     if not (await metadata.state()).machines:
-        await _record_first_machine(config, ClusterFolder(config.machine), metadata)
+        await _record_first_machine(config, DataDirectory(config.machine), metadata)
     shared = (await metadata.state()).shared
-    return FirstCluster(shared.name, shared.segment_size, shared.engine)
+    return BootstrapInfo(shared.name, shared.segment_size, shared.engine)
 
 
-async def _record_first_machine(config: Config, folder: ClusterFolder, metadata: Metadata) -> None:
+async def _record_first_machine(config: Config, folder: DataDirectory, metadata: Metadata) -> None:
     """Record the first machine. cluster.json still has loopback addresses; from now on it is only a copy."""
     if not config.first_machine:
         raise InvalidRequest("the metadata lists no machine, and this is not the deployment's first machine")
@@ -54,7 +54,9 @@ async def _record_first_machine(config: Config, folder: ClusterFolder, metadata:
     await metadata.change(lambda state: found(state, machine, shared))
 
 
-async def _record_processes(config: Config, folder: ClusterFolder | None, metadata: Metadata) -> FirstCluster:
+async def _record_processes(
+    config: Config, folder: DataDirectory | None, metadata: Metadata
+) -> BootstrapInfo:
     """Record the nodes and instances that were configured."""
     state = await metadata.state()
     engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
@@ -74,10 +76,10 @@ async def _record_processes(config: Config, folder: ClusterFolder | None, metada
     if config.reader_endpoint:
         await metadata.put_endpoint(Endpoint(READER_ENDPOINT, config.reader_endpoint))
     await metadata.put_nodes(nodes, [as_configured(state, each) for each in instances])
-    return FirstCluster(name, segment_size, engine)
+    return BootstrapInfo(name, segment_size, engine)
 
 
-def _with_endpoints(state: State, spec: ClusterSpec) -> State:
+def _with_endpoints(state: State, spec: DeploymentSpec) -> State:
     """Update the endpoints, since the base port may have changed.
 
     That includes clusters without instances, which cluster.json does not list.
@@ -91,7 +93,7 @@ def _with_endpoints(state: State, spec: ClusterSpec) -> State:
     return state
 
 
-async def _record_group(folder: ClusterFolder, metadata: Metadata) -> None:
+async def _record_group(folder: DataDirectory, metadata: Metadata) -> None:
     try:
         await metadata.change(
             lambda state: put_members(state, folder.load().group_addresses, RealClock().now())

@@ -31,7 +31,7 @@ Only a leader could renew a certificate, and expired ones prevent an election.
 """
 
 
-class CouncilKeeper:
+class EtcdMembershipController:
     """The controller of etcd's membership. It also issues the members' certificates."""
 
     def __init__(
@@ -136,7 +136,7 @@ def _certified(state: State, name: str, request: str, now_s: float) -> pb.TakeSe
     from runtime import certificates
 
     machine, own_name = state.machine(name), f"{name}.etcd"
-    authority = certificates.Authority(state.council.authority, state.council.authority_key)
+    authority = certificates.CertificateAuthority(state.council.authority, state.council.authority_key)
     hosts = own_name, machine.host
     return pb.TakeSeatReply(
         name=own_name,

@@ -4,16 +4,16 @@ from control_plane.cluster_edge import with_records
 from control_plane.decisions import rules
 from control_plane.decisions.custom_endpoints import check_custom, put_custom
 from control_plane.decisions.state import State
-from control_plane.upkeep import Upkeep
+from control_plane.upkeep import ClusterController
 from proto import clusters_pb2 as pb
 from runtime.uninterrupted import uninterrupted
 from volume.endpoint import Endpoint, spread_called
 
 
-class EndpointEdge:
+class EndpointHandlers:
     """The RPC handlers that add, change and remove custom endpoints."""
 
-    def __init__(self, upkeep: Upkeep) -> None:
+    def __init__(self, upkeep: ClusterController) -> None:
         self._upkeep = upkeep
 
     async def put_endpoint(self, request: pb.PutEndpointRequest) -> None:

@@ -10,26 +10,26 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, TypeVar
 
-from control_plane.address_book import AddressBook
-from control_plane.agents import Agents
-from control_plane.attendance import Attendance
+from control_plane.address_book import RoutingTable
+from control_plane.agents import RpcClients
+from control_plane.attendance import InstanceWatch
 from control_plane.decisions.choosing_writer import (
     AddInstance,
-    Appoint,
     Candidate,
-    Sight,
-    Stay,
+    Liveness,
+    NoChange,
+    Promote,
     decide,
     promotion_order,
 )
-from control_plane.decisions.model import Appointment, ClusterOrders, Instance
+from control_plane.decisions.model import ClusterAssignment, Instance, WriterTerm
 from control_plane.decisions.profiles import change_instance, setup_of
 from control_plane.decisions.state import State
-from control_plane.lookout import Lookout
+from control_plane.lookout import InstanceHealth
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
-from control_plane.planned_gap import PlannedGap
+from control_plane.observer import NodePoller
+from control_plane.planned_gap import SwitchoverHold
 from control_plane.witnesses import ask_storage
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
@@ -51,17 +51,17 @@ _STEP_S: Final = 11.0
 """The timeout of the test of the new writer's settings, and then of the old writer's clean shutdown."""
 
 
-class Failover:
+class FailoverController:
     """The controller that ensures that one cluster has a writer."""
 
     def __init__(
         self,
-        agents: Agents,
+        agents: RpcClients,
         metadata: Metadata,
-        observer: Observer,
+        observer: NodePoller,
         machines: Machines,
         clock: Clock,
-        directory: AddressBook,
+        directory: RoutingTable,
         cluster: str = MAIN_VOLUME,
     ) -> None:
         self._cluster = cluster
@@ -81,9 +81,9 @@ class Failover:
         self._noted_history = VolumeId(0), 0
         self._alone_in = 0
         """The newest term in which no other instance can still serve clients as a writer."""
-        self.attendance: Final = Attendance(agents, observer, clock, self._news.set)
-        self._lookout = Lookout(self.attendance, machines, clock)
-        self._gap = PlannedGap(directory.gateways, clock, cluster)
+        self.attendance: Final = InstanceWatch(agents, observer, clock, self._news.set)
+        self._lookout = InstanceHealth(self.attendance, machines, clock)
+        self._gap = SwitchoverHold(directory.gateways, clock, cluster)
 
     async def run(self) -> None:
         """Reconcile the cluster's writer until cancelled."""
@@ -131,14 +131,14 @@ class Failover:
         if await self._metadata.appointments(self._cluster) != history:
             return  # an operator has just promoted a writer, and the next round starts at once
         match decide(history, candidates, self._clock.now()):
-            case Appoint() as decision:
+            case Promote() as decision:
                 history = (await self.appoint(decision, history), *history)
                 self.trouble = ""
             case AddInstance(why):
                 self.trouble = f"no instance can be promoted to writer; {why}"
                 added = await start_instance(self._metadata, self._machines, self._cluster)
                 events.info("instance.added", id=added.id, az=added.az, reason=self.trouble)
-            case Stay(why):
+            case NoChange(why):
                 self.trouble = why
         if history:
             await self._tell(history, instances, await self._metadata.state())
@@ -191,7 +191,7 @@ class Failover:
         """
         self._lookout.look()
         found = self._lookout.candidates(instances)
-        is_silent = any(each.id == writer and each.sight is Sight.SILENT for each in found)
+        is_silent = any(each.id == writer and each.sight is Liveness.SILENT for each in found)
         if not (is_silent or any(each.id == writer and self._lookout.is_away(each) for each in instances)):
             return found
         testimony = await ask_storage(writer, self._cluster, self._metadata, self._agents)
@@ -201,19 +201,19 @@ class Failover:
             for each, candidate in zip(instances, self._lookout.candidates(instances), strict=True)
         ]
 
-    async def appoint(self, decision: Appoint, history: Sequence[Appointment]) -> Appointment:
+    async def appoint(self, decision: Promote, history: Sequence[WriterTerm]) -> WriterTerm:
         """Store the next writer term.
 
         Raises StaleEpoch if `history`, the basis of the decision, is out of date.
         """
         term = history[0].term + 1 if history else 1
         lost_at_s = self._clock.now() - decision.lost_s
-        appointment = Appointment(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
+        appointment = WriterTerm(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
         await self._metadata.appoint(self._cluster, appointment)
         events.info("writer.appointed", writer=decision.writer, term=term, reason=decision.reason)
         return appointment
 
-    async def hand_over(self, to: str, reason: str = "an operator asked for it") -> Appointment:
+    async def hand_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
         """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
         history = await self._metadata.appointments(self._cluster)
         writer = history[0].writer if history else ""
@@ -234,7 +234,7 @@ class Failover:
                 await self._ask(
                     writer, self._agents.step_down(addresses[writer], writer, history[0].term, _STEP_S)
                 )
-            return await self.appoint(Appoint(successor.id, reason, planned=True), history)
+            return await self.appoint(Promote(successor.id, reason, planned=True), history)
 
     async def _successor(self, writer: str, to: str) -> Instance:
         """Return the target of a switchover: `to`, or the best candidate if `to` is empty."""
@@ -278,9 +278,7 @@ class Failover:
         await self._metadata.remove_instance(id)
         self._news.set()
 
-    async def _tell(
-        self, history: Sequence[Appointment], instances: Sequence[Instance], state: State
-    ) -> None:
+    async def _tell(self, history: Sequence[WriterTerm], instances: Sequence[Instance], state: State) -> None:
         newest, database = history[0], state.database(self._cluster)
         writer = next((each for each in instances if each.id == newest.writer), None)
         if writer is None:
@@ -298,7 +296,7 @@ class Failover:
         serves = self._lookout.commits(newest.writer, newest.term)
         setup = setup_of(state, self._cluster)
         self.attendance.attend(
-            instances, ClusterOrders(newest.term, writer, alone, renews, database, serves, setup=setup)
+            instances, ClusterAssignment(newest.term, writer, alone, renews, database, serves, setup=setup)
         )
         if not self._lookout.writes(newest.writer, newest.term):
             return

@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 
 from control_plane.decisions import machine_places as places
 from control_plane.decisions.machine_processes import full_name, hold, processes_of, targets_of
-from control_plane.decisions.model import NO_PROFILE, Instance, Profile
+from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance
 from control_plane.decisions.profiles import PORTS
 from control_plane.metadata.metadata import Metadata
 from launcher.local_cluster import ProcessSpec
 from launcher.local_instances import check_room, next_name
 from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
-from launcher.plan import ProcessFacts, Wanted, plan_processes
+from launcher.plan import DesiredState, ProcessStatus, plan_processes
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
@@ -37,7 +37,7 @@ A cluster without another instance then gets a new one.
 _LOOK_S: Final = 0.02
 
 
-class _Heard(NamedTuple):
+class _MachineReport(NamedTuple):
     """A machine's latest report, with the time of its arrival."""
 
     running: dict[str, pb.Running]
@@ -45,7 +45,7 @@ class _Heard(NamedTuple):
     master_key: str = ""
 
 
-class Fleet:
+class MachineRegistry:
     """The machine registry. It controls processes through the machines' assignments and reports."""
 
     first_port = 0
@@ -57,7 +57,7 @@ class Fleet:
         self._clock = clock
         self._own_address = own_address
         self._started_s = clock.monotonic()
-        self._reports: dict[str, _Heard] = {}
+        self._reports: dict[str, _MachineReport] = {}
         self._told_to_end: set[str] | None = None
         """The machines that were told to exit.
 
@@ -68,7 +68,7 @@ class Fleet:
     # Reports
 
     def note(self, report: pb.ReportRequest) -> None:
-        self._reports[report.machine] = _Heard(
+        self._reports[report.machine] = _MachineReport(
             {it.id: it for it in report.process}, self._clock.monotonic(), report.master_key
         )
 
@@ -81,7 +81,7 @@ class Fleet:
 
     def gone(self) -> set[str]:
         since_s = self._clock.monotonic() - _GONE_S
-        never = _Heard({}, self._started_s)
+        never = _MachineReport({}, self._started_s)
         names = (each.name for each in self._metadata.known.machines)
         return {name for name in names if self._reports.get(name, never).at_s < since_s}
 
@@ -98,7 +98,7 @@ class Fleet:
     def is_gone(self, id: str) -> bool:
         return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
 
-    def facts(self) -> list[ProcessFacts]:
+    def facts(self) -> list[ProcessStatus]:
         """Return the observed state of the processes on reporting machines, except this control plane."""
         state = self._metadata.known
         return [
@@ -108,12 +108,12 @@ class Fleet:
             if each.address != self._own_address
         ]
 
-    def _facts_of(self, process: ProcessSpec, machine: str) -> ProcessFacts:
+    def _facts_of(self, process: ProcessSpec, machine: str) -> ProcessStatus:
         running, at_s, _ = self._reports[machine]
         told = running.get(process.id) or pb.Running()
         age_s = told.age_s + self._clock.monotonic() - at_s if told.pid else 0.0
         address = (told.address if process.role == "api" else "") or process.address
-        return ProcessFacts(
+        return ProcessStatus(
             *(full_name(process, machine), process.role, process.az, address, process.wanted),
             *(told.pid or None, told.paused, age_s, told.crashes),
             last_exit=told.last_exit,
@@ -140,7 +140,7 @@ class Fleet:
 
     def wanted_on(self, machine: str) -> list[ProcessSpec]:
         return [
-            replace(each, wanted=Wanted.STOPPED) if self.ending and each.role == "instance" else each
+            replace(each, wanted=DesiredState.STOPPED) if self.ending and each.role == "instance" else each
             for each in processes_of(self._metadata.known, machine)
         ]
 
@@ -189,7 +189,7 @@ class Fleet:
         able = self.heard() or {each.name for each in state.machines if is_new}
         return places.instance_on(state, wish, places.machine_for(state, wish, able))
 
-    def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
+    def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
         self.wake()
 
     async def stop(self, ids: Sequence[str]) -> None:
@@ -207,14 +207,16 @@ class Fleet:
         """
         await self.stop([id])
 
-    async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
+    async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         if self.ending:
             raise VolumeBusy(f"{target}: the deployment is stopping")
         machines = targets_of(await self._metadata.state(), target)
-        if wanted is not Wanted.RUNNING and self.heard().isdisjoint(machines.values()):
+        if wanted is not DesiredState.RUNNING and self.heard().isdisjoint(machines.values()):
             raise VolumeBusy(f"{target}: the machine {min(machines.values())} is unreachable")
         ids = set(machines)
-        if wanted is Wanted.PAUSED and not (ids := {it.id for it in self.facts() if it.id in ids and it.pid}):
+        if wanted is DesiredState.PAUSED and not (
+            ids := {it.id for it in self.facts() if it.id in ids and it.pid}
+        ):
             raise InvalidRequest(f"cannot pause {target}: it is not running")
         await self._metadata.change(lambda state: hold(state, ids, wanted))
         await self._until(lambda: not plan_processes(it for it in self.facts() if it.id in ids), SETTLE_S_MAX)

@@ -11,13 +11,13 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.asking import answers_of
 from control_plane.decisions.fork_points import (
     ANY_TIME,
     Bound,
-    Landing,
     LogEnd,
+    RestorePoint,
     members_of_fork,
     origin_of,
     volume_at,
@@ -26,7 +26,7 @@ from control_plane.decisions.group_rules import volume_in_use
 from control_plane.decisions.model import Group, PlacedVolume
 from control_plane.decisions.state import VolumeRecord
 from control_plane.metadata.metadata import Metadata
-from control_plane.points import Points
+from control_plane.points import RestorePointFinder
 from control_plane.volumes import Volumes
 from runtime.events import get_logger
 from volume.commit_stamps import JUMP_S, period_of
@@ -48,18 +48,18 @@ _CATCH_UP_S: Final = 10.0
 class Forks:
     """The operations that create forks and empty volumes."""
 
-    def __init__(self, metadata: Metadata, agents: Agents, volumes: Volumes) -> None:
+    def __init__(self, metadata: Metadata, agents: RpcClients, volumes: Volumes) -> None:
         self._metadata = metadata
         self._agents = agents
         self._volumes = volumes
-        self._points = Points(metadata, agents)
+        self._points = RestorePointFinder(metadata, agents)
 
-    async def find(self, source: str, bound: Bound | None) -> Landing:
+    async def find(self, source: str, bound: Bound | None) -> RestorePoint:
         """Return the restore point that a fork would use: the last commit within the bound, or the newest."""
         _, landing, _ = await self._locate(source, bound)
         return landing
 
-    async def fork(self, source: str, name: str, bound: Bound | None = None) -> Landing:
+    async def fork(self, source: str, name: str, bound: Bound | None = None) -> RestorePoint:
         """Fork the source at the bound or, without one, with everything that is acknowledged now.
 
         Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
@@ -87,7 +87,7 @@ class Forks:
             await self._metadata.delete_volume(name)
             raise
 
-    async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, Landing, LogEnd]:
+    async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
         """Return the volume that `source` used at the bound, the restore point, and the log's end."""
         state = await self._metadata.state()
         if bound is None or bound.time_us == ANY_TIME:
@@ -112,7 +112,7 @@ class Forks:
                         return volume, landing, end
         return await self._find_in(used, bound)
 
-    async def _find_in(self, record: VolumeRecord, bound: Bound) -> tuple[PlacedVolume, Landing, LogEnd]:
+    async def _find_in(self, record: VolumeRecord, bound: Bound) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
         until_s = min(self._volumes.clock.now(), record.left[1] if record.left else math.inf)
         return record.volume, *await self._points.find(record.volume, bound, round(1e6 * until_s))
 
@@ -134,7 +134,7 @@ class Forks:
             " earlier point in time"
         )
 
-    async def _pin(self, volume: PlacedVolume, holder: str, landing: Landing) -> None:
+    async def _pin(self, volume: PlacedVolume, holder: str, landing: RestorePoint) -> None:
         """Pin the restore point at four of six segments of each group, until the fork is recorded."""
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
         nodes = sorted({voter.node for group in volume.groups for voter in group.voters})
@@ -171,5 +171,5 @@ class Forks:
             raise reason from None
 
 
-def landed_at(landing: Landing) -> str:
+def landed_at(landing: RestorePoint) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(landing.time_us / 1e6))

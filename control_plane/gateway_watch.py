@@ -25,7 +25,7 @@ class ClientHold(NamedTuple):
     pausing: bool = False
 
 
-class GatewayWatch:
+class GatewayRegistry:
     """The registry of gateways, with their session counts and client holds."""
 
     def __init__(self, clock: Clock, on_change: Callable[[], None]) -> None:

@@ -12,7 +12,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from control_plane.address_conflicts import AddressConflicts
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from runtime.metrics import memory_metrics
 
 _GAUGES: Final = {
@@ -50,7 +50,7 @@ class Gauges:
                 family.add_metric([of], float(value))
             yield family
 
-    async def update(self, observer: Observer, machines: Machines) -> None:
+    async def update(self, observer: NodePoller, machines: Machines) -> None:
         volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
         state = await self._metadata.state()
         answering, heard, seats = observer.answering(), machines.heard(), state.council.seats

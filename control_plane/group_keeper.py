@@ -11,47 +11,55 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from control_plane.address_book import AddressBook
-from control_plane.agents import Agents
-from control_plane.attendance import Attendance
+from control_plane.address_book import RoutingTable
+from control_plane.agents import RpcClients
+from control_plane.attendance import InstanceWatch
 from control_plane.decisions import group_rules
-from control_plane.decisions.choosing_writer import Candidate, Sight
-from control_plane.decisions.fork_points import Bound, Landing
-from control_plane.decisions.model import UNFINISHED, Appointment, ClusterOrders, GroupMember, Instance
+from control_plane.decisions.choosing_writer import Candidate, Liveness
+from control_plane.decisions.fork_points import Bound, RestorePoint
+from control_plane.decisions.model import UNFINISHED, ClusterAssignment, GroupMember, Instance, WriterTerm
 from control_plane.decisions.profiles import setup_of
 from control_plane.decisions.state import State
-from control_plane.decisions.writer_group import Admit, Copy, Excuse, Heard, NextGeneration, Wait, next_step
+from control_plane.decisions.writer_group import (
+    Admit,
+    Copy,
+    MemberReport,
+    NextGeneration,
+    StopCounting,
+    Wait,
+    next_step,
+)
 from control_plane.forks import Forks, landed_at
-from control_plane.lookout import Lookout
+from control_plane.lookout import InstanceHealth
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from volume.errors import VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME
-from volume.writer_group import Founding, GroupOrders, MemberState, Peer, majority_of
+from volume.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
 
 events = get_logger("control.writers")
 
 
-class GroupKeeper:
+class MultiWriterController:
     """The controller of a multi-writer cluster."""
 
     def __init__(
         self,
-        agents: Agents,
+        agents: RpcClients,
         metadata: Metadata,
-        observer: Observer,
+        observer: NodePoller,
         machines: Machines,
         clock: Clock,
-        directory: AddressBook,
+        directory: RoutingTable,
         forks: Forks,
     ) -> None:
         self.trouble = ""
         """Why no member serves clients, while nothing can be done about it."""
-        self.absent: dict[str, Appointment] = {}
+        self.absent: dict[str, WriterTerm] = {}
         """By volume: the pending writer term of a member that does not serve clients."""
         self._metadata = metadata
         self._machines = machines
@@ -62,8 +70,8 @@ class GroupKeeper:
         """The engine run that may join, keyed by the only generation for which that holds."""
         self._to_tell, self._to_steer = asyncio.Event(), asyncio.Event()
         self._turn = asyncio.Lock()
-        self._attendance = Attendance(agents, observer, clock, self.wake)
-        self._lookout = Lookout(self._attendance, machines, clock)
+        self._attendance = InstanceWatch(agents, observer, clock, self.wake)
+        self._lookout = InstanceHealth(self._attendance, machines, clock)
 
     async def run(self) -> None:
         """Run both loops until cancelled."""
@@ -78,7 +86,7 @@ class GroupKeeper:
         self._to_tell.set()
         self._to_steer.set()
 
-    async def backtrack(self, bound: Bound) -> tuple[Landing, Appointment, int]:
+    async def backtrack(self, bound: Bound) -> tuple[RestorePoint, WriterTerm, int]:
         """Backtrack all members, like `Clusters.backtrack`. The term is that of the last member to rejoin."""
         async with self._turn:
             state = await self._metadata.state()
@@ -122,15 +130,15 @@ class GroupKeeper:
         targets = [replace(each, writes=True) for each in self._lookout.targets(members, "")]
         self._directory.update(MAIN_VOLUME, targets)
 
-    def _orders(self, state: State, instance: Instance, member: GroupMember) -> ClusterOrders:
+    def _orders(self, state: State, instance: Instance, member: GroupMember) -> ClusterAssignment:
         group, sql = group_rules.group_in(state), {each.id: each.sql for each in state.instances}
         peers = tuple(Peer(each.id, sql[each.id], each.address) for each in group.members)
         joins = self._joins.get(group.generation, "")
-        orders = GroupOrders(
+        orders = GroupAssignment(
             str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
         )
         # `alone` is True because no other instance ever opens this member's volume.
-        return ClusterOrders(
+        return ClusterAssignment(
             group.generation,
             instance,
             True,
@@ -152,7 +160,7 @@ class GroupKeeper:
         elif history[0].served_at_s is None and serves:
             await self._metadata.note_served(member.volume, history[0].term, now_s)
             events.info("writer.serves", writer=member.id, after_s=round(now_s - history[0].lost_at_s, 2))
-        elif history[0].served_at_s is not None and not serves and seen.sight is not Sight.UNKNOWN:
+        elif history[0].served_at_s is not None and not serves and seen.sight is not Liveness.UNKNOWN:
             report = self._lookout.answer_of(member.id)
             why = f"{member.id}: {(report.member.left_because or 'it has started again') if report else seen.why}"
             await self._change(
@@ -174,13 +182,13 @@ class GroupKeeper:
                 case NextGeneration():
                     await self._change(group_rules.next_generation)
                     events.info("writers.gather", generation=group.generation + 1)
-                case Founding(run):
+                case GroupBootstrap(run):
                     await self._change(partial(group_rules.note_founding, founding=step))
                     founder = next(each.member.id for each in heard if each.run == run)
                     events.info("writers.founding", generation=group.generation, founder=founder)
                 case Copy(id):
                     await self._copy(state, next(each for each in group.members if each.id == id))
-                case Excuse(id):
+                case StopCounting(id):
                     await self._forks.caught_up_volume()
                     await self._change(partial(group_rules.change_member, id=id, counts=False))
                     events.info("writer.excused", writer=id)
@@ -213,19 +221,21 @@ class GroupKeeper:
         self.wake()
         return state
 
-    def _heard(self, state: State) -> list[Heard]:
+    def _heard(self, state: State) -> list[MemberReport]:
         group, found = group_rules.group_in(state), []
         for member in group.members:
             report, has_volume = self._lookout.answer_of(member.id), state.has_volume(member.volume)
             if report is None:
-                is_lost = self._candidate(state, member).sight is Sight.LOST
+                is_lost = self._candidate(state, member).sight is Liveness.LOST
                 found.append(
-                    Heard(member, has_volume, is_dead=is_lost and not self._machines.engine_lives(member.id))
+                    MemberReport(
+                        member, has_volume, is_dead=is_lost and not self._machines.engine_lives(member.id)
+                    )
                 )
             elif (own := report.member).generation != group.generation or own.volume != state.volume(
                 member.volume
             ).id:
-                found.append(Heard(member))
+                found.append(MemberReport(member))
             else:
                 said = (
                     MemberState(own.state),
@@ -235,7 +245,7 @@ class GroupKeeper:
                     tuple(own.sees),
                     own.outdated,
                 )
-                found.append(Heard(member, True, *said))
+                found.append(MemberReport(member, True, *said))
         return found
 
     def _candidate(self, state: State, member: GroupMember) -> Candidate:
@@ -244,7 +254,9 @@ class GroupKeeper:
     def _trouble(self, state: State, awaited: tuple[str, ...]) -> str:
         members = group_rules.group_in(state).members
         lost = [
-            each.id for each in members if self._candidate(state, each).sight in (Sight.LOST, Sight.SILENT)
+            each.id
+            for each in members
+            if self._candidate(state, each).sight in (Liveness.LOST, Liveness.SILENT)
         ]
         if needed := [id for id in lost if id in awaited]:
             return (

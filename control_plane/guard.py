@@ -4,32 +4,34 @@ from functools import partial
 from typing import Final
 
 from clients.rights import RIGHTS
-from control_plane.audit import Attempt, Audit
+from control_plane.audit import AuditedRequest, AuditLog
 from control_plane.decisions.joining import token_of
 from control_plane.decisions.tokens import holder_of_key
 from control_plane.guard_callers import who_is
 from control_plane.guard_requests import action_of, in_words, short_name
 from control_plane.metadata.metadata import Metadata
-from control_plane.rights_edge import RightsEdge
+from control_plane.rights_edge import AccessHandlers
 from proto import rights_pb2 as pb
 from runtime.callers import Caller, caller
 from runtime.clock import Clock
-from runtime.door import Doorkeeper
+from runtime.door import AdmissionPolicy
 from runtime.transport import Handlers, Unary
 from volume.errors import InvalidRequest, MachineRemoved, NotAllowed, NotTrusted
-from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Who, may, why_not
+from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Principal, may, why_not
 
 _REFUSALS: Final = (NotAllowed, NotTrusted)
 _SHUTDOWN: Final = "Control/Shutdown"
 """Its response must be sent before the port closes. Its result is stored afterwards, if etcd still runs."""
 
 
-class Guard(Doorkeeper):
+class AuthInterceptor(AdmissionPolicy):
     """The auth interceptor of the control port."""
 
     admits_strangers = True
 
-    def __init__(self, metadata: Metadata, audit: Audit, owners: frozenset[int] | None, clock: Clock) -> None:
+    def __init__(
+        self, metadata: Metadata, audit: AuditLog, owners: frozenset[int] | None, clock: Clock
+    ) -> None:
         """`owners` is the result of `local_owners`."""
         self._metadata = metadata
         self._audit = audit
@@ -40,7 +42,7 @@ class Guard(Doorkeeper):
     def before(self, handlers: Handlers) -> Handlers:
         """Return these handlers and those of proto/rights.proto, each wrapped in the interceptor."""
         assert not handlers.stream, "a stream would pass the guard"
-        own = RIGHTS.answered_by(self, RightsEdge(self._metadata, self._audit, self._clock))
+        own = RIGHTS.answered_by(self, AccessHandlers(self._metadata, self._audit, self._clock))
         self._handlers = {**handlers.unary, **own.unary}
         return Handlers({method: partial(self._answer, method) for method in self._handlers})
 
@@ -54,7 +56,7 @@ class Guard(Doorkeeper):
 
     def turn_away(self, who: Caller, reason: str) -> None:
         name = f"machine {who.name}" if who.name else ""
-        self._audit.refuse(Attempt(Who(name), who.host, "", "connect"), reason)
+        self._audit.refuse(AuditedRequest(Principal(name), who.host, "", "connect"), reason)
 
     async def act_for(self, request: pb.ActForRequest) -> pb.ActForReply:
         if request.method not in self._handlers:
@@ -69,26 +71,26 @@ class Guard(Doorkeeper):
         else:
             await self._audit.begin(attempt)
 
-    async def _attempt_of(self, behalf: pb.Behalf) -> Attempt:
+    async def _attempt_of(self, behalf: pb.Behalf) -> AuditedRequest:
         if behalf.unproven:
-            who = Who("", key_id=behalf.key_id, problem="the signature is not valid")
+            who = Principal("", key_id=behalf.key_id, problem="the signature is not valid")
         elif behalf.key_id:
             who = holder_of_key((await self._metadata.state()).tokens, behalf.key_id, self._clock.now())
         else:
             who = KEY_HOLDER
-        return Attempt(who, behalf.address, behalf.via, "")
+        return AuditedRequest(who, behalf.address, behalf.via, "")
 
     async def _answer(self, method: str, request: bytes) -> bytes:
         calling = caller()
         who = who_is(calling, await self._metadata.state(), self._owners, self._clock.now())
         try:
-            return await self._carry_out(Attempt(who, calling.host, "", ""), method, request)
+            return await self._carry_out(AuditedRequest(who, calling.host, "", ""), method, request)
         except NotAllowed:
             if calling.name and not calling.token and who.right is None:
                 raise MachineRemoved(who.problem) from None  # this error makes the machine stop its processes
             raise
 
-    async def _carry_out(self, attempt: Attempt, method: str, request: bytes) -> bytes:
+    async def _carry_out(self, attempt: AuditedRequest, method: str, request: bytes) -> bytes:
         action, name = action_of(method, request), short_name(method)
         if not may(attempt.who, action):
             reason = why_not(attempt.who, action, name)
@@ -110,7 +112,7 @@ class Guard(Doorkeeper):
                 self._audit.refuse(attempt._replace(what=name), str(error))
             raise
 
-    async def _change(self, attempt: Attempt, handler: Unary, request: bytes) -> bytes:
+    async def _change(self, attempt: AuditedRequest, handler: Unary, request: bytes) -> bytes:
         """Run and audit a change.
 
         Only an error's class is logged, because its message may quote the request.
@@ -126,7 +128,7 @@ class Guard(Doorkeeper):
         self._audit.end(*begun, "done")
         return reply
 
-    async def _repeated_change(self, attempt: Attempt, handler: Unary, request: bytes) -> bytes:
+    async def _repeated_change(self, attempt: AuditedRequest, handler: Unary, request: bytes) -> bytes:
         try:
             reply = await handler(request)
         except Exception as error:

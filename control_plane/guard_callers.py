@@ -11,7 +11,7 @@ from control_plane.decisions.state import State
 from control_plane.decisions.tokens import holder_of
 from runtime.addresses import host_and_port
 from runtime.callers import Caller
-from volume.rights import Right, Who
+from volume.rights import AccessRole, Principal
 
 _SHOW_TOKEN: Final = (
     "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold token make`"
@@ -31,29 +31,29 @@ def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
     return frozenset({0, os.geteuid(), folder.stat().st_uid}) if is_loopback else None
 
 
-def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Who:
+def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Principal:
     if caller.token:
         return holder_of(state.tokens, caller.token, now_s)
     if caller.name:
         if any(each.name == caller.name and each.removed for each in state.machines):
-            return Who(
+            return Principal(
                 f"machine {caller.name}", problem=f"the machine {caller.name} was removed from the deployment"
             )
         if state.trust is not None and caller.name in state.trust.revoked:
-            return Who(f"machine {caller.name}", problem=f"the certificate {caller.name} was revoked")
+            return Principal(f"machine {caller.name}", problem=f"the certificate {caller.name} was revoked")
         return _own(f"machine {caller.name}")
     if not caller.is_encrypted and owners is not None:
         name = _user_name(caller.user_id)
         if caller.user_id in owners:
             return _own(name)
-        return Who(name, problem=f"the deployment belongs to another user: {_SHOW_TOKEN}")
+        return Principal(name, problem=f"the deployment belongs to another user: {_SHOW_TOKEN}")
     if not caller.is_encrypted and (state.trust is None or state.trust.accepts_plain):
         return _own("anybody without TLS")  # until `sixfold secure`
-    return Who("", problem=f"the request has neither a certificate nor a token: {_SHOW_TOKEN}")
+    return Principal("", problem=f"the request has neither a certificate nor a token: {_SHOW_TOKEN}")
 
 
-def _own(name: str) -> Who:
-    return Who(name, Right.ADMINISTER, is_own=True)
+def _own(name: str) -> Principal:
+    return Principal(name, AccessRole.ADMINISTER, is_own=True)
 
 
 @cache

@@ -9,7 +9,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from proto.clusters_pb2 import GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
-from volume.rights import METHODS, TOKEN, Act
+from volume.rights import METHODS, TOKEN, Action
 
 _SECRETS: Final = "arn:aws:secretsmanager:"
 """The key prefix of the API records of Secrets Manager."""
@@ -40,7 +40,7 @@ def short_name(method: str) -> str:
     return method.rpartition(".")[2]
 
 
-def action_of(method: str, request: bytes) -> Act:
+def action_of(method: str, request: bytes) -> Action:
     """Return the action that a request needs permission for.
 
     An unlisted method is for administrators only.
@@ -48,10 +48,10 @@ def action_of(method: str, request: bytes) -> Act:
     name = short_name(method)
     if name == "Clusters/GetRecords":
         prefix = GetRecordsRequest.FromString(request).prefix
-        return Act.USE if prefix.startswith(_SECRETS) or _SECRETS.startswith(prefix) else Act.LOOK
+        return Action.USE if prefix.startswith(_SECRETS) or _SECRETS.startswith(prefix) else Action.LOOK
     if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
-        return Act.LOOK
-    return METHODS.get(name, Act.ADMINISTER)
+        return Action.LOOK
+    return METHODS.get(name, Action.ADMINISTER)
 
 
 def in_words(method: str, request: bytes) -> str:

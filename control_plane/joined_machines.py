@@ -10,9 +10,9 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-from control_plane.decisions.model import NO_PROFILE, Instance, Profile
+from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance
 from launcher.local_instances import check_room, next_name
-from launcher.plan import ProcessFacts, Wanted
+from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
@@ -31,7 +31,7 @@ _NOT_LOCAL: Final = (
 )
 
 
-class JoinedMachines:
+class ContainerMachines:
     """The in-memory registry of externally started machines, on which the control plane places instances."""
 
     first_port = 0
@@ -67,7 +67,7 @@ class JoinedMachines:
         sql, address = f"{chosen.host}:{port}", f"{chosen.host}:{port + 1}"
         return replace(wish, id=id, az=chosen.az, address=address, sql=sql, machine=chosen.machine)
 
-    def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
+    def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
         if profile.runs and not instance.leaving:
             self._wanted[instance.id] = instance
             self.wake()
@@ -110,10 +110,10 @@ class JoinedMachines:
             )
         return reply
 
-    def facts(self) -> list[ProcessFacts]:
+    def facts(self) -> list[ProcessStatus]:
         return [
-            ProcessFacts(
-                *(each.id, "instance", report.az, self._wanted[each.id].address, Wanted.RUNNING),
+            ProcessStatus(
+                *(each.id, "instance", report.az, self._wanted[each.id].address, DesiredState.RUNNING),
                 *(each.pid or None, each.paused, each.age_s + ago_s, each.crashes),
                 last_exit=each.last_exit,
             )
@@ -146,7 +146,7 @@ class JoinedMachines:
     async def run(self) -> None:
         """Do nothing: the machines restart their processes themselves."""
 
-    async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
+    async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         raise InvalidRequest(_NOT_LOCAL)
 
     async def end_all(self) -> None:

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from control_plane.decisions.council import moved
-from control_plane.metadata.carried_files import CarriedFiles
+from control_plane.metadata.carried_files import ReplicatedFiles
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.metadata.store import Conflict, Store
 from control_plane.standby import Standby
-from launcher.etcd_folder import EtcdFolder, OwnSeat
+from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
 from runtime.clock import Clock
 from runtime.events import get_logger
 from runtime.tls import Tls
@@ -56,9 +56,9 @@ class Leadership:
         """`folder` is the control plane's directory, and `machine` its machine's data directory, if any."""
         self.address: Final = address
         self.etcd: EtcdStore | None = None
-        self.files: Final = CarriedFiles(folder)
+        self.files: Final = ReplicatedFiles(folder)
         self._sqlite = folder / "metadata.db"
-        self._etcd_folder = EtcdFolder(machine) if machine else None
+        self._etcd_folder = EtcdFiles(machine) if machine else None
         self._clock = clock
         self._on_deposed = on_deposed
         self._standby = Standby(address, lambda: self.etcd.leader if self.etcd else "", tls)
@@ -86,7 +86,7 @@ class Leadership:
             await self.etcd.close()
         return None
 
-    async def _lead(self, folder: EtcdFolder) -> Store:
+    async def _lead(self, folder: EtcdFiles) -> Store:
         while (seat := folder.seat()) is None:
             await self._clock.sleep(_LOOK_S)
         self.etcd = self._connect(seat)
@@ -94,7 +94,7 @@ class Leadership:
         events.info("control.leads")
         return self.etcd
 
-    def _connect(self, seat: OwnSeat) -> "EtcdStore":
+    def _connect(self, seat: LocalEtcdMember) -> "EtcdStore":
         # gRPC is slow to import, and a deployment on SQLite does not need it.
         from control_plane.metadata.etcd_client import EtcdClient
         from control_plane.metadata.etcd_store import EtcdStore

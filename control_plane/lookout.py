@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from control_plane.attendance import Attendance, Attended
-from control_plane.decisions.choosing_writer import Candidate, Sight
+from control_plane.attendance import InstanceWatch, PollResult
+from control_plane.decisions.choosing_writer import Candidate, Liveness
 from control_plane.decisions.model import Instance, InstanceReport
 from control_plane.machines import Machines
-from control_plane.witnesses import Testimony
-from launcher.plan import ProcessFacts, Wanted
+from control_plane.witnesses import LeaseStatus
+from launcher.plan import DesiredState, ProcessStatus
 from runtime.clock import Clock
 from volume.endpoint import Target
 
@@ -23,14 +23,14 @@ _STARTING_S: Final = 30.0
 """How long after its start an instance may take to respond before it counts as unresponsive."""
 
 
-class Lookout:
+class InstanceHealth:
     """The health checker for the instances of one cluster."""
 
-    def __init__(self, attendance: Attendance, machines: Machines, clock: Clock) -> None:
+    def __init__(self, attendance: InstanceWatch, machines: Machines, clock: Clock) -> None:
         self._attendance = attendance
         self._machines = machines
         self._clock = clock
-        self._facts: dict[str, ProcessFacts] = {}
+        self._facts: dict[str, ProcessStatus] = {}
 
     def look(self) -> None:
         """Refresh the state of the processes, which the other methods use.
@@ -55,15 +55,15 @@ class Lookout:
     def candidates(self, instances: Sequence[Instance]) -> list[Candidate]:
         return [self._candidate(instance) for instance in instances]
 
-    def judged(self, writer: Instance, testimony: Testimony) -> Candidate:
+    def judged(self, writer: Instance, testimony: LeaseStatus) -> Candidate:
         """Return the writer's state, given the result of the lease check at the storage nodes."""
         found = self._candidate(writer)
-        if testimony is Testimony.OVERDUE and self.is_away(writer):
+        if testimony is LeaseStatus.OVERDUE and self.is_away(writer):
             silent_s = self._clock.monotonic() - self._attendance.seen[writer.id].answered_s
-            return replace(found, sight=Sight.LOST, why="its machine is silent", lost_s=silent_s)
-        if found.sight is not Sight.SILENT:
+            return replace(found, sight=Liveness.LOST, why="its machine is silent", lost_s=silent_s)
+        if found.sight is not Liveness.SILENT:
             return found
-        return replace(found, sight=Sight.LOST if testimony is Testimony.MISSED else Sight.UNKNOWN)
+        return replace(found, sight=Liveness.LOST if testimony is LeaseStatus.MISSED else Liveness.UNKNOWN)
 
     def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
         """Return the routing targets.
@@ -112,7 +112,7 @@ class Lookout:
             return True
         return self._still_runs(id, self._attendance.seen.get(id))
 
-    def _still_runs(self, id: str, seen: Attended | None) -> bool:
+    def _still_runs(self, id: str, seen: PollResult | None) -> bool:
         """Is the process that responded last still running?
 
         A process that started later has no engine yet.
@@ -150,21 +150,21 @@ class Lookout:
             report.cpus if report is not None else 1,
             report.lag_bytes if report is not None else 0,
             why,
-            returns=facts.wanted in (Wanted.RUNNING, Wanted.STOPPED)
+            returns=facts.wanted in (DesiredState.RUNNING, DesiredState.STOPPED)
             if facts
             else not self._machines.is_gone(instance.id),
-            lost_s=silent_s if sight in (Sight.LOST, Sight.SILENT) else 0.0,
+            lost_s=silent_s if sight in (Liveness.LOST, Liveness.SILENT) else 0.0,
         )
 
 
-def _judge(seen: Attended | None, facts: ProcessFacts | None, silent_s: float) -> tuple[Sight, str]:
+def _judge(seen: PollResult | None, facts: ProcessStatus | None, silent_s: float) -> tuple[Liveness, str]:
     """Return an instance's liveness, and the reason if it is lost or unresponsive."""
-    if facts is not None and facts.pid is None and (facts.last_exit or facts.wanted is Wanted.KILLED):
-        return Sight.LOST, facts.last_exit or "it was killed"
+    if facts is not None and facts.pid is None and (facts.last_exit or facts.wanted is DesiredState.KILLED):
+        return Liveness.LOST, facts.last_exit or "it was killed"
     if seen is None or (seen.report is None and not seen.failure):
-        return Sight.UNKNOWN, ""
+        return Liveness.UNKNOWN, ""
     if facts is not None and seen.report is None and facts.age_s < _STARTING_S:
-        return Sight.UNKNOWN, ""
+        return Liveness.UNKNOWN, ""
     if facts is not None and facts.paused and silent_s > _PAUSED_S:
-        return Sight.LOST, "it is paused"
-    return (Sight.SILENT, seen.failure) if seen.failure else (Sight.WELL, "")
+        return Liveness.LOST, "it is paused"
+    return (Liveness.SILENT, seen.failure) if seen.failure else (Liveness.WELL, "")

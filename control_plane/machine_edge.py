@@ -14,14 +14,14 @@ from control_plane.decisions.machine_model import JoinToken
 from control_plane.decisions.machine_processes import release
 from control_plane.decisions.model import segments_by_node
 from control_plane.decisions.state import State
-from control_plane.fleet import Fleet
+from control_plane.fleet import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.trust import certify, policy_of
 from proto import machines_pb2 as pb
 from runtime.aws_signature import KEY_FILE
 from runtime.callers import caller
 from runtime.clock import Clock, until_tick
-from runtime.master_key import ClusterKey
+from runtime.master_key import DataKey
 from runtime.password_file import read_password
 from runtime.tls import authority_hash
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
@@ -35,13 +35,13 @@ _ALONE: Final = (
 )
 
 
-class MachineEdge:
+class MachineHandlers:
     """The RPC handlers with which machines join, report and leave."""
 
     def __init__(
         self,
         metadata: Metadata,
-        fleet: Fleet | None,
+        fleet: MachineRegistry | None,
         folder: Path | None,
         clock: Clock,
         conflicts: AddressConflicts | None = None,
@@ -55,7 +55,7 @@ class MachineEdge:
         self._clock = clock
         self._conflicts = conflicts
 
-    def _fleet_and_folder(self) -> tuple[Fleet, Path]:
+    def _fleet_and_folder(self) -> tuple[MachineRegistry, Path]:
         if self._parts is None:
             raise InvalidRequest(_ALONE)
         return self._parts
@@ -163,7 +163,7 @@ class MachineEdge:
         fleet.wake()
 
 
-def _orders(state: State, fleet: Fleet, name: str) -> pb.ReportReply:
+def _orders(state: State, fleet: MachineRegistry, name: str) -> pb.ReportReply:
     """Build a machine's assignment.
 
     Its version is a checksum, so every control plane computes the same one.
@@ -193,7 +193,7 @@ def _authority(state: State) -> str:
     return state.trust.authority
 
 
-def _wrapped_key(key: ClusterKey | None, master_id: str, *other_ids: str) -> bytes:
+def _wrapped_key(key: DataKey | None, master_id: str, *other_ids: str) -> bytes:
     """Return the wrapped data key for a machine that has these master keys.
 
     Raises InvalidRequest if none of them can unwrap it.

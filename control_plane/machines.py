@@ -7,13 +7,13 @@ from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
 from control_plane.decisions.machine_places import next_node
-from control_plane.decisions.model import NO_PROFILE, Instance, Node, Profile
+from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance, Node
 from control_plane.decisions.profiles import check_instance_name, check_runs, check_tier
 from control_plane.decisions.rules import begin_cluster, put_nodes
 from control_plane.decisions.state import Rule, State, unchanged
 from control_plane.metadata.metadata import Metadata
 from launcher.local_cluster import LocalClusterError
-from launcher.plan import ProcessFacts, Wanted
+from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
@@ -40,7 +40,7 @@ class Machines(Protocol):
     def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
         """Plan an instance's machine and addresses, and its name if it has none. Changes nothing."""
 
-    def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
+    def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
         """Keep a placed instance running from now on, while its cluster's spec says so. Idempotent."""
 
     async def stop(self, ids: Sequence[str]) -> None:
@@ -49,7 +49,7 @@ class Machines(Protocol):
     async def remove(self, id: str) -> None:
         """Stop a process and delete its directory, if these machines run it."""
 
-    def facts(self) -> list[ProcessFacts]:
+    def facts(self) -> list[ProcessStatus]:
         """Return the processes whose state is known. All others are judged by their responses."""
 
     def engine_lives(self, id: str) -> bool:
@@ -68,12 +68,12 @@ class Machines(Protocol):
     def crashes(self) -> dict[str, int]: ...
     def wake(self) -> None: ...
     async def run(self) -> None: ...
-    async def set_wanted(self, target: str, wanted: Wanted) -> list[str]: ...
+    async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]: ...
     async def end_all(self) -> None: ...
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply: ...
 
 
-class Beginning(NamedTuple):
+class ClusterStartOptions(NamedTuple):
     """The options for starting a new cluster."""
 
     with_writer: bool = True
@@ -82,7 +82,7 @@ class Beginning(NamedTuple):
     """Applied in the transaction in which the cluster gets its name."""
 
 
-WITH_WRITER: Final = Beginning()
+WITH_WRITER: Final = ClusterStartOptions()
 
 
 async def start_instance(
@@ -118,7 +118,7 @@ async def start_instance(
 
 
 async def start_cluster(
-    metadata: Metadata, machines: Machines, name: str, fork: str, start: Beginning = WITH_WRITER
+    metadata: Metadata, machines: Machines, name: str, fork: str, start: ClusterStartOptions = WITH_WRITER
 ) -> str:
     """Turn the volume `fork` into a cluster, in one transaction.
 

@@ -18,12 +18,12 @@ from control_plane.decisions.model import Instance, InstanceReport
 from control_plane.decisions.state import State, VolumeRecord
 from control_plane.decisions.usage import MeterState
 from control_plane.metadata.metadata import Metadata
-from control_plane.meter_history import STEP_S, Figures, MeterHistory, SeriesName
-from control_plane.observer import Observer
+from control_plane.meter_history import STEP_S, MeterHistory, Sample, SeriesName
+from control_plane.observer import NodePoller
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from volume.capacity import CORES_PER_ACU, Capacity
-from volume.counts import SCALED, Counts
+from volume.counts import SCALED, UsageCounts
 from volume.database import EngineName
 from volume.errors import VolumeError
 from volume.ids import VolumeId
@@ -49,7 +49,7 @@ _PAGES_PER_READ: Final = {EngineName.POSTGRES: 2, EngineName.MYSQL: 4}
 class UsageMeter:
     """The loop that accumulates and saves the usage, and samples each instance's metrics."""
 
-    def __init__(self, metadata: Metadata, observer: Observer, clock: Clock) -> None:
+    def __init__(self, metadata: Metadata, observer: NodePoller, clock: Clock) -> None:
         self.metering = Metering(MeterState())
         self.history: Final = MeterHistory()
         self.ready: Final = asyncio.Event()
@@ -112,7 +112,7 @@ class UsageMeter:
 
     def _sample_paused(self, instance: Instance, record: VolumeRecord, seconds: float) -> None:
         """Sample an auto-paused instance, which reports nothing, so that charts show a capacity of 0."""
-        sample = Figures(
+        sample = Sample(
             self.metering.at_s,
             seconds,
             any(each.writer == instance.id for each in record.appointments[:1]),
@@ -152,13 +152,13 @@ class UsageMeter:
         return {id: 1 - shared[id] / size for id, size in whole.items() if size}
 
     def _count(self, instance: Instance, size: str, report: InstanceReport, capacity: Capacity) -> None:
-        counts = Counts(*(getattr(report.counts, each.name) for each in fields(Counts)))
+        counts = UsageCounts(*(getattr(report.counts, each.name) for each in fields(UsageCounts)))
         per_read = _PAGES_PER_READ[instance.engine]
         size, is_elastic = SCALED if capacity.is_limited else size, capacity.is_limited or capacity.pauses
         new = self.metering.count(Reading(instance.id, instance.cluster, size, counts, per_read, is_elastic))
         self._unsaved_requests += new.pages_read + new.writes
         if 0 < new.age_s < _SAMPLE_S_MAX:
-            sample = Figures(
+            sample = Sample(
                 self.metering.at_s,
                 new.age_s,
                 report.role == "writer",

@@ -6,12 +6,12 @@ from prometheus_client.core import CounterMetricFamily, Metric
 
 from control_plane.decisions.usage import Usage, end_of_month, month_of
 from control_plane.meter import UsageMeter
-from control_plane.meter_history import Figures
+from control_plane.meter_history import Sample
 from proto import meter_pb2 as pb
 from volume.typed_json import as_object
 
 
-class MeterEdge:
+class MeterHandlers:
     """The RPC handlers for usage and time series, and the collector of the usage metrics."""
 
     def __init__(self, meter: UsageMeter) -> None:
@@ -57,7 +57,7 @@ class MeterEdge:
                     row for row in ([rows[-1]] if request.newest else rows) if row[0] >= request.since_s
                 ]
                 if wanted:
-                    columns = dict(zip(Figures._fields, zip(*wanted, strict=True), strict=True))
+                    columns = dict(zip(Sample._fields, zip(*wanted, strict=True), strict=True))
                     reply.series.add(**name._asdict(), **columns)
         return reply
 

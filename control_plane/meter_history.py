@@ -12,7 +12,7 @@ _SERIES_MAX: Final = 200
 """About 55 MB when all series are full. The least recently updated one is evicted."""
 
 
-class Figures(NamedTuple):
+class Sample(NamedTuple):
     """One sample of an instance's metrics."""
 
     time_s: float
@@ -33,8 +33,8 @@ class Figures(NamedTuple):
     region_bytes: float = 0.0
 
 
-_MEANS: Final = Figures._fields.index("connections")
-_COUNTS: Final = Figures._fields.index("transactions")
+_MEANS: Final = Sample._fields.index("connections")
+_COUNTS: Final = Sample._fields.index("transactions")
 
 
 class SeriesName(NamedTuple):
@@ -54,7 +54,7 @@ class MeterHistory:
     def __init__(self) -> None:
         self._series: dict[SeriesName, tuple[_Rows, _Rows]] = {}
 
-    def add(self, name: SeriesName, sample: Figures) -> None:
+    def add(self, name: SeriesName, sample: Sample) -> None:
         known = self._series.pop(name, None)
         fine, minutes = known or (deque(maxlen=_FINE_MAX), deque(maxlen=_MINUTES_MAX))
         self._series[name] = fine, minutes
@@ -67,7 +67,7 @@ class MeterHistory:
         return ((name, both[0 if fine else 1]) for name, both in self._series.items())
 
 
-def _add(rows: _Rows, sample: Figures, step_s: int) -> None:
+def _add(rows: _Rows, sample: Sample, step_s: int) -> None:
     row = array("d", sample)
     row[0] -= row[0] % step_s
     if rows and rows[-1][0] >= row[0]:

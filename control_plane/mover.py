@@ -12,9 +12,9 @@ from control_plane.decisions.machine_places import machine_for
 from control_plane.decisions.machine_processes import hold
 from control_plane.decisions.model import Instance
 from control_plane.decisions.state import State
-from control_plane.fleet import Fleet
+from control_plane.fleet import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from volume.errors import VolumeBusy, VolumeError
@@ -26,10 +26,10 @@ _START_S: Final = 30.0
 """How long the next move in a cluster waits for the previously moved instance to serve."""
 
 
-class Mover:
+class RebalanceController:
     """The controller that rebalances processes across machines."""
 
-    def __init__(self, metadata: Metadata, fleet: Fleet, clusters: Clusters, clock: Clock) -> None:
+    def __init__(self, metadata: Metadata, fleet: MachineRegistry, clusters: Clusters, clock: Clock) -> None:
         self._metadata = metadata
         self._fleet = fleet
         self._clusters = clusters
@@ -129,7 +129,7 @@ class Mover:
         Two processes with the same name must never run at once.
         """
         self._check_heard(instance.machine)
-        await self._metadata.change(lambda state: hold(state, [instance.id], Wanted.STOPPED))
+        await self._metadata.change(lambda state: hold(state, [instance.id], DesiredState.STOPPED))
         await self._fleet.stop([instance.id])
         self._check_heard(instance.machine)
 

@@ -7,12 +7,12 @@ at most one request in flight.
 import asyncio
 from typing import Final
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.decisions.health import GONE_AFTER_S, NodeHealth, answers, node_facts, node_health
 from control_plane.decisions.metering import RESTART_S
 from control_plane.decisions.model import InstanceReport, Node, NodeId, NodeReport
-from control_plane.decisions.refusals import Refusals
-from control_plane.decisions.status import Seen
+from control_plane.decisions.refusals import NodesOutOfSpace
+from control_plane.decisions.status import AgedReport
 from control_plane.deployment_clock import DeploymentClock
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock
@@ -26,11 +26,11 @@ _REMOVED_INSTANCE_S: Final = RESTART_S
 """The last report of a removed instance is kept for as long as the meter may count it."""
 
 
-class Observer:
+class NodePoller:
     """The poller of storage nodes, and the cache of all reports."""
 
     def __init__(
-        self, agents: Agents, metadata: Metadata, clock: Clock, gone_after_s: float = GONE_AFTER_S
+        self, agents: RpcClients, metadata: Metadata, clock: Clock, gone_after_s: float = GONE_AFTER_S
     ) -> None:
         self.gone_after_s = gone_after_s
         """A storage node that is unreachable for this long counts as gone."""
@@ -43,7 +43,7 @@ class Observer:
         self._answered_s: dict[NodeId, float] = {}
         """When each storage node last responded, or was first polled."""
         self._instances: dict[str, tuple[InstanceReport, float]] = {}
-        self._refusals = Refusals()
+        self._refusals = NodesOutOfSpace()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         """By storage node: the latest request. No other is sent until it completes."""
 
@@ -88,13 +88,13 @@ class Observer:
         """Drop an instance's report, which must not be attributed to a later instance of the same name."""
         self._instances.pop(id, None)
 
-    def node_reports(self) -> dict[NodeId, Seen[NodeReport]]:
+    def node_reports(self) -> dict[NodeId, AgedReport[NodeReport]]:
         silent_s = self.silent_s()
-        return {id: Seen(report, silent_s[id]) for id, report in self._nodes.items()}
+        return {id: AgedReport(report, silent_s[id]) for id, report in self._nodes.items()}
 
-    def instance_reports(self) -> dict[str, Seen[InstanceReport]]:
+    def instance_reports(self) -> dict[str, AgedReport[InstanceReport]]:
         now = self._clock.monotonic()
-        return {id: Seen(report, now - when) for id, (report, when) in self._instances.items()}
+        return {id: AgedReport(report, now - when) for id, (report, when) in self._instances.items()}
 
     def silent_s(self) -> dict[NodeId, float]:
         """Return for each storage node the time since its last response, or since it was first polled."""

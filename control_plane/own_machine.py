@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from control_plane.config import instance_of
-from control_plane.decisions.model import NO_PROFILE, Instance, Profile
+from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance
 from control_plane.decisions.profiles import PORTS
-from launcher.local_cluster import ClusterSpec, ProcessSpec
+from launcher.local_cluster import DeploymentSpec, ProcessSpec
 from launcher.local_instances import (
     OWN_PORTS,
     check_zone,
@@ -17,8 +17,8 @@ from launcher.local_instances import (
     instance_at,
     next_instance,
 )
-from launcher.local_processes import LocalProcesses
-from launcher.plan import Wanted
+from launcher.local_processes import ProcessSupervisor
+from launcher.plan import DesiredState
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
 from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
@@ -26,7 +26,7 @@ from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 
-class OwnMachine(LocalProcesses):
+class LoopbackMachine(ProcessSupervisor):
     """The local process supervisor, extended by the placement of instances and endpoints."""
 
     placing = asyncio.Lock()
@@ -63,7 +63,9 @@ class OwnMachine(LocalProcesses):
         check_zone(spec, wish.az or None)
         if wish.id and (spec.matching(wish.id) or self._folder.data_dir(wish.id).exists()):
             raise InvalidRequest(f"{self._folder.data_dir(wish.id)} already exists; choose another name")
-        faulty = {each.az for each in spec.processes if each.wanted in (Wanted.KILLED, Wanted.PAUSED)}
+        faulty = {
+            each.az for each in spec.processes if each.wanted in (DesiredState.KILLED, DesiredState.PAUSED)
+        }
         own = (it.address for it in endpoints if (it.cluster, it.name) == (wish.cluster, WRITER_ENDPOINT))
         az = wish.az or emptiest_zone(spec, "instance", faulty)
         process = next_instance(
@@ -71,7 +73,7 @@ class OwnMachine(LocalProcesses):
         )
         return replace(instance_of(process), machine="own")
 
-    def start(self, instance: Instance, profile: Profile = NO_PROFILE) -> None:
+    def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
         if _with_instance(self.spec(), instance, profile) != self.spec():
             self._change(lambda spec: _with_instance(spec, instance, profile))
 
@@ -88,7 +90,7 @@ class OwnMachine(LocalProcesses):
         raise InvalidRequest("this deployment listens only on loopback, so no other machine can join it")
 
 
-def _with_instance(spec: ClusterSpec, instance: Instance, profile: Profile) -> ClusterSpec:
+def _with_instance(spec: DeploymentSpec, instance: Instance, profile: ClusterSpec) -> DeploymentSpec:
     """Return the spec with the instance as the metadata has it. A killed or frozen process stays so."""
     port = profile.port or spec.base_port
     if not spec.matching(instance.id):
@@ -98,9 +100,9 @@ def _with_instance(spec: ClusterSpec, instance: Instance, profile: Profile) -> C
         )
     process = replace(spec.process(instance.id), tier=instance.tier)
     if instance.leaving or not profile.runs:
-        process = replace(process, wanted=Wanted.STOPPED)
-    elif process.wanted is Wanted.STOPPED:
-        process = replace(process, wanted=Wanted.RUNNING)
+        process = replace(process, wanted=DesiredState.STOPPED)
+    elif process.wanted is DesiredState.STOPPED:
+        process = replace(process, wanted=DesiredState.RUNNING)
     return spec.with_changed(_on_port(process, port) if process.endpoint else process)
 
 

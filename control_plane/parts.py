@@ -9,7 +9,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
-from archive.contents import Facts
+from archive.contents import ClusterProperties
 from clients.capacity import CAPACITIES
 from clients.clusters import CLUSTERS
 from clients.council import COUNCIL
@@ -18,46 +18,46 @@ from clients.meter import METER
 from clients.restores import RESTORES
 from clients.trust import TRUST
 from control_plane.address_conflicts import AddressConflicts
-from control_plane.agents import Agents
-from control_plane.backup.backups import Backups
-from control_plane.backup.edge import BackupEdge
-from control_plane.capacity_edge import CapacityEdge
-from control_plane.cluster_edge import ClusterEdge
+from control_plane.agents import RpcClients
+from control_plane.backup.backups import BackupController
+from control_plane.backup.edge import BackupHandlers
+from control_plane.capacity_edge import CapacityHandlers
+from control_plane.cluster_edge import ClusterHandlers
 from control_plane.clusters import Clusters
 from control_plane.config import Config
-from control_plane.configured import FirstCluster
-from control_plane.council import CouncilKeeper
+from control_plane.configured import BootstrapInfo
+from control_plane.council import EtcdMembershipController
 from control_plane.decisions.machine_model import CONTROL_PORT
-from control_plane.decisions.membership import Patience
+from control_plane.decisions.membership import RepairTimeouts
 from control_plane.decisions.state import State
-from control_plane.endpoint_edge import EndpointEdge
-from control_plane.fleet import Fleet
+from control_plane.endpoint_edge import EndpointHandlers
+from control_plane.fleet import MachineRegistry
 from control_plane.forks import Forks
 from control_plane.gauges import Gauges
 from control_plane.leadership import Leadership
-from control_plane.machine_edge import MachineEdge
+from control_plane.machine_edge import MachineHandlers
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
 from control_plane.meter import UsageMeter
-from control_plane.meter_edge import MeterEdge
-from control_plane.mover import Mover
-from control_plane.observer import Observer
-from control_plane.pauses import Pauses
-from control_plane.region_edge import RegionEdge
+from control_plane.meter_edge import MeterHandlers
+from control_plane.mover import RebalanceController
+from control_plane.observer import NodePoller
+from control_plane.pauses import AutoPauseController
+from control_plane.region_edge import RegionHandlers
 from control_plane.region_report import RegionMetrics
-from control_plane.regions import Regions
-from control_plane.repairs import Repairs
-from control_plane.restore_edge import RestoreEdge
-from control_plane.restores import Restores
-from control_plane.scaling import Scaler
+from control_plane.regions import RegionController
+from control_plane.repairs import RepairController
+from control_plane.restore_edge import RestoreHandlers
+from control_plane.restores import RestoreController
+from control_plane.scaling import Autoscaler
 from control_plane.server import ControlServer, own_facts
-from control_plane.supervisor import Supervisor
+from control_plane.supervisor import StorageController
 from control_plane.trust import RegionTransport
-from control_plane.trust_edge import TrustEdge
-from control_plane.upkeep import Upkeep
+from control_plane.trust_edge import PkiHandlers
+from control_plane.upkeep import ClusterController
 from control_plane.volumes import Volumes
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import ClusterFolder, LocalClusterError
+from launcher.local_cluster import DataDirectory, LocalClusterError
 from runtime.clock import Clock
 from runtime.deployment import ID_LENGTH
 from runtime.keyring import Keyring
@@ -67,11 +67,11 @@ from runtime.transport import Handlers
 from volume.errors import VolumeError
 
 
-class Parts:
+class Components:
     """The leader's components, with their RPC handlers, control loops and metrics."""
 
     def __init__(
-        self, config: Config, first: FirstCluster, metadata: Metadata, machines: Machines, clock: Clock
+        self, config: Config, first: BootstrapInfo, metadata: Metadata, machines: Machines, clock: Clock
     ) -> None:
         """Create the components that several features share. `assemble` adds the features."""
         self.handlers = Handlers()
@@ -87,16 +87,16 @@ class Parts:
         self._abroad = RegionTransport(metadata)
         self._conflicts: AddressConflicts | None = None
         if config.machine and config.tls:
-            files = ConflictFiles(ClusterFolder(config.machine))
+            files = ConflictFiles(DataDirectory(config.machine))
             self._conflicts = AddressConflicts(metadata, machines.heard, files, config.tls, clock)
-        self._agents = agents = Agents(self.transport)
-        self._observer = observer = Observer(agents, metadata, clock, config.replace_after_s)
+        self._agents = agents = RpcClients(self.transport)
+        self._observer = observer = NodePoller(agents, metadata, clock, config.replace_after_s)
         self._clock = clock = observer.deployment_clock
         self._volumes = Volumes(metadata, agents, observer, clock, first.engine)
         forks = Forks(metadata, agents, self._volumes)
         self._clusters = Clusters(agents, metadata, observer, forks, machines, clock)
-        self._upkeep = Upkeep(metadata, self._clusters, machines, clock)
-        self.regions: Final = Regions(metadata, self._clusters, self.transport, clock, self._abroad)
+        self._upkeep = ClusterController(metadata, self._clusters, machines, clock)
+        self.regions: Final = RegionController(metadata, self._clusters, self.transport, clock, self._abroad)
 
     async def assemble(self, leadership: Leadership, end: Callable[[], None]) -> None:
         """Add all features. `end` stops the control plane."""
@@ -129,8 +129,8 @@ class Parts:
             conflicts=self._conflicts,
         ).handlers()
 
-    async def _add_regions(self) -> RegionEdge:
-        edge = RegionEdge(self.regions, self._metadata, self.transport, self._clock)
+    async def _add_regions(self) -> RegionHandlers:
+        edge = RegionHandlers(self.regions, self._metadata, self.transport, self._clock)
         await edge.start(self._config.dir)
         self.registry.register(RegionMetrics(self.regions, self._clock))
         self.loops.append(self.regions.run)
@@ -142,25 +142,29 @@ class Parts:
 
     def _add_supervisor(self) -> None:
         observer, volumes, clock = self._observer, self._volumes, self._clock
-        patience = Patience(unreachable_s=self._config.replace_after_s)
-        repairs = Repairs(self._metadata, self._agents, observer, clock, patience, volumes.is_asking)
+        patience = RepairTimeouts(unreachable_s=self._config.replace_after_s)
+        repairs = RepairController(self._metadata, self._agents, observer, clock, patience, volumes.is_asking)
         gauges = Gauges(self.registry, self._metadata, self._conflicts)
         size = None if self._config.awaits_restore else self._first.segment_size
-        supervisor = Supervisor(observer, volumes, repairs, self._machines, gauges, size, clock, self._dice)
+        supervisor = StorageController(
+            observer, volumes, repairs, self._machines, gauges, size, clock, self._dice
+        )
         self.loops.append(supervisor.run)
 
     def _add_clusters(self) -> None:
         clusters, upkeep = self._clusters, self._upkeep
-        edge = ClusterEdge(self._metadata, self._observer, clusters, upkeep, self._machines, self._clock)
-        self.handlers |= CLUSTERS.answered_by(edge, EndpointEdge(upkeep))
+        edge = ClusterHandlers(self._metadata, self._observer, clusters, upkeep, self._machines, self._clock)
+        self.handlers |= CLUSTERS.answered_by(edge, EndpointHandlers(upkeep))
         self.loops.extend((clusters.run, upkeep.run))
 
-    def _add_capacity(self) -> CapacityEdge:
+    def _add_capacity(self) -> CapacityHandlers:
         metadata, clusters, upkeep, clock = self._metadata, self._clusters, self._upkeep, self._clock
-        scaler = Scaler(metadata, self._observer, clusters, upkeep, self._machines, clock)
-        pauses = Pauses(metadata, self._agents, self._observer, clusters, upkeep, self._machines, clock)
+        scaler = Autoscaler(metadata, self._observer, clusters, upkeep, self._machines, clock)
+        pauses = AutoPauseController(
+            metadata, self._agents, self._observer, clusters, upkeep, self._machines, clock
+        )
         clusters.awake = pauses.awake
-        edge = CapacityEdge(metadata, upkeep, pauses, clusters.directory.gateways, clock)
+        edge = CapacityHandlers(metadata, upkeep, pauses, clusters.directory.gateways, clock)
         self.handlers |= CAPACITIES.answered_by(edge)
         self.registry.register(edge)
         self.loops.extend((scaler.run, pauses.run))
@@ -170,25 +174,25 @@ class Parts:
         # Read-only access keys must not replace those of a backup to the same location.
         keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
         adopt = self._clusters.adopt_restored
-        restores = Restores(
+        restores = RestoreController(
             self._metadata, self._agents, self._observer, keys, self._clock, self._dice, adopt
         )
-        self.handlers |= RESTORES.answered_by(RestoreEdge(restores))
+        self.handlers |= RESTORES.answered_by(RestoreHandlers(restores))
         self.loops.append(restores.run)
 
-    def _add_backups(self) -> BackupEdge:
+    def _add_backups(self) -> BackupHandlers:
         metadata = self._metadata
         keys = Keyring(self._config.dir / "backup", key=metadata.key)
-        backups = Backups(
+        backups = BackupController(
             metadata, self._agents, self.transport, keys, self._clock, self._dice, configured=self._facts
         )
         self._volumes.windows.archived_up_to = backups.floor
-        edge = BackupEdge(backups, self._clusters.absence_of)
+        edge = BackupHandlers(backups, self._clusters.absence_of)
         self.registry.register(edge)
         self.loops.append(backups.run)
         return edge
 
-    def _facts(self) -> Facts:
+    def _facts(self) -> ClusterProperties:
         """Return the options of `sixfold up` that a backup keeps.
 
         Containers pass them on the command line instead.
@@ -196,36 +200,42 @@ class Parts:
         state, folder = self._metadata.known, self._config.local_cluster
         if state.machines:
             shared = state.shared
-            return Facts(0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale)
+            return ClusterProperties(
+                0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale
+            )
         try:
-            spec = ClusterFolder(folder).load() if folder else None
+            spec = DataDirectory(folder).load() if folder else None
         except (OSError, LocalClusterError) as error:
             raise VolumeError(str(error)) from error
-        return Facts(0, engine=spec.engine, settings=spec.settings, locale=spec.locale) if spec else Facts(0)
+        return (
+            ClusterProperties(0, engine=spec.engine, settings=spec.settings, locale=spec.locale)
+            if spec
+            else ClusterProperties(0)
+        )
 
     def _add_meter(self) -> None:
         meter = UsageMeter(self._metadata, self._observer, self._clock)
-        edge = MeterEdge(meter)
+        edge = MeterHandlers(meter)
         self.handlers |= METER.answered_by(edge)
         self.registry.register(edge)
         self.loops.append(meter.run)
 
     def _add_machines(self, leadership: Leadership) -> None:
         metadata, clock = self._metadata, self._clock
-        fleet = self._machines if isinstance(self._machines, Fleet) else None
+        fleet = self._machines if isinstance(self._machines, MachineRegistry) else None
         self.handlers |= MACHINES.answered_by(
-            MachineEdge(metadata, fleet, self._config.machine, clock, self._conflicts)
+            MachineHandlers(metadata, fleet, self._config.machine, clock, self._conflicts)
         )
         if self._conflicts:
             self.loops.append(self._conflicts.run)
         if fleet:
-            council = CouncilKeeper(metadata, leadership, fleet.heard, fleet.wake, clock)
+            council = EtcdMembershipController(metadata, leadership, fleet.heard, fleet.wake, clock)
             self.handlers |= COUNCIL.answered_by(council)
-            self.loops.extend((Mover(metadata, fleet, self._clusters, clock).run, council.run))
+            self.loops.extend((RebalanceController(metadata, fleet, self._clusters, clock).run, council.run))
 
     def _add_trust(self) -> None:
         is_local = self._config.local_cluster is not None
-        edge = TrustEdge(self._metadata, self.transport, self._clock, is_local=is_local)
+        edge = PkiHandlers(self._metadata, self.transport, self._clock, is_local=is_local)
         self.handlers |= TRUST.answered_by(edge)
 
     async def stop_asking(self) -> None:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.clusters import Clusters
 from control_plane.decisions import pausing
 from control_plane.decisions.health import answers
@@ -17,8 +17,8 @@ from control_plane.decisions.model import InstanceReport
 from control_plane.decisions.state import State
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
-from control_plane.upkeep import Upkeep
+from control_plane.observer import NodePoller
+from control_plane.upkeep import ClusterController
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.events import get_logger
@@ -41,16 +41,16 @@ _HEAD_START_S: Final = 3.0
 _READERS_S: Final = 10.0
 
 
-class Pauses:
+class AutoPauseController:
     """The auto-pause controller."""
 
     def __init__(
         self,
         metadata: Metadata,
-        agents: Agents,
-        observer: Observer,
+        agents: RpcClients,
+        observer: NodePoller,
         clusters: Clusters,
-        upkeep: Upkeep,
+        upkeep: ClusterController,
         machines: Machines,
         clock: Clock,
     ) -> None:

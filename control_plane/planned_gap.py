@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from control_plane.gateway_watch import HOLD_S_MAX, GatewayWatch
+from control_plane.gateway_watch import HOLD_S_MAX, GatewayRegistry
 from runtime.clock import Clock
 from runtime.events import get_logger
 
@@ -15,10 +15,10 @@ _TRANSACTIONS_S: Final = 5.0
 """How long open transactions may continue. All other clients wait in the meantime."""
 
 
-class PlannedGap:
+class SwitchoverHold:
     """The client hold of one cluster during planned downtime of its writer."""
 
-    def __init__(self, gateways: GatewayWatch, clock: Clock, cluster: str) -> None:
+    def __init__(self, gateways: GatewayRegistry, clock: Clock, cluster: str) -> None:
         self._gateways = gateways
         self._clock = clock
         self._cluster = cluster

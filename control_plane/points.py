@@ -9,14 +9,14 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.asking import answers_of
 from control_plane.decisions.fork_points import (
     ANY_TIME,
     Bound,
-    Found,
-    Landing,
+    CommitLookup,
     LogEnd,
+    RestorePoint,
     durable_point,
     end_of_log,
     is_retained,
@@ -43,16 +43,16 @@ _SEARCH_S: Final = 20.0
 _LOOK_AGAIN_S: Final = 0.02
 
 
-class Points:
+class RestorePointFinder:
     """The search for restore points in a volume's log."""
 
-    def __init__(self, metadata: Metadata, agents: Agents) -> None:
+    def __init__(self, metadata: Metadata, agents: RpcClients) -> None:
         self._metadata = metadata
         self._agents = agents
 
     async def find(
         self, volume: PlacedVolume, bound: Bound | None, until_us: int = ANY_TIME
-    ) -> tuple[Landing, LogEnd]:
+    ) -> tuple[RestorePoint, LogEnd]:
         """Return the last commit within the bound, or the newest one without a bound, and the end of the log.
 
         `until_us` is as in `stamp_at`. Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
@@ -86,14 +86,14 @@ class Points:
         bound: Bound | None,
         until_us: int,
         on_progress: Callable[[], None],
-    ) -> Landing | None:
+    ) -> RestorePoint | None:
         """Find the restore point up to `end`. Returns None if a newer writer has opened the volume since."""
         newest, found = await self._until_durable(volume, end)
         if newest is None:
             return None
         newest_stamp = last_commit(newest, found).time_us
         if bound is None:
-            return Landing(newest, newest_stamp)
+            return RestorePoint(newest, newest_stamp)
 
         async def neighbors_of(stamp: int) -> Neighbors:
             asked = Bound(newest.lsn, stamp, wants_next=True)
@@ -112,11 +112,11 @@ class Points:
             return None
         if not commit.lsn or not is_retained(found):
             raise LsnCollected(f"the history of {volume.name} does not go back that far")
-        return Landing(point, commit.time_us)
+        return RestorePoint(point, commit.time_us)
 
     async def _until_durable(
         self, volume: PlacedVolume, end: LogEnd
-    ) -> tuple[ReadPoint | None, dict[GroupId, list[Found]]]:
+    ) -> tuple[ReadPoint | None, dict[GroupId, list[CommitLookup]]]:
         """Poll until four of six segments of each group have the log up to `end`."""
         while True:
             found = await self._look_back(volume, Bound(end.lsn, ANY_TIME), end)
@@ -126,12 +126,14 @@ class Points:
                 return None, found
             await asyncio.sleep(_LOOK_AGAIN_S)
 
-    async def _look_back(self, volume: PlacedVolume, bound: Bound, end: LogEnd) -> dict[GroupId, list[Found]]:
+    async def _look_back(
+        self, volume: PlacedVolume, bound: Bound, end: LogEnd
+    ) -> dict[GroupId, list[CommitLookup]]:
         answers = await self._ask_all(
             volume,
             lambda group, address: self._agents.look_back(volume.id, group, bound, end.timeline, address),
         )
-        found: dict[GroupId, list[Found]] = {group.id: [] for group in volume.groups}
+        found: dict[GroupId, list[CommitLookup]] = {group.id: [] for group in volume.groups}
         for group, slot, answer in answers:
             if answer.slot == slot:
                 found[group].append(answer)

@@ -13,7 +13,7 @@ from volume.ids import VolumeId
 from volume.limits import LEASE_S
 
 
-class ProlongedLeases:
+class ExtendedLeases:
     """The expiry times of the extended leases, by volume."""
 
     def __init__(self, metadata: Metadata, clock: Clock) -> None:

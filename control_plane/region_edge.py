@@ -19,11 +19,11 @@ from clients.regions import (
     standing_from,
     standing_message,
 )
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.decisions import regions as rules
 from control_plane.metadata.metadata import Metadata
 from control_plane.region_report import global_status
-from control_plane.regions import SOON_S, Regions, events
+from control_plane.regions import SOON_S, RegionController, events
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
 from runtime.transport import Transport
@@ -37,16 +37,18 @@ from volume.errors import (
     VolumeError,
 )
 from volume.ids import MAIN_VOLUME
-from volume.regions import Progress, Region, Standing
+from volume.regions import Progress, Region, RegionState
 
 _STEP_S: Final = 15.0
 """How long each step of a switchover may take."""
 
 
-class RegionEdge:
+class RegionHandlers:
     """The RPC handlers for requests from operators and from other regions."""
 
-    def __init__(self, regions: Regions, metadata: Metadata, transport: Transport, clock: Clock) -> None:
+    def __init__(
+        self, regions: RegionController, metadata: Metadata, transport: Transport, clock: Clock
+    ) -> None:
         self._regions = regions
         self._metadata = metadata
         self._transport = transport
@@ -95,7 +97,7 @@ class RegionEdge:
         first = rules.founded(replace(own, name=own.name or "region1"), news.login.user, *self._stamp())
         standing = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
         await self._until(regions.survey, lambda it: it.serves, "the primary does not retain its log yet")
-        return standing_message(Standing(standing.others[-1].name, standing.charter))
+        return standing_message(RegionState(standing.others[-1].name, standing.charter))
 
     async def switchover(self, request: pb.SwitchoverRequest) -> pb.Standing | None:
         standing = self._standing(request.database)
@@ -104,11 +106,11 @@ class RegionEdge:
             return await self._pass_on(request, 5 * _STEP_S)
         return standing_message(await uninterrupted(self._hand_over(rules.follower(standing, request.to))))
 
-    async def _hand_over(self, to: Region) -> Standing:
+    async def _hand_over(self, to: Region) -> RegionState:
         regions = self._regions
         stays = f"{regions.standing.own} remains the primary"
         behind = f"{stays}, because {to.name} is not catching up"
-        await Agents(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
+        await RpcClients(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
         own = await self._until(regions.survey, lambda it: it.serves, stays)
         await self._until(
             partial(regions.meet, to, own.position), lambda it: it.reached and not it.problem, behind
@@ -139,7 +141,7 @@ class RegionEdge:
         )
         surveyed = regions.standing
 
-        def rule(now: Standing) -> Standing:
+        def rule(now: RegionState) -> RegionState:
             if now.course != surveyed.course:
                 raise VolumeBusy("the primary has just changed: see `sixfold regions`")
             return rules.promoted(now, own, *self._stamp())
@@ -192,7 +194,7 @@ class RegionEdge:
             await self._regions.note_own_backup()
         return global_status(self._regions, await self._metadata.volumes(), self._clock.now())
 
-    def _standing(self, database: str) -> Standing:
+    def _standing(self, database: str) -> RegionState:
         """Return the region state.
 
         Rejects a request that another region has forwarded, unless this is its primary.

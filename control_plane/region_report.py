@@ -7,13 +7,15 @@ from dataclasses import asdict
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from control_plane.decisions.model import PlacedVolume
-from control_plane.regions import LOST, Regions
+from control_plane.regions import LOST, RegionController
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
 from volume.regions import Region
 
 
-def global_status(regions: Regions, volumes: Iterable[PlacedVolume], now_s: float) -> pb.GlobalStatus | None:
+def global_status(
+    regions: RegionController, volumes: Iterable[PlacedVolume], now_s: float
+) -> pb.GlobalStatus | None:
     standing, charter = regions.standing, regions.standing.charter
     if charter is None or not standing.others:
         return None
@@ -28,7 +30,7 @@ def global_status(regions: Regions, volumes: Iterable[PlacedVolume], now_s: floa
     )
 
 
-def _member(region: Region, regions: Regions, now_s: float, *, follows: bool) -> pb.RegionStatus:
+def _member(region: Region, regions: RegionController, now_s: float, *, follows: bool) -> pb.RegionStatus:
     seen = regions.progress_of(region.name)
     found = pb.RegionStatus(
         name=region.name,
@@ -49,7 +51,7 @@ def _member(region: Region, regions: Regions, now_s: float, *, follows: bool) ->
 class RegionMetrics:
     """The Prometheus collector for the regions of a global database."""
 
-    def __init__(self, regions: Regions, clock: Clock) -> None:
+    def __init__(self, regions: RegionController, clock: Clock) -> None:
         self._regions = regions
         self._clock = clock
 

@@ -26,7 +26,7 @@ from volume.errors import (
     VolumeError,
 )
 from volume.ids import MAIN_VOLUME
-from volume.regions import Progress, Region, Standing
+from volume.regions import Progress, Region, RegionState
 
 events = get_logger("control.regions")
 
@@ -48,7 +48,7 @@ def _problem_with(region: Region, error: VolumeError) -> str:
     return str(error) if isinstance(error, InvalidRequest) else "no answer"
 
 
-class Regions:
+class RegionController:
     """The controller of this region's part in a global database."""
 
     def __init__(
@@ -61,7 +61,7 @@ class Regions:
     ) -> None:
         self.abroad: Final = abroad or transport
         """The transport to the other regions."""
-        self.standing = Standing()
+        self.standing = RegionState()
         self.stuck = ""
         """Why the failback has failed."""
         self.silent: set[str] = set()
@@ -81,7 +81,7 @@ class Regions:
     def progress_of(self, name: str) -> Progress:
         return self._seen.get(name, _UNKNOWN)
 
-    async def start(self, first: Standing | None) -> None:
+    async def start(self, first: RegionState | None) -> None:
         """Load the state, and abort an uncommitted switchover.
 
         `first` is the initial state of a new secondary.
@@ -109,11 +109,11 @@ class Regions:
                 for each in meetings:
                     each.cancel()
 
-    async def change(self, rule: Callable[[Standing], Standing]) -> Standing:
+    async def change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
         """Store the next region state. It takes effect even if the caller is cancelled."""
         return await uninterrupted(self._change(rule))
 
-    async def _change(self, rule: Callable[[Standing], Standing]) -> Standing:
+    async def _change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
         state = await self._metadata.change(lambda state: rules.with_standing(state, rule(state.standing)))
         old, new = self.standing, state.standing
         if new != old and (charter := new.charter):

@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
-from control_plane.agents import Agents
-from control_plane.batches import Batches
+from control_plane.agents import RpcClients
+from control_plane.batches import ChangeBatcher
 from control_plane.decisions.deleted_volumes import OrphanSegment, orphan_segments, prune_records
 from control_plane.decisions.health import SUSPECT_AFTER_S, answers
 from control_plane.decisions.membership import (
@@ -20,10 +20,10 @@ from control_plane.decisions.membership import (
     EndLoss,
     Fence,
     Finish,
-    Joined,
     Key,
-    Patience,
-    RepairFacts,
+    MembershipAck,
+    RepairInputs,
+    RepairTimeouts,
     Revert,
     Step,
     Tell,
@@ -35,7 +35,7 @@ from control_plane.decisions.model import Group, Node, NodeId, PlacedVolume, Seg
 from control_plane.decisions.rules import begin_change, end_change
 from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from runtime.clock import Clock
 from runtime.events import get_logger
 from volume.errors import VolumeError
@@ -54,21 +54,21 @@ Missing responses of nodes then mean nothing. This is longer than all timeouts o
 """
 
 
-class Repairs:
+class RepairController:
     """The controller of the protection groups' membership. It also garbage-collects deleted volumes."""
 
     def __init__(
         self,
         metadata: Metadata,
-        agents: Agents,
-        observer: Observer,
+        agents: RpcClients,
+        observer: NodePoller,
         clock: Clock,
-        patience: Patience,
+        patience: RepairTimeouts,
         is_asking: Callable[[VolumeId, GroupId, NodeId], bool],
     ) -> None:
         """`is_asking` tells whether a request to create a segment of that group is pending at the node."""
         self._metadata = metadata
-        self._batches = Batches(metadata)
+        self._batches = ChangeBatcher(metadata)
         self._agents = agents
         self._observer = observer
         self._clock = clock
@@ -110,7 +110,7 @@ class Repairs:
         except VolumeError as error:
             events.info("segment.not_dropped", node=orphan.node, volume=orphan.volume, reason=str(error))
 
-    def _facts(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairFacts:
+    def _facts(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairInputs:
         now = self._clock.monotonic()
         if now - self._acted_s > _ASLEEP_S:
             self._watching_since_s = now
@@ -127,7 +127,7 @@ class Repairs:
         self._note_bad(volumes, reports, now)
         unfit = [node.id for node in nodes if node.id not in seen or seen[node.id].report.failed]
         refusing = self._observer.refusing()
-        return RepairFacts(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
+        return RepairInputs(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
 
     def _silent_s(self, ago_s: float | None, now: float) -> float:
         """Return how long the node has been unreachable while the control plane was running.
@@ -158,7 +158,7 @@ class Repairs:
                         bad[key] = self._bad_since_s.get(key, now - ago_s[member.node])
         self._bad_since_s = bad
 
-    async def _note_created(self, volumes: Sequence[PlacedVolume], facts: RepairFacts) -> bool:
+    async def _note_created(self, volumes: Sequence[PlacedVolume], facts: RepairInputs) -> bool:
         """Mark segments as created that nodes report without having confirmed them. True if there were any."""
         found = [
             (volume, group, voter)
@@ -220,7 +220,7 @@ class Repairs:
 
         Replacements must reach what these members have by then.
         """
-        told: dict[NodeId, Joined] = {}
+        told: dict[NodeId, MembershipAck] = {}
 
         async def tell(member: SlotHolder) -> None:
             # The node is unreachable or lacks the segment; the others may suffice.

@@ -2,29 +2,29 @@
 
 from collections.abc import Iterable
 
-from control_plane.decisions.model import NodeReport, Restored, RestoreWish
+from control_plane.decisions.model import NodeReport, RestoreSpec, RestoreState
 from control_plane.decisions.restoring import restore_of
 from control_plane.decisions.rules import check_name
 from control_plane.decisions.state import State
-from control_plane.restores import Restores
+from control_plane.restores import RestoreController
 from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import RestoreStatus
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from runtime.uninterrupted import uninterrupted
 
 
-class RestoreEdge:
+class RestoreHandlers:
     """The RPC handler for restore requests."""
 
-    def __init__(self, restores: Restores) -> None:
+    def __init__(self, restores: RestoreController) -> None:
         self._restores = restores
 
     async def restore(self, request: RestoreRequest) -> None:
         check_name(request.name, "restore")
-        access = Access(request.access.url, dict(request.access.keys))
+        access = ObjectStoreAccess(request.access.url, dict(request.access.keys))
         access.check()
         time_us = request.time_us if request.HasField("time_us") else None
-        wish = RestoreWish(request.name, access.url, time_us, request.snapshot)
+        wish = RestoreSpec(request.name, access.url, time_us, request.snapshot)
         await uninterrupted(self._restores.begin(access, wish))
 
 
@@ -52,7 +52,7 @@ def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
     return None
 
 
-def _status(restored: Restored, state: str, problem: str = "") -> RestoreStatus:
+def _status(restored: RestoreState, state: str, problem: str = "") -> RestoreStatus:
     return RestoreStatus(
         state=state, url=restored.wish.url, time_us=restored.time_us, lsn=restored.lsn, problem=problem
     )

@@ -12,11 +12,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from archive.contents import ArchiveIndex
+from archive.contents import BackupIndex
 from archive.holds import RENEW_S, hold, release
-from archive.recipes import Recipe, recipe_at, recipe_of_snapshot
-from archive.store import Archive
-from control_plane.agents import Agents
+from archive.recipes import RestorePlan, recipe_at, recipe_of_snapshot
+from archive.store import BackupStore
+from control_plane.agents import RpcClients
 from control_plane.asking import answers_of
 from control_plane.decisions import restoring
 from control_plane.decisions.model import (
@@ -24,16 +24,16 @@ from control_plane.decisions.model import (
     Group,
     NodeId,
     PlacedVolume,
-    Restored,
-    RestoreWish,
+    RestoreSpec,
+    RestoreState,
     SlotHolder,
 )
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from runtime.clock import Clock
 from runtime.events import get_logger
 from runtime.keyring import Keyring
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable, UnknownFormat, VolumeError
 from volume.ids import GroupId, VolumeId
 from volume.quorum import COPIES, WRITE_QUORUM
@@ -54,14 +54,14 @@ _ATTEMPTS: Final = 3
 _FINAL: Final = (ArchiveDamaged, NotRestorable, UnknownFormat, InvalidRequest)
 
 
-class Restores:
+class RestoreController:
     """The controller of restores."""
 
     def __init__(
         self,
         metadata: Metadata,
-        agents: Agents,
-        observer: Observer,
+        agents: RpcClients,
+        observer: NodePoller,
         keyring: Keyring,
         clock: Clock,
         dice: random.Random,
@@ -76,15 +76,18 @@ class Restores:
         self._dice = dice
         self._make_cluster = make_cluster
         self._started_s = clock.monotonic()
-        self._recipes: dict[VolumeId, Recipe] = {}
+        self._recipes: dict[VolumeId, RestorePlan] = {}
         self._preparing: dict[str, asyncio.Task[None]] = {}
         self._renew_at_s: dict[str, float] = {}
         self._turn = asyncio.Lock()
         self._news = asyncio.Event()
 
-    async def begin(self, access: Access, wish: RestoreWish) -> None:
+    async def begin(self, access: ObjectStoreAccess, wish: RestoreSpec) -> None:
         """Record the restore, unless it is already in progress. `run` does the rest."""
-        archive, holder = Archive(self._keyring.connect(access)), f"restore {self._dice.getrandbits(64):016x}"
+        archive, holder = (
+            BackupStore(self._keyring.connect(access)),
+            f"restore {self._dice.getrandbits(64):016x}",
+        )
         try:
             recipe = await self._plan(archive, wish, holder)
             async with self._turn:
@@ -95,19 +98,19 @@ class Restores:
         finally:
             await self._release_if_unused(archive, holder)
 
-    async def _plan(self, archive: Archive, wish: RestoreWish, holder: str) -> Recipe:
+    async def _plan(self, archive: BackupStore, wish: RestoreSpec, holder: str) -> RestorePlan:
         await self._until_nodes_answer()
         index = await self._hold(archive, holder)
         if wish.snapshot:
             return await recipe_of_snapshot(archive, index, wish.snapshot)
         return await recipe_at(archive, index, wish.time_us, round(1e6 * self._clock.now()))
 
-    async def _hold(self, archive: Archive, holder: str) -> ArchiveIndex:
+    async def _hold(self, archive: BackupStore, holder: str) -> BackupIndex:
         index = await hold(archive, holder, self._clock.now())
         self._renew_at_s[holder] = self._clock.now() + RENEW_S
         return index
 
-    async def _release_if_unused(self, archive: Archive, holder: str) -> None:
+    async def _release_if_unused(self, archive: BackupStore, holder: str) -> None:
         if all(each.holder != holder for each in restoring.unfinished(await self._metadata.state()).values()):
             self._renew_at_s.pop(holder, None)
             with suppress(VolumeError):  # the retention lock expires by itself
@@ -154,15 +157,15 @@ class Restores:
                 )
                 if self._clock.now() >= self._renew_at_s.get(restored.holder, 0.0):
                     with suppress(VolumeError):  # storage nodes report errors of the object store
-                        await self._hold(Archive(self._keyring.open(access.url)), restored.holder)
+                        await self._hold(BackupStore(self._keyring.open(access.url)), restored.holder)
         return bool(unfinished)
 
-    async def _complete(self, id: VolumeId, restored: Restored) -> None:
+    async def _complete(self, id: VolumeId, restored: RestoreState) -> None:
         state = await self._metadata.change(partial(restoring.note_restore, id=id, complete=True))
         self._recipes.pop(id, None)
         if not state.records[id].deleted:
             events.info("restore.complete", cluster=restored.wish.name)
-        await self._release_if_unused(Archive(self._keyring.open(restored.wish.url)), restored.holder)
+        await self._release_if_unused(BackupStore(self._keyring.open(restored.wish.url)), restored.holder)
 
     async def _until_nodes_answer(self) -> None:
         while self._clock.monotonic() < self._started_s + _NODES_S:
@@ -171,7 +174,7 @@ class Restores:
                 return
             await self._clock.sleep(_LOOK_S)
 
-    async def _record(self, wish: RestoreWish, holder: str, recipe: Recipe) -> None:
+    async def _record(self, wish: RestoreSpec, holder: str, recipe: RestorePlan) -> None:
         fit, now_us = self._observer.fit() - self._observer.refusing(), int(1e6 * self._clock.now())
         state = await self._metadata.change(
             lambda it: restoring.begin_restore(it, wish, holder, recipe, fit, now_us)
@@ -200,7 +203,7 @@ class Restores:
     async def _begin_again(self, volume: PlacedVolume) -> None:
         assert volume.restored is not None
         wish, holder = volume.restored.wish, volume.restored.holder
-        recipe = await self._plan(Archive(self._keyring.open(wish.url)), wish, holder)
+        recipe = await self._plan(BackupStore(self._keyring.open(wish.url)), wish, holder)
         async with self._turn:
             if await self._is_wanted(volume):
                 await self._record(wish, holder, recipe)
@@ -208,7 +211,7 @@ class Restores:
     async def _is_wanted(self, volume: PlacedVolume) -> bool:
         return any(each.id == volume.id for each in await self._metadata.volumes())
 
-    async def _make_segments(self, volume: PlacedVolume, recipe: Recipe) -> bool:
+    async def _make_segments(self, volume: PlacedVolume, recipe: RestorePlan) -> bool:
         """Create the segments from the backup. Returns False if the volume was deleted in the meantime."""
         made: set[tuple[GroupId, NodeId]] = set()
         patient_until_s = self._clock.monotonic() + _NODES_S
@@ -230,7 +233,7 @@ class Restores:
         return False
 
     async def _ask(
-        self, volume: PlacedVolume, recipe: Recipe, group: Group, member: SlotHolder
+        self, volume: PlacedVolume, recipe: RestorePlan, group: Group, member: SlotHolder
     ) -> bool | VolumeError:
         assert volume.restored is not None
         access = self._keyring.access(volume.restored.wish.url)

@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from control_plane.audit import Audit
+from control_plane.audit import AuditLog
 from control_plane.decisions import tokens
 from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
@@ -14,10 +14,10 @@ from runtime.tls import authority_hash
 from volume.rights import right_called
 
 
-class RightsEdge:
+class AccessHandlers:
     """The RPC handlers for access tokens and the audit log."""
 
-    def __init__(self, metadata: Metadata, audit: Audit, clock: Clock) -> None:
+    def __init__(self, metadata: Metadata, audit: AuditLog, clock: Clock) -> None:
         self._metadata = metadata
         self._audit = audit
         self._clock = clock
@@ -50,10 +50,10 @@ class RightsEdge:
                 reply.line.add(**{name: value for name, value in asdict(line).items() if name != "room"})
         return reply
 
-    async def _change(self, rule: Callable[[tokens.PersonTokens], tokens.PersonTokens]) -> State:
+    async def _change(self, rule: Callable[[tokens.AccessTokens], tokens.AccessTokens]) -> State:
         return await self._metadata.change(lambda state: replace(state, tokens=rule(state.tokens)))
 
-    def _shown(self, token: tokens.PersonToken) -> pb.Token:
+    def _shown(self, token: tokens.AccessToken) -> pb.Token:
         fields = {name: getattr(token, name) for name in ("id", "name", "right", "made_s", "ends_s")}
         return pb.Token(**fields, state=token.state(self._clock.now()))
 

@@ -5,13 +5,13 @@ from functools import partial
 from typing import Final
 
 from control_plane.clusters import Clusters
-from control_plane.decisions.model import Instance, InstanceReport, Profile
-from control_plane.decisions.scaling import Add, Measured, Step, Tracker, after
+from control_plane.decisions.model import ClusterSpec, Instance, InstanceReport
+from control_plane.decisions.scaling import Add, InstanceLoad, ScalingPolicy, Step, after
 from control_plane.decisions.state import State
 from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
-from control_plane.upkeep import Upkeep
+from control_plane.observer import NodePoller
+from control_plane.upkeep import ClusterController
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
@@ -36,7 +36,7 @@ class _Gauge:
         self._samples: deque[tuple[float, float, int]] = deque()
         """Samples of the instance's uptime, CPU time and connections."""
 
-    def read(self, report: InstanceReport, profile: Profile) -> float | None:
+    def read(self, report: InstanceReport, profile: ClusterSpec) -> float | None:
         assert profile.scaling is not None
         samples, age_s = self._samples, report.counts.age_s
         if samples and age_s < samples[-1][0]:  # the instance has restarted
@@ -53,15 +53,15 @@ class _Gauge:
         return 100 * (samples[-1][1] - samples[0][1]) / (age_s - samples[0][0]) / cores
 
 
-class Scaler:
+class Autoscaler:
     """The autoscaling controller for all clusters."""
 
     def __init__(
         self,
         metadata: Metadata,
-        observer: Observer,
+        observer: NodePoller,
         clusters: Clusters,
-        upkeep: Upkeep,
+        upkeep: ClusterController,
         machines: Machines,
         clock: Clock,
     ) -> None:
@@ -71,7 +71,7 @@ class Scaler:
         self._upkeep = upkeep
         self._machines = machines
         self._clock = clock
-        self._watched: dict[str, tuple[Tracker, dict[str, _Gauge]]] = {}
+        self._watched: dict[str, tuple[ScalingPolicy, dict[str, _Gauge]]] = {}
         self._rests_until_s: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -98,7 +98,7 @@ class Scaler:
             return None
         profile = state.profile(name)
         if name not in self._watched or self._watched[name][0].scaling != profile.scaling:
-            self._watched[name] = Tracker(profile.scaling), {}
+            self._watched[name] = ScalingPolicy(profile.scaling), {}
         tracker, gauges = self._watched[name]
         reports = {
             id: seen.report
@@ -138,7 +138,9 @@ def _to_watch(state: State) -> set[str]:
     return {name for name in names if state.profile(name).runs and not state.has_group(name)}
 
 
-def _member(instance: Instance, report: InstanceReport | None, gauge: _Gauge, profile: Profile) -> Measured:
+def _member(
+    instance: Instance, report: InstanceReport | None, gauge: _Gauge, profile: ClusterSpec
+) -> InstanceLoad:
     load = gauge.read(report, profile) if report and profile.scaling else None
     sessions = report.connections if report else None
-    return Measured(instance.id, load, sessions, instance.scaled, instance.is_new, instance.dismissed_s)
+    return InstanceLoad(instance.id, load, sessions, instance.scaled, instance.is_new, instance.dismissed_s)

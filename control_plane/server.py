@@ -12,9 +12,9 @@ from clients.backup import BACKUP
 from clients.control import CONTROL
 from clients.regions import REGIONS
 from control_plane.address_conflicts import AddressConflicts
-from control_plane.agents import Agents, member_messages
-from control_plane.backup.edge import BackupEdge
-from control_plane.capacity_edge import CapacityEdge
+from control_plane.agents import RpcClients, member_messages
+from control_plane.backup.edge import BackupHandlers
+from control_plane.capacity_edge import CapacityHandlers
 from control_plane.clusters import Clusters
 from control_plane.decisions import group_rules
 from control_plane.decisions.machine_status import add_machines, add_metadata
@@ -25,13 +25,13 @@ from control_plane.decisions.status import StatusSources, describe
 from control_plane.deployment_clock import DeploymentClock
 from control_plane.machines import Machines, start_instance, start_node
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
-from control_plane.region_edge import RegionEdge
+from control_plane.observer import NodePoller
+from control_plane.region_edge import RegionHandlers
 from control_plane.restore_edge import restore_status
 from control_plane.trust import is_open_to_all
-from control_plane.volume_edge import VolumeEdge
+from control_plane.volume_edge import VolumeHandlers
 from control_plane.volumes import Volumes
-from launcher.plan import ProcessFacts, Wanted
+from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClockStatus
 from runtime.master_key import master_id_in
@@ -52,18 +52,18 @@ class ControlServer:
 
     def __init__(
         self,
-        own: ProcessFacts,
+        own: ProcessStatus,
         cluster: str,
         metadata: Metadata,
         volumes: Volumes,
-        observer: Observer,
-        agents: Agents,
+        observer: NodePoller,
+        agents: RpcClients,
         clusters: Clusters,
         machines: Machines,
         end: Callable[[], None],
-        backup: BackupEdge | None = None,
-        regions: RegionEdge | None = None,
-        capacity: CapacityEdge | None = None,
+        backup: BackupHandlers | None = None,
+        regions: RegionHandlers | None = None,
+        capacity: CapacityHandlers | None = None,
         deployment: str = "",
         conflicts: AddressConflicts | None = None,
     ) -> None:
@@ -84,7 +84,7 @@ class ControlServer:
         self._conflicts = conflicts
 
     def handlers(self) -> Handlers:
-        own = CONTROL.answered_by(self, VolumeEdge(self._metadata, self._observer, self._clusters))
+        own = CONTROL.answered_by(self, VolumeHandlers(self._metadata, self._observer, self._clusters))
         backup = BACKUP.answered_by(self._backup) if self._backup else Handlers()
         regions = REGIONS.answered_by(self._regions) if self._regions else Handlers()
         return own | backup | regions
@@ -341,9 +341,9 @@ class ControlServer:
         )
 
     async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:
-        if request.wanted not in (Wanted.RUNNING, Wanted.PAUSED, Wanted.KILLED):
+        if request.wanted not in (DesiredState.RUNNING, DesiredState.PAUSED, DesiredState.KILLED):
             raise InvalidRequest(f"unknown desired state {request.wanted!r} for {request.target}")
-        changed = await self._machines.set_wanted(request.target, Wanted(request.wanted))
+        changed = await self._machines.set_wanted(request.target, DesiredState(request.wanted))
         return pb.SetWantedReply(process=changed)
 
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
@@ -370,6 +370,6 @@ def clock_status(clock: DeploymentClock) -> ClockStatus:
     return status
 
 
-def own_facts(id: str, address: str) -> ProcessFacts:
+def own_facts(id: str, address: str) -> ProcessStatus:
     """Describe the control plane itself as one of the processes in `status`."""
-    return ProcessFacts(id, "control", "", address, Wanted.RUNNING, pid=os.getpid())
+    return ProcessStatus(id, "control", "", address, DesiredState.RUNNING, pid=os.getpid())

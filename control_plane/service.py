@@ -7,23 +7,23 @@ import sys
 from typing import Any
 
 from clients.trust import with_upkeep
-from control_plane.audit import Audit
+from control_plane.audit import AuditLog
 from control_plane.config import Config
 from control_plane.configured import record_processes
 from control_plane.decisions.event_log import with_events
-from control_plane.fleet import Fleet
-from control_plane.guard import Guard
+from control_plane.fleet import MachineRegistry
+from control_plane.guard import AuthInterceptor
 from control_plane.guard_callers import local_owners
-from control_plane.joined_machines import JoinedMachines
+from control_plane.joined_machines import ContainerMachines
 from control_plane.leadership import Leadership
 from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
-from control_plane.own_machine import OwnMachine
-from control_plane.parts import Parts
+from control_plane.own_machine import LoopbackMachine
+from control_plane.parts import Components
 from control_plane.trust import adopt_authority
 from control_plane.upkeep import start_known
-from launcher.local_cluster import ClusterFolder, LocalClusterError
-from launcher.nursery import Nursery
+from launcher.local_cluster import DataDirectory, LocalClusterError
+from launcher.nursery import ForkServer
 from launcher.supervisor import SupervisorProcess
 from runtime import events, lifecycle
 from runtime.addresses import host_and_port
@@ -35,7 +35,7 @@ from volume.errors import InvalidRequest, VolumeError
 log = events.get_logger("control")
 
 
-async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) -> int:
+async def serve(config: Config, nursery: ForkServer | None, stop: asyncio.Event) -> int:
     clock = RealClock()
     key = cluster_key(config.encryption)  # now, so that becoming the leader does not wait for a key service
     leadership = Leadership(config.dir, config.machine, config.listen, clock, tls=config.tls)
@@ -47,14 +47,14 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
     machines = await _take_over_machines(config, metadata, nursery, clock)
     first = await record_processes(config, metadata)
     await adopt_authority(metadata, config.tls)
-    parts = Parts(config, first, metadata, machines, clock)
+    parts = Components(config, first, metadata, machines, clock)
     await parts.assemble(leadership, stop.set)
     if config.local_cluster and nursery:
-        parts.loops.append(SupervisorProcess(ClusterFolder(config.local_cluster), nursery).run)
+        parts.loops.append(SupervisorProcess(DataDirectory(config.local_cluster), nursery).run)
 
-    audit = Audit(metadata, clock, parts.registry)
+    audit = AuditLog(metadata, clock, parts.registry)
     owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
-    guard = Guard(metadata, audit, owners, clock)
+    guard = AuthInterceptor(metadata, audit, owners, clock)
     leadership.free_address()
     server = await parts.transport.serve(config.listen, guard.before(parts.handlers), guard)
     metrics = await serve_metrics(*host_and_port(config.metrics), parts.registry)
@@ -77,19 +77,21 @@ async def serve(config: Config, nursery: Nursery | None, stop: asyncio.Event) ->
 
 
 async def _take_over_machines(
-    config: Config, metadata: Metadata, nursery: Nursery | None, clock: Clock
+    config: Config, metadata: Metadata, nursery: ForkServer | None, clock: Clock
 ) -> Machines:
     """Choose how processes are run, and hand over the instances that the metadata lists."""
     state = await metadata.state()
     machines: Machines
     if config.machine:
-        machines = Fleet(metadata, clock, config.listen)
+        machines = MachineRegistry(metadata, clock, config.listen)
     elif state.machines:
         raise InvalidRequest("this deployment runs on several machines: start it with `sixfold up`")
     elif config.local_cluster:
-        machines = OwnMachine(ClusterFolder(config.local_cluster), clock, random.Random(), nursery=nursery)
+        machines = LoopbackMachine(
+            DataDirectory(config.local_cluster), clock, random.Random(), nursery=nursery
+        )
     else:
-        machines = JoinedMachines(clock)
+        machines = ContainerMachines(clock)
     for name in {each.cluster for each in state.instances}:
         start_known(state, machines, name)
     return machines
@@ -103,7 +105,7 @@ async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) 
     return 0
 
 
-def run(config: Config, nursery: Nursery | None) -> int:
+def run(config: Config, nursery: ForkServer | None) -> int:
     """Run the control plane. `nursery` is the fork server for the processes of a loopback deployment."""
     events.configure(config.dir / "log" / f"{config.id}.log")
     try:

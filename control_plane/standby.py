@@ -12,7 +12,7 @@ from typing import Final
 
 from runtime.addresses import host_and_port
 from runtime.door import caller_at
-from runtime.lobby import Lobby
+from runtime.lobby import PendingConnections
 from runtime.pipe import PipeEnd
 from runtime.stream_client import open_relay
 from runtime.tls import Tls
@@ -36,7 +36,7 @@ class Standby:
         self._leader = leader
         self._tls = tls
         self._server: asyncio.Server | None = None
-        self._lobby = Lobby()
+        self._lobby = PendingConnections()
         """The connections that are waiting for the leader.
 
         The leader's own limits bound those that it has accepted.

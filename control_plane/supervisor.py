@@ -12,8 +12,8 @@ from control_plane.decisions.health import Health
 from control_plane.decisions.model import NodeId
 from control_plane.gauges import Gauges
 from control_plane.machines import Machines
-from control_plane.observer import Observer
-from control_plane.repairs import Repairs
+from control_plane.observer import NodePoller
+from control_plane.repairs import RepairController
 from control_plane.volumes import Volumes
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
@@ -32,14 +32,14 @@ IDLE_EVERY_S: Final = 2.0
 LOOK_S_MAX: Final = 1.0
 
 
-class Supervisor:
+class StorageController:
     """The controller that drives segment creation, repairs, retention windows and process restarts."""
 
     def __init__(
         self,
-        observer: Observer,
+        observer: NodePoller,
         volumes: Volumes,
-        repairs: Repairs,
+        repairs: RepairController,
         machines: Machines,
         gauges: Gauges,
         segment_size: int | None,

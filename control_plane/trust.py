@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from control_plane.decisions.state import State
-from control_plane.decisions.trust import Trust
+from control_plane.decisions.trust import Pki
 from control_plane.metadata.metadata import Metadata
 from runtime.addresses import host_and_port
 from runtime.socket_transport import SocketTransport
@@ -27,7 +27,7 @@ async def adopt_authority(metadata: Metadata, tls: Tls | None) -> None:
             raise InvalidRequest("this deployment requires TLS: start its control plane with --tls")
         return
     if (path := tls.folder / AUTHORITY_KEY_FILE).exists():
-        trust = Trust(tls.authority, path.read_text(), tls.policy.accepts_plain)
+        trust = Pki(tls.authority, path.read_text(), tls.policy.accepts_plain)
         state = await metadata.change(lambda state: replace(state, trust=state.trust or trust))
     if state.trust is None or state.trust.authority != tls.authority:
         raise InvalidRequest(f"the certificates in {tls.folder} belong to another deployment")
@@ -45,7 +45,7 @@ def name_of(tls: Tls) -> str:
     return name_in((tls.folder / CERTIFICATE_FILE).read_text())
 
 
-def trust_of(state: State) -> Trust:
+def trust_of(state: State) -> Pki:
     if state.trust is None:
         raise InvalidRequest(
             "this deployment has no certificates: `sixfold up --listen ADDRESS` creates them"
@@ -73,18 +73,20 @@ def certify(
     state: State, request: str, name: str, hosts: Iterable[str], now: float, *, is_engine: bool = False
 ) -> str:
     """Issue a certificate for the machine or engine of this name. Raises InvalidRequest."""
-    from runtime.certificates import Authority, sign
+    from runtime.certificates import CertificateAuthority, sign
 
     trust = trust_of(state)
-    return sign(Authority(trust.authority, trust.key), request, name, hosts, now, is_engine=is_engine)
+    return sign(
+        CertificateAuthority(trust.authority, trust.key), request, name, hosts, now, is_engine=is_engine
+    )
 
 
 def renewed(state: State, certificate: str, name: str, now: float) -> str:
     """Return a renewal of the machine's certificate, or "" if none is due yet. Raises InvalidRequest."""
-    from runtime.certificates import Authority, renew
+    from runtime.certificates import CertificateAuthority, renew
 
     trust = trust_of(state)
-    return renew(Authority(trust.authority, trust.key), certificate, name, now)
+    return renew(CertificateAuthority(trust.authority, trust.key), certificate, name, now)
 
 
 class RegionTransport(SocketTransport):

@@ -9,7 +9,7 @@ from typing import Final
 
 from clients.trust import policy_message
 from control_plane.decisions.state import State
-from control_plane.decisions.trust import RegionToken, Trust
+from control_plane.decisions.trust import Pki, RegionToken
 from control_plane.metadata.metadata import Metadata
 from control_plane.trust import certify, name_of, policy_of, renewed, trust_of
 from proto import trust_pb2 as pb
@@ -26,7 +26,7 @@ _NAMES_MAX: Final = 1000
 _PROBE_S: Final = 3.0
 
 
-class TrustEdge:
+class PkiHandlers:
     """The RPC handlers for certificates, the TLS policy and the tokens of other regions."""
 
     def __init__(self, metadata: Metadata, transport: SocketTransport, clock: Clock, is_local: bool) -> None:
@@ -67,7 +67,7 @@ class TrustEdge:
 
         if (trust := state.trust) is None:
             authority = make_authority("cluster", self._clock.now())
-            trust = Trust(authority.certificate, authority.key, accepts_plain=True)
+            trust = Pki(authority.certificate, authority.key, accepts_plain=True)
         if len(names := {*trust.names, name}) > _NAMES_MAX:
             raise InvalidRequest(f"the deployment has reached the limit of {_NAMES_MAX} certificate names")
         return replace(state, trust=replace(trust, names=tuple(sorted(names))))
@@ -129,7 +129,7 @@ class TrustEdge:
         finally:
             stream.cancel()
 
-    async def _change(self, rule: Callable[[Trust], Trust]) -> State:
+    async def _change(self, rule: Callable[[Pki], Pki]) -> State:
         state = await self._metadata.change(lambda state: replace(state, trust=rule(trust_of(state))))
         if tls := self._transport.tls:
             write_policy(tls.folder, policy_of(state))

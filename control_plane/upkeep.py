@@ -24,7 +24,7 @@ events = get_logger("control.upkeep")
 _LOOK_S: Final = 1.0
 
 
-class Upkeep:
+class ClusterController:
     """The controller that applies cluster specs."""
 
     def __init__(

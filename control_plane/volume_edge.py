@@ -4,14 +4,14 @@ import math
 from collections.abc import Iterable
 
 from control_plane.clusters import Clusters
-from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound, Landing
-from control_plane.decisions.kept_history import Moment, forkable_from, time_of
+from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
+from control_plane.decisions.kept_history import VdlSample, forkable_from, time_of
 from control_plane.decisions.model import PlacedVolume, SegmentReport
 from control_plane.decisions.profiles import refuse_idle
 from control_plane.decisions.regions import refuse_backtrack
 from control_plane.decisions.rules import check_name
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
 from volume.database import engine_called
@@ -20,10 +20,10 @@ from volume.ids import MAIN_VOLUME, Lsn
 from volume.quorum import WRITE_QUORUM
 
 
-class VolumeEdge:
+class VolumeHandlers:
     """The RPC handlers for forks, backtracks, retention windows, and creating and deleting clusters."""
 
-    def __init__(self, metadata: Metadata, observer: Observer, clusters: Clusters) -> None:
+    def __init__(self, metadata: Metadata, observer: NodePoller, clusters: Clusters) -> None:
         self._metadata = metadata
         self._observer = observer
         self._clusters = clusters
@@ -106,7 +106,7 @@ def bound_of(at: pb.Moment) -> Bound | None:
     return Bound(Lsn(at.lsn) if at.lsn else ANY_LSN, at.time_us or ANY_TIME)
 
 
-def moment_of(landing: Landing) -> pb.Moment:
+def moment_of(landing: RestorePoint) -> pb.Moment:
     return pb.Moment(lsn=landing.point.lsn, time_us=landing.time_us)
 
 
@@ -114,7 +114,7 @@ def facts_of(
     volume: PlacedVolume,
     volumes: Iterable[PlacedVolume],
     reports: Iterable[SegmentReport],
-    moments: Iterable[Moment],
+    moments: Iterable[VdlSample],
 ) -> pb.VolumeFacts:
     own = [report for report in reports if report.volume == volume.id]
     source = volume.origin.source if volume.origin is not None else None

@@ -8,8 +8,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from control_plane.agents import Agents
-from control_plane.batches import Batches
+from control_plane.agents import RpcClients
+from control_plane.batches import ChangeBatcher
 from control_plane.decisions.kept_history import is_unmade_fork
 from control_plane.decisions.model import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
 from control_plane.decisions.placement import place
@@ -17,9 +17,9 @@ from control_plane.decisions.reconcile import CreateSegment, plan_segments
 from control_plane.decisions.rules import mark_created
 from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
-from control_plane.prolonged_leases import ProlongedLeases
-from control_plane.windows import Windows
+from control_plane.observer import NodePoller
+from control_plane.prolonged_leases import ExtendedLeases
+from control_plane.windows import RetentionController
 from runtime.clock import Clock
 from runtime.events import get_logger
 from volume.database import EngineName
@@ -54,21 +54,21 @@ class Volumes:
     def __init__(
         self,
         metadata: Metadata,
-        agents: Agents,
-        observer: Observer,
+        agents: RpcClients,
+        observer: NodePoller,
         clock: Clock,
         first_engine: EngineName = EngineName.POSTGRES,
     ) -> None:
-        self.windows: Final = Windows(metadata, agents, observer, clock)
+        self.windows: Final = RetentionController(metadata, agents, observer, clock)
         self._metadata = metadata
-        self._batches = Batches(metadata)
+        self._batches = ChangeBatcher(metadata)
         self._agents = agents
         self._observer = observer
         self.clock: Final = clock
         self._first_engine = first_engine
         self._unmade_since_s: dict[VolumeId, float] = {}
         """For each fork that lacks segments, and so cannot be opened: when that was first seen."""
-        self.leases: Final = ProlongedLeases(metadata, clock)
+        self.leases: Final = ExtendedLeases(metadata, clock)
         self._started_s = clock.monotonic()
         self._creating: dict[tuple[VolumeId, GroupId, SlotHolder], asyncio.Task[bool]] = {}
 

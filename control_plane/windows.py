@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.decisions.backups import needed_by_backups
 from control_plane.decisions.kept_history import (
-    Moment,
+    VdlSample,
     forkable_from,
     is_cut_short,
     is_due,
@@ -16,7 +16,7 @@ from control_plane.decisions.kept_history import (
 )
 from control_plane.decisions.model import NodeId, PlacedVolume, SegmentReport
 from control_plane.metadata.metadata import Metadata
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from runtime.clock import Clock
 from runtime.events import get_logger
 from volume.errors import VolumeError
@@ -25,10 +25,10 @@ from volume.ids import LSN_ZERO, Lsn, VolumeId
 events = get_logger("control.windows")
 
 
-class Windows:
+class RetentionController:
     """The controller of the retention windows."""
 
-    def __init__(self, metadata: Metadata, agents: Agents, observer: Observer, clock: Clock) -> None:
+    def __init__(self, metadata: Metadata, agents: RpcClients, observer: NodePoller, clock: Clock) -> None:
         self._metadata = metadata
         self._agents = agents
         self._observer = observer
@@ -56,7 +56,7 @@ class Windows:
             own = held.get(volume.id, [])
             history = self._observer.deployment_clock.history()
             trusted_s = history.now_s - history.skipped_s(volume.window_s)
-            present = Moment(history.now_s, max((each.known_vdl for _, each in own), default=LSN_ZERO))
+            present = VdlSample(history.now_s, max((each.known_vdl for _, each in own), default=LSN_ZERO))
             moments = await self._noted(volume, present, trusted_s - volume.window_s)
             begins = window_from(volume, moments, trusted_s, unmade)
             self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), moments)
@@ -66,7 +66,7 @@ class Windows:
             await self._tell(volume, begins, [addresses[node] for node in sorted(wrong)])
 
     def _compare(
-        self, volume: PlacedVolume, begins: Lsn, readable_from: Lsn, moments: Sequence[Moment]
+        self, volume: PlacedVolume, begins: Lsn, readable_from: Lsn, moments: Sequence[VdlSample]
     ) -> None:
         if not is_cut_short(volume, begins, readable_from):
             self.short_since_s.pop(volume.id, None)
@@ -86,8 +86,8 @@ class Windows:
         return held
 
     async def _noted(
-        self, volume: PlacedVolume, present: Moment, needed_since_s: float
-    ) -> tuple[Moment, ...]:
+        self, volume: PlacedVolume, present: VdlSample, needed_since_s: float
+    ) -> tuple[VdlSample, ...]:
         """Return the volume's VDL samples, after storing the current one if it is due."""
         moments = await self._metadata.moments(volume.name)
         if not present.lsn or not is_due(moments, volume.window_s, present.time_s, present.lsn):

@@ -10,7 +10,7 @@ machine loses power, no connection closes; the writer is then *overdue* for the 
 from enum import Enum, auto
 from typing import Final
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.asking import answers_of
 from control_plane.decisions.model import NodeReport, PlacedVolume, SegmentReport
 from control_plane.metadata.metadata import Metadata
@@ -20,7 +20,7 @@ from volume.quorum import READ_QUORUM
 _ANSWER_S_MAX: Final = 1.0
 
 
-class Testimony(Enum):
+class LeaseStatus(Enum):
     """The result of a lease check: the writer is alive, overdue, or lost."""
 
     HEARD = auto()
@@ -28,20 +28,20 @@ class Testimony(Enum):
     MISSED = auto()
 
 
-async def ask_storage(writer: str, name: str, metadata: Metadata, agents: Agents) -> Testimony:
+async def ask_storage(writer: str, name: str, metadata: Metadata, agents: RpcClients) -> LeaseStatus:
     """Check whether this instance could be writing the named volume now."""
     volume = await metadata.volume(name)
     if volume.writer != writer or not volume.groups:
-        return Testimony.MISSED  # it has not opened the volume yet
+        return LeaseStatus.MISSED  # it has not opened the volume yet
     addresses = {node.id: node.address for node in await metadata.nodes()}
     answers = await answers_of(
         agents.node_status(addresses[member.node], _ANSWER_S_MAX) for member in volume.groups[0].voters
     )
     segments = [each for report in answers if report is not None for each in _of_group_0(report, volume)]
     if sum(not each.hears_writer for each in segments) >= READ_QUORUM:
-        return Testimony.MISSED
+        return LeaseStatus.MISSED
     is_overdue = sum(each.writer_is_overdue for each in segments) >= READ_QUORUM
-    return Testimony.OVERDUE if is_overdue else Testimony.HEARD
+    return LeaseStatus.OVERDUE if is_overdue else LeaseStatus.HEARD
 
 
 def _of_group_0(report: NodeReport, volume: PlacedVolume) -> list[SegmentReport]:

@@ -23,8 +23,8 @@ from runtime.metrics import serve_metrics
 from runtime.processor_time import family_cpu_s
 from runtime.socket_transport import SocketTransport
 from volume.errors import VolumeError
-from volume_client.local.files import CacheFiles, CacheFolder
-from volume_client.local.sealed_files import SealedCacheFiles
+from volume_client.local.files import CacheDirectory, CacheFiles
+from volume_client.local.sealed_files import EncryptedCacheFiles
 
 _LOOK_S: Final = 0.01
 
@@ -43,9 +43,9 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
             )
         while engine_lock.is_held(config.dir) and not stopping.is_set():
             await asyncio.sleep(_LOOK_S)
-        cache_files: CacheFiles = CacheFolder(config.dir / "cache")
+        cache_files: CacheFiles = CacheDirectory(config.dir / "cache")
         if key := cluster_key(config.encryption):
-            cache_files = SealedCacheFiles(cache_files, key)
+            cache_files = EncryptedCacheFiles(cache_files, key)
         instance = DbInstance(
             config,
             transport,

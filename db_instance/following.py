@@ -12,7 +12,7 @@ _GAP_S_MAX: Final = 2.0
 """While a writer serves, a reader hears that at least once a second."""
 
 
-class Following:
+class ReplicationWatch:
     def __init__(self) -> None:
         self._term = 0
         self._since_s = self._until_s = 0.0

@@ -14,20 +14,20 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from db_instance.capacity.governor import Governor
+from db_instance.capacity.governor import CapacityController
 from db_instance.config import InstanceConfig
-from db_instance.engines.engine import EngineError, Kind
+from db_instance.engines.engine import EngineError, EngineKind
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.life import Life, Surroundings, events
+from db_instance.life import InstanceContext, InstanceRole, events
 from db_instance.member import MemberWriter
 from db_instance.mount.mounting import CannotMount
-from db_instance.orders import Orders, Role
+from db_instance.orders import Assignment, Role
 from db_instance.reader import Reader
 from db_instance.served_files import NewMount
-from db_instance.tally import Tally
+from db_instance.tally import UsageCounters
 from db_instance.tasks import until_first_ends
-from db_instance.tuning import Tuning
+from db_instance.tuning import ParameterApplier
 from db_instance.writer import Writer
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
@@ -45,18 +45,18 @@ class DbInstance:
         transport: Transport,
         clock: Clock,
         dice: random.Random,
-        kind: Kind[Any],
+        kind: EngineKind[Any],
         new_mount: NewMount,
         cache_files: CacheFiles,
         cpu_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.config = config
         self.local_cache = LocalCache(cache_files, config.local_cache_bytes)
-        self.governor = Governor(str(config.dir))
-        self.tally = Tally(clock, cpu_s)
-        self.orders = Orders()
+        self.governor = CapacityController(str(config.dir))
+        self.tally = UsageCounters(clock, cpu_s)
+        self.orders = Assignment()
         """The newest ones."""
-        self.life: Life | None = None
+        self.life: InstanceRole | None = None
         self.version = 1
         """Grows whenever the role, the phase or the applied options change."""
         self._failure_file = config.dir / "failure"
@@ -66,9 +66,9 @@ class DbInstance:
         self._ordered = asyncio.Event()
         programs = kind.find_programs(config.mysql if config.engine is EngineName.MYSQL else config.postgres)
         kind.check_settings(programs, config.settings)
-        self.tuning = Tuning(partial(kind.check_settings, programs), clock, self._on_change)
+        self.tuning = ParameterApplier(partial(kind.check_settings, programs), clock, self._on_change)
         lease = LeaseFile(config.dir / "lease")
-        self._around = Surroundings(
+        self._around = InstanceContext(
             config,
             transport,
             clock,
@@ -104,7 +104,7 @@ class DbInstance:
             return False
         return life is not None and life.serves and life.database.volume == wanted.volume
 
-    def take(self, orders: Orders) -> None:
+    def take(self, orders: Assignment) -> None:
         """Accept orders. Nothing changes if they are of an older term or standing, or the same as before."""
         if orders.database.standing.serial < self.orders.database.standing.serial:
             return
@@ -160,12 +160,12 @@ class DbInstance:
                     "instance.life_over", role=life.role, reason=f"{type(error).__name__}: {error}"
                 )
 
-    def _role_in(self, orders: Orders) -> type[Writer | Reader]:
+    def _role_in(self, orders: Assignment) -> type[Writer | Reader]:
         if orders.group is not None:
             return MemberWriter
         return Writer if orders.writer == self.config.id else Reader
 
-    async def _until_refused(self, life: Life) -> None:
+    async def _until_refused(self, life: InstanceRole) -> None:
         """Pass new orders on to the life. Return when they ask for another life."""
         while life.accept(self.orders) and type(life) is self._role_in(self.orders):
             self._ordered.clear()

@@ -8,18 +8,25 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from clients.rights import People
-from db_instance.capacity.governor import Governor
+from clients.rights import AccessClient
+from db_instance.capacity.governor import CapacityController
 from db_instance.config import InstanceConfig
-from db_instance.engines.engine import Activity, Engine, EngineError, Kind, Place, TellsIdleness
+from db_instance.engines.engine import (
+    Activity,
+    Engine,
+    EngineEnvironment,
+    EngineError,
+    EngineKind,
+    ReportsIdleness,
+)
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.orders import Orders, Role
+from db_instance.orders import Assignment, Role
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.start_pages import StartPages
-from db_instance.tally import Tally
+from db_instance.tally import UsageCounters
 from db_instance.tasks import until_first_ends
-from db_instance.tuning import Tuning
+from db_instance.tuning import ParameterApplier
 from db_instance.volume_files import PageStore
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, until_tick
@@ -36,30 +43,30 @@ _IDLE_ACTIVITY_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class InstanceContext:
     """What an instance keeps from one life to the next."""
 
     config: InstanceConfig
     transport: Transport
     clock: Clock
     dice: random.Random
-    kind: Kind[Any]
+    kind: EngineKind[Any]
     programs: object
     new_mount: NewMount
     lease: LeaseFile
     local_cache: LocalCache
-    tally: Tally
+    tally: UsageCounters
     on_change: Callable[[], None]
     """Called when `phase` has changed."""
-    tuning: Tuning
+    tuning: ParameterApplier
     identity: Identity | None = None
-    governor: Governor = field(default_factory=Governor)
+    governor: CapacityController = field(default_factory=CapacityController)
 
 
-class Life(ABC):
+class InstanceRole(ABC):
     role: Role
 
-    def __init__(self, around: Surroundings, orders: Orders, phase: str) -> None:
+    def __init__(self, around: InstanceContext, orders: Assignment, phase: str) -> None:
         self.around = around
         self.database = orders.database
         self.activity = Activity(0, 0)
@@ -76,7 +83,7 @@ class Life(ABC):
         """Serve until cancelled. Raises what ends this life: VolumeError, EngineError, CannotMount."""
 
     @abstractmethod
-    def accept(self, orders: Orders) -> bool:
+    def accept(self, orders: Assignment) -> bool:
         """Follow new orders. Returns False if they ask for another life."""
 
     @property
@@ -120,9 +127,9 @@ class Life(ABC):
         self.engine = around.kind.new(place, around.programs, around.config.settings, around.clock)
         return self.engine
 
-    def place(self, served: ServedFiles, addresses: Iterable[str]) -> Place:
+    def place(self, served: ServedFiles, addresses: Iterable[str]) -> EngineEnvironment:
         around, config = self.around, self.around.config
-        return Place(
+        return EngineEnvironment(
             volume=served.mount.folder,
             read=served.files.read_file,
             copy_in=served.files.copy_in,
@@ -139,7 +146,7 @@ class Life(ABC):
             device=served.mount.device,
             abort_mount=served.mount.abort,
             key_file=config.key_file,
-            people=People(around.transport, config.control),
+            people=AccessClient(around.transport, config.control),
             scratch=served.scratch,
             memory_bytes=around.governor.least_bytes,
         )
@@ -167,7 +174,7 @@ class Life(ABC):
 
     async def _watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         watched: list[asyncio.Future[Any]] = [engine.ended, *others]
-        idle = engine if isinstance(engine, TellsIdleness) else None
+        idle = engine if isinstance(engine, ReportsIdleness) else None
         while True:
             done, _ = await asyncio.wait(
                 watched, timeout=until_tick(_ACTIVITY_S), return_when=asyncio.FIRST_COMPLETED
@@ -184,7 +191,7 @@ class Life(ABC):
         if engine.ended.done():
             events.error("engine.ended", **engine.ended.result()._asdict())
 
-    def _is_activity_current(self, engine: TellsIdleness) -> bool:
+    def _is_activity_current(self, engine: ReportsIdleness) -> bool:
         """Would a query find the same activity again? A background worker shows in the use of the volume."""
         is_recent = self.around.clock.monotonic() - self._asked_s < _IDLE_ACTIVITY_S
         return (

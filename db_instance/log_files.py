@@ -20,7 +20,7 @@ class ListedLog(NamedTuple):
     written_s: float
 
 
-class Portion(NamedTuple):
+class LogPortion(NamedTuple):
     text: str
     next_offset: int
     has_more: bool
@@ -35,7 +35,7 @@ def list_logs(local: Path) -> list[ListedLog]:
     return found
 
 
-def read_log(local: Path, name: str, offset: int | None, lines_max: int) -> Portion:
+def read_log(local: Path, name: str, offset: int | None, lines_max: int) -> LogPortion:
     """Without `offset`, the last lines. `lines_max`: 0 for as many as fit. Raises InvalidRequest."""
     for path in (local / each for each in _FILES):
         if path.name == name:
@@ -44,21 +44,21 @@ def read_log(local: Path, name: str, offset: int | None, lines_max: int) -> Port
     raise InvalidRequest(f"this instance has no log file {name[:80]!r}")
 
 
-def _last_lines(path: Path, lines_max: int) -> Portion:
+def _last_lines(path: Path, lines_max: int) -> LogPortion:
     start = max(0, path.stat().st_size - _PORTION_BYTES_MAX)
     data, _ = _read(path, start)
     lines = data.splitlines(keepends=True)[1 if start else 0 :]
-    return Portion(b"".join(lines[-lines_max:]).decode(errors="replace"), start + len(data), False)
+    return LogPortion(b"".join(lines[-lines_max:]).decode(errors="replace"), start + len(data), False)
 
 
-def _lines_at(path: Path, offset: int, lines_max: int) -> Portion:
+def _lines_at(path: Path, offset: int, lines_max: int) -> LogPortion:
     start = offset if offset <= path.stat().st_size else 0  # the file was emptied meanwhile
     data, size = _read(path, start)
     lines = data.splitlines(keepends=True)
     if start + len(data) < size and len(lines) > 1:
         lines.pop()  # it may be cut
     data = b"".join(lines[: lines_max or None])
-    return Portion(data.decode(errors="replace"), start + len(data), start + len(data) < size)
+    return LogPortion(data.decode(errors="replace"), start + len(data), start + len(data) < size)
 
 
 def _read(path: Path, start: int) -> tuple[bytes, int]:

@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import Final
 
 from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
-from db_instance.life import Surroundings, events
-from db_instance.orders import Orders
+from db_instance.life import InstanceContext, events
+from db_instance.orders import Assignment
 from db_instance.served_files import ServedFiles
 from db_instance.writer import Writer
 from runtime.clock import until_tick
@@ -36,7 +36,7 @@ _PHASES: Final = {
 
 
 class MemberWriter(Writer):
-    def __init__(self, around: Surroundings, orders: Orders) -> None:
+    def __init__(self, around: InstanceContext, orders: Assignment) -> None:
         assert orders.group is not None
         self.orders = orders.group
         self.view = _OUTSIDE
@@ -52,7 +52,7 @@ class MemberWriter(Writer):
         super().__init__(around, orders)
         self.volume_name = orders.group.volume
 
-    def accept(self, orders: Orders) -> bool:
+    def accept(self, orders: Assignment) -> bool:
         if not super().accept(orders) or orders.group is None:
             return False
         is_next = orders.group.generation != self.orders.generation

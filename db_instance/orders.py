@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-from db_instance.engines.engine import Wishes
+from db_instance.engines.engine import DesiredParameters
 from volume.capacity import NO_CAPACITY, Capacity
 from volume.database import NO_DATABASE, Database
-from volume.options import NO_OPTIONS, Options, Sibling
-from volume.writer_group import GroupOrders
+from volume.options import NO_OPTIONS, ClusterParameters, Sibling
+from volume.writer_group import GroupAssignment
 
 
 class Role(StrEnum):
@@ -18,7 +18,7 @@ class Role(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Orders:
+class Assignment:
     """One instance writes, and all others read what it writes."""
 
     term: int = 0
@@ -34,19 +34,19 @@ class Orders:
     renews: str = ""
     """The reader whose turn it is to begin again on a new view."""
     database: Database = NO_DATABASE
-    group: GroupOrders | None = None
+    group: GroupAssignment | None = None
     """Set if the instance is one of several writers. Then `writer` is the instance itself."""
-    options: Options = NO_OPTIONS
+    options: ClusterParameters = NO_OPTIONS
     restarts: int = 0
     """When this grows, the engine starts again."""
     siblings: tuple[Sibling, ...] = ()
     reached_at: tuple[str, ...] = ()
     capacity: Capacity = NO_CAPACITY
 
-    def wishes_for(self, instance: str) -> Wishes:
+    def wishes_for(self, instance: str) -> DesiredParameters:
         # Of several writers only one makes accounts: the same statement on two members would conflict.
         maker = self.group.peers[0].id if self.group and self.group.peers else self.writer
-        return Wishes(
+        return DesiredParameters(
             self.options,
             instance,
             self.writer,

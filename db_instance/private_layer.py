@@ -11,11 +11,11 @@ from db_instance.volume_files import Content, LocalPages
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
-from volume_client.view import View
+from volume_client.view import ReadSnapshot
 
 
-class PrivateLayer:
-    def __init__(self, view: View, folder: Path, *, sealed: bool = False) -> None:
+class LocalOverlay:
+    def __init__(self, view: ReadSnapshot, folder: Path, *, sealed: bool = False) -> None:
         self.size_pages = view.size_pages
         self.lacks_room = False
         self.is_lost = False
@@ -44,7 +44,7 @@ class PrivateLayer:
         return [self._newest(page, viewed) for page in pages]
 
     @property
-    def runs(self) -> "PrivateLayer":
+    def runs(self) -> "LocalOverlay":
         return self
 
     def get_run(self, run: range) -> Content | None:

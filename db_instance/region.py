@@ -9,18 +9,18 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from db_instance.engines.engine import Engine, EngineError, Shipping
+from db_instance.engines.engine import Engine, EngineError, LogShipping
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
-from volume.regions import Progress, Standing
+from volume.regions import Progress, RegionState
 
 events = get_logger("instance")
 
 _LAG_LOOK_S: Final = 0.25
 
 
-class RegionDuties:
-    def __init__(self, standing: Standing, clock: Clock) -> None:
+class RegionReplication:
+    def __init__(self, standing: RegionState, clock: Clock) -> None:
         self.standing = standing
         self.halted: Progress | None = None
         """Why the engine must not start in this life."""
@@ -28,11 +28,11 @@ class RegionDuties:
         self._holds_for: tuple[str, ...] = ()
         self._news = asyncio.Event()
 
-    def accept(self, standing: Standing) -> None:
+    def accept(self, standing: RegionState) -> None:
         self.standing = standing
         self._news.set()
 
-    async def prepare(self, shipping: Shipping) -> None:
+    async def prepare(self, shipping: LogShipping) -> None:
         """Call this before the engine starts. It may set `halted`."""
         charter = self.standing.charter
         assert charter is not None
@@ -54,7 +54,7 @@ class RegionDuties:
         else:
             self.halted = Progress(diverged=True, problem=f"going back: it has changes that {primary} lacks")
 
-    async def survey(self, shipping: Shipping, positions: Mapping[str, str], awaits: str) -> Progress:
+    async def survey(self, shipping: LogShipping, positions: Mapping[str, str], awaits: str) -> Progress:
         """Keep the log that the other regions need, and say how far this one is. Raises EngineError."""
         await shipping.keep_log({each.name: positions.get(each.name, "") for each in self.standing.others})
         return (await shipping.progress(awaits))._replace(holds_commits=bool(self._holds_for))
@@ -76,7 +76,7 @@ class RegionDuties:
             else:
                 await self._news.wait()
 
-    async def _is_near(self, shipping: Shipping, recent: deque[tuple[float, str]]) -> bool:
+    async def _is_near(self, shipping: LogShipping, recent: deque[tuple[float, str]]) -> bool:
         assert self.standing.charter is not None
         now_s = self._clock.monotonic()
         recent.append((now_s, (await shipping.progress("")).position))

@@ -11,14 +11,14 @@ from db_instance.engines.engine import (
     AdmitsGateways,
     ChecksTables,
     EngineError,
-    HelpsMysqlGateways,
-    MysqlGatewayHelp,
+    MysqlGatewaySupport,
+    SupportsMysqlGateways,
 )
 from db_instance.instance import DbInstance
 from db_instance.log_files import list_logs, read_log
 from db_instance.member import MemberWriter
 from db_instance.mount.native_commit import HAS_FAST_PATH
-from db_instance.orders import Orders
+from db_instance.orders import Assignment
 from db_instance.reader import Reader
 from db_instance.writer import Writer
 from proto import instance_pb2 as pb
@@ -78,7 +78,7 @@ class InstanceService:
             standing_from(told.standing),
         )
         self._instance.take(
-            Orders(
+            Assignment(
                 request.term,
                 request.writer,
                 request.writer_address,
@@ -195,9 +195,9 @@ class InstanceService:
             return pb.AdmitTokenReply(password=await mysql.admit_token(request.user, request.token))
 
     @contextmanager
-    def _mysql(self) -> Iterator[MysqlGatewayHelp]:
+    def _mysql(self) -> Iterator[MysqlGatewaySupport]:
         life = self._instance.life
-        if life is None or not isinstance(life.engine, HelpsMysqlGateways):
+        if life is None or not isinstance(life.engine, SupportsMysqlGateways):
             raise VolumeBusy(f"{self._instance.config.id} runs no MySQL now")
         try:
             yield life.engine.for_gateways

@@ -6,7 +6,7 @@ from typing import Final
 
 from db_instance.engines.engine import Activity
 from runtime.clock import Clock
-from volume.counts import Counts
+from volume.counts import UsageCounts
 
 _Read = Callable[[], tuple[int, int, int]]
 """Returns the pages read, the writes and the bytes of log."""
@@ -16,9 +16,9 @@ _IDLE_EVERY_S: Final = 10.0
 """How often an instance without clients and load measures its CPU time. That reads two files for each process."""
 
 
-class Tally:
+class UsageCounters:
     def __init__(self, clock: Clock, cpu_s: Callable[[], float]) -> None:
-        self.counts = Counts(clock.now())
+        self.counts = UsageCounts(clock.now())
         """As of the last call of `take`."""
         self._clock = clock
         self._cpu_s = cpu_s
@@ -50,7 +50,7 @@ class Tally:
         before, old = self._activity if engine is self._engine else activity, self.counts
         self._engine, self._activity = engine, activity
         age_s = self._clock.monotonic() - self._started_s
-        self.counts = Counts(
+        self.counts = UsageCounts(
             old.started_s,
             age_s,
             *self.storage(),

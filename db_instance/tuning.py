@@ -9,7 +9,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from db_instance.engines.engine import Applied, Engine, EngineError, EngineKilled, NotYet, Wishes
+from db_instance.engines.engine import (
+    AppliedParameters,
+    DesiredParameters,
+    Engine,
+    EngineError,
+    EngineKilled,
+    NotYet,
+)
 from runtime.clock import Clock
 from runtime.events import get_logger
 
@@ -25,15 +32,15 @@ _KILLS_MAX: Final = 3
 """A start may be killed on a busy machine. If that happens again and again, the settings may ask for too much memory."""
 
 
-class Tuning:
+class ParameterApplier:
     def __init__(self, check: Check, clock: Clock, on_change: Callable[[], None]) -> None:
-        self.applied = Applied()
+        self.applied = AppliedParameters()
         self.restarts = 0
         """The counter of the orders under which the engine has started."""
         self._check = check
         self._clock = clock
         self._on_change = on_change
-        self.wishes = Wishes()
+        self.wishes = DesiredParameters()
         self._ordered_restarts = self._starting_restarts = 0
         self._news = asyncio.Event()
         self._restart = asyncio.Event()
@@ -45,7 +52,7 @@ class Tuning:
         """Settings with which the engine did not start, and why."""
         self._kills = 0
 
-    def take(self, wishes: Wishes, restarts: int) -> None:
+    def take(self, wishes: DesiredParameters, restarts: int) -> None:
         if wishes.options.settings != self.wishes.options.settings or restarts > self._ordered_restarts:
             self._failed.clear()
         if restarts > self._ordered_restarts:
@@ -62,7 +69,7 @@ class Tuning:
         self._starting_restarts, wishes = self._ordered_restarts, self.wishes
         good, _ = await self._sort_out(wishes.options.settings)
         self._starting = next((each for each in (good, self._last_good) if each not in self._failed), ())
-        self._report(Applied())
+        self._report(AppliedParameters())
         await engine.prepare(_with_settings(wishes, self._starting))
 
     def gives_way(self, error: EngineError) -> bool:
@@ -96,7 +103,7 @@ class Tuning:
                 await self._clock.sleep(delay_s)
                 delay_s = min(1.5 * delay_s, _RETRY_S[1])
 
-    async def _apply(self, engine: Engine, wishes: Wishes) -> bool:
+    async def _apply(self, engine: Engine, wishes: DesiredParameters) -> bool:
         good, refusals = await self._sort_out(wishes.options.settings)
         try:
             async with asyncio.timeout(_APPLY_S):
@@ -121,7 +128,7 @@ class Tuning:
             self._sorted = settings, *await asyncio.to_thread(sort_out, self._check, settings)
         return self._sorted[1:]
 
-    def _report(self, applied: Applied) -> None:
+    def _report(self, applied: AppliedParameters) -> None:
         if applied != self.applied:
             self.applied = applied
             self._on_change()
@@ -141,5 +148,5 @@ def sort_out(check: Check, settings: Settings, good: Settings = ()) -> tuple[Set
     return good + settings, []
 
 
-def _with_settings(wishes: Wishes, settings: Settings) -> Wishes:
+def _with_settings(wishes: DesiredParameters, settings: Settings) -> DesiredParameters:
     return wishes._replace(options=replace(wishes.options, settings=settings))

@@ -9,7 +9,7 @@ from typing import Final
 
 from clients.control import take_snapshot
 from db_instance.engines.engine import EngineError
-from db_instance.life import Surroundings, events
+from db_instance.life import InstanceContext, events
 from volume.database import EngineUpgrade
 from volume.errors import InvalidRequest, NotAllowed, VolumeError
 from volume.ids import Lsn
@@ -27,7 +27,7 @@ def snapshot_name(volume: str, upgrade: EngineUpgrade, now_s: float) -> str:
 
 
 async def snapshot_before(
-    upgrade: EngineUpgrade, around: Surroundings, volume: str, lsn: Lsn, on_wait: Callable[[str], None]
+    upgrade: EngineUpgrade, around: InstanceContext, volume: str, lsn: Lsn, on_wait: Callable[[str], None]
 ) -> EngineUpgrade:
     """Retry until the snapshot exists; `on_wait` gets the reason. Raises EngineError if the control plane refuses it."""
     delay_s, longest_s = _RETRY_S

@@ -21,7 +21,7 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 from db_instance.files import ROOT, TEMPORARY_FIRST, FileSystem, PagesMissing, Sync, VolumeTooSmall
 from db_instance.files.file_names import FileNames, Purpose
 from runtime.clock import Clock, until_tick
-from runtime.sealed import SEAL_BYTES, Key, Sealer
+from runtime.sealed import SEAL_BYTES, AeadCipher, Key
 from volume.ids import Lsn, PageNumber
 from volume.limits import MIB, PAGE_SIZE_BYTES
 
@@ -67,7 +67,7 @@ class LocalPages:
     def __init__(self, folder: Path, *, sealed: bool = False) -> None:
         self._folder = folder
         self._file = -1
-        self._sealer = Sealer(Key.random()) if sealed else None
+        self._sealer = AeadCipher(Key.random()) if sealed else None
         self._slot_bytes = PAGE_SIZE_BYTES + (SEAL_BYTES if sealed else 0)
 
     def get(self, number: int) -> bytes:

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from db_instance.emptying import empty_free_pages
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, UpgradesData, Upstream
-from db_instance.life import Life, Surroundings, events
-from db_instance.orders import Orders, Role
-from db_instance.region import RegionDuties
+from db_instance.life import InstanceContext, InstanceRole, events
+from db_instance.orders import Assignment, Role
+from db_instance.region import RegionReplication
 from db_instance.served_files import ServedFiles
 from db_instance.tasks import start, until_first_ends
 from db_instance.upgrading import snapshot_before
@@ -48,17 +48,17 @@ _LAST_FLUSH_S: Final = 2.0
 """How long a stopping instance waits for storage. If that is too short, only data that no program has synced is lost."""
 
 
-class Writer(Life):
+class Writer(InstanceRole):
     role = Role.WRITER
 
-    def __init__(self, around: Surroundings, orders: Orders) -> None:
+    def __init__(self, around: InstanceContext, orders: Assignment) -> None:
         super().__init__(around, orders, "opening: waiting for the control plane")
         self.volume_name = around.config.volume
         self.volume: Volume | None = None
         self.files: VolumeFiles | None = None
         self.upgrade: EngineUpgrade | None = None
         """Set while the engine upgrades the data."""
-        self.region: Final = RegionDuties(orders.database.standing, around.clock)
+        self.region: Final = RegionReplication(orders.database.standing, around.clock)
         self._handed_over = self._has_gateway = False
         self._left = False
         """The cluster uses another volume now, or another region has become the primary."""
@@ -67,7 +67,7 @@ class Writer(Life):
         self._engine_ended = asyncio.Event()
         self.accept(orders)
 
-    def accept(self, orders: Orders) -> bool:
+    def accept(self, orders: Assignment) -> bool:
         self._handed_over = orders.writer != self.around.config.id
         self._has_gateway = orders.capacity.has_gateway
         self._left = orders.database.volume != self.database.volume

@@ -17,7 +17,7 @@ from clients.control import endpoints_after
 from clients.trust import with_upkeep
 from endpoints.choice import in_order
 from endpoints.gateway.gate import PATIENCE_S
-from endpoints.gateway.gateways import FRONTS, Gateways
+from endpoints.gateway.gateways import FRONTS, Gateway
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.metrics import registry_of
 from endpoints.relay import RegionRelay, Relay
@@ -32,7 +32,7 @@ from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls, add_tls_option
 from runtime.transport import Transport
 from volume.database import EngineName
-from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, Endpoint, Spread, Target
+from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -65,7 +65,7 @@ class Endpoints:
         self._host = host
         self._transport = transport
         self._control = control
-        self.gateways: Final = Gateways(transport, control, host or "local", tls)
+        self.gateways: Final = Gateway(transport, control, host or "local", tls)
         self._relays: dict[Endpoint, Relay | GatewayListener] = {}
         self._wanted: list[Endpoint] = []
         self._turn = asyncio.Lock()
@@ -134,7 +134,7 @@ class Endpoints:
         """
         for endpoint, relay in self._relays.items():
             writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
-            if endpoint.spread is Spread.WRITER and writers and isinstance(relay, Relay):
+            if endpoint.spread is BalancingPolicy.WRITER and writers and isinstance(relay, Relay):
                 relay.keep_only(writers)
 
     async def _listen(self) -> None:

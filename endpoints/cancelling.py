@@ -39,7 +39,7 @@ has.
 """
 
 
-class Opening:
+class StartupParser:
     """A parser that detects a cancel request or a TLS handshake in a client's first bytes."""
 
     def __init__(self) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from volume.endpoint import Endpoint, Spread, Target
+from volume.endpoint import BalancingPolicy, Endpoint, Target
 
 
 def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping[str, int]) -> list[Target]:
@@ -24,10 +24,10 @@ def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping
         if (each.serves or fails_over)
         and each.id not in endpoint.besides
         and (not endpoint.only or each.id in endpoint.only)
-        and not (each.writes and endpoint.spread is Spread.READERS)
-        and (each.writes or endpoint.spread is not Spread.WRITER)
+        and not (each.writes and endpoint.spread is BalancingPolicy.READERS)
+        and (each.writes or endpoint.spread is not BalancingPolicy.WRITER)
     ]
-    spares_writer = endpoint.spread is not Spread.ALL
+    spares_writer = endpoint.spread is not BalancingPolicy.ALL
     return sorted(
         chosen,
         key=lambda each: (

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
-from endpoints.cancelling import Opening, Session, awaited_first
+from endpoints.cancelling import Session, StartupParser, awaited_first
 from endpoints.sockets import host_of, keep_probing
 from runtime.addresses import host_and_port, is_loopback
 from runtime.events import get_logger
@@ -27,14 +27,14 @@ _AGAIN_S: Final = 0.2
 _LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
 
 
-class _Half(asyncio.Protocol):
+class _Connection(asyncio.Protocol):
     """One of the two connections that link a client to its instance. Each sends what the other receives."""
 
     def __init__(self) -> None:
         self._heard_s = 0.0
         """When the last data arrived."""
         self._transport: asyncio.Transport | None = None
-        self._other: _Half | None = None
+        self._other: _Connection | None = None
         self._has_ended = False
         """Whether the peer has sent EOF."""
         self._early = b""
@@ -45,7 +45,7 @@ class _Half(asyncio.Protocol):
         assert self._transport is not None
         return self._transport
 
-    def join(self, other: "_Half") -> None:
+    def join(self, other: "_Connection") -> None:
         """From now on, each half sends what the other half receives."""
         self._other, other._other = other, self
         self.transport.write(other._early)
@@ -94,7 +94,7 @@ class _Half(asyncio.Protocol):
             self._other.transport.write_eof()
 
 
-class _Instance(_Half):
+class _InstanceConnection(_Connection):
     """The connection to the instance. EOF from the engine means that the session is over, so the relay closes
     too.
     """
@@ -104,12 +104,12 @@ class _Instance(_Half):
         return super().eof_received()
 
 
-class _Client(_Half):
+class _ClientConnection(_Connection):
     """The connection from a client."""
 
     def __init__(self, relay: "Relay") -> None:
         super().__init__()
-        self.opening = Opening()
+        self.opening = StartupParser()
         self.host = ""
         self.target: Target | None = None
         """The instance that the client is connected or connecting to."""
@@ -175,7 +175,7 @@ class Relay:
         self._address = address
         self._choose = choose
         self._server: asyncio.Server | None = None
-        self._clients: dict[str, set[_Client]] = {}
+        self._clients: dict[str, set[_ClientConnection]] = {}
         """The clients by IP address."""
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -183,7 +183,7 @@ class Relay:
         """Start listening. Raises OSError if the address is in use."""
         host, port = host_and_port(self._address)
         self._server = await asyncio.get_running_loop().create_server(
-            lambda: _Client(self), host, port, backlog=512
+            lambda: _ClientConnection(self), host, port, backlog=512
         )
 
     async def close(self) -> None:
@@ -199,27 +199,27 @@ class Relay:
             if client.target is not None and client.target.id not in instances:
                 client.transport.abort()
 
-    def on_client(self, client: _Client) -> None:
+    def on_client(self, client: _ClientConnection) -> None:
         self._clients.setdefault(client.host, set()).add(client)
         self._start_for(client, self._connect(client))
 
-    def on_cancel_request(self, client: _Client) -> None:
+    def on_cancel_request(self, client: _ClientConnection) -> None:
         self._start_for(client, self._cancel_everywhere(client))
 
-    def on_client_lost(self, client: _Client) -> None:
+    def on_client_lost(self, client: _ClientConnection) -> None:
         self._assign(client, None)
         self._clients[client.host].remove(client)
         if not self._clients[client.host]:
             del self._clients[client.host]
 
-    def _assign(self, client: _Client, target: Target | None) -> None:
+    def _assign(self, client: _ClientConnection, target: Target | None) -> None:
         if client.target is not None:
             self.connections[client.target.id] -= 1
         if target is not None:
             self.connections[target.id] += 1
         client.target = target
 
-    def _start_for(self, client: _Client, work: Coroutine[Any, Any, None]) -> None:
+    def _start_for(self, client: _ClientConnection, work: Coroutine[Any, Any, None]) -> None:
         def on_end(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             if task.cancelled():
@@ -229,7 +229,7 @@ class Relay:
         self._tasks.add(task)
         task.add_done_callback(on_end)
 
-    async def _cancel_everywhere(self, client: _Client) -> None:
+    async def _cancel_everywhere(self, client: _ClientConnection) -> None:
         """Send the cancel request to every instance that has a session.
 
         The client's connection is closed last. The client waits for that, so the request cannot cancel its
@@ -240,7 +240,7 @@ class Relay:
         await asyncio.gather(*(_send_cancel_request(address, request) for address in addresses))
         client.transport.close()
 
-    def _targets_for(self, client: _Client) -> list[Target]:
+    def _targets_for(self, client: _ClientConnection) -> list[Target]:
         now_s = time.monotonic()
         sessions = [
             Session(each.target.id, each.waited_s(now_s))
@@ -252,7 +252,7 @@ class Relay:
             targets = [each for each in targets if not is_loopback(host_and_port(each.sql)[0])]
         return awaited_first(targets, sessions)
 
-    async def _connect(self, client: _Client) -> None:
+    async def _connect(self, client: _ClientConnection) -> None:
         try:
             if self._awake is not None:
                 await self._awake(client.host, client.has_spoken.wait)
@@ -270,12 +270,14 @@ class Relay:
                 return
             await asyncio.sleep(_AGAIN_S)
 
-    async def _try(self, client: _Client, target: Target) -> bool:
+    async def _try(self, client: _ClientConnection, target: Target) -> bool:
         host, port = host_and_port(target.sql)
         self._assign(client, target)
         try:
             async with asyncio.timeout(_CONNECT_S):
-                _, server = await asyncio.get_running_loop().create_connection(_Instance, host, port)
+                _, server = await asyncio.get_running_loop().create_connection(
+                    _InstanceConnection, host, port
+                )
             if server.transport.is_closing():
                 raise ConnectionResetError("the instance has ended the connection at once")
         except (OSError, TimeoutError):
@@ -301,7 +303,7 @@ class RegionRelay(Relay):
             client.transport.close()
         await super().close()
 
-    async def _connect(self, client: _Client) -> None:
+    async def _connect(self, client: _ClientConnection) -> None:
         if client.host and client.host in (*_LOCAL_HOSTS, host_of(client.transport, "sockname")):
             await super()._connect(client)
         else:

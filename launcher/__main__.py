@@ -13,9 +13,9 @@ from pathlib import Path
 
 from clients.control import CONTROL
 from clients.trust import with_upkeep
-from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
-from launcher.local_processes import LocalProcesses
-from launcher.nursery import Nursery
+from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.local_processes import ProcessSupervisor
+from launcher.nursery import ForkServer
 from proto import control_pb2 as pb
 from runtime import events, lifecycle
 from runtime.addresses import host_and_port
@@ -28,7 +28,7 @@ from volume.errors import VolumeError
 from volume.limits import TIER_USUAL
 
 
-async def _obey(given: argparse.Namespace, local: LocalProcesses) -> None:
+async def _obey(given: argparse.Namespace, local: ProcessSupervisor) -> None:
     transport, complaint = SocketTransport(given.tls), ""
     while True:
         report = pb.ReportMachineRequest(machine=given.id, az=given.az, host=given.host)
@@ -77,13 +77,13 @@ def _without_settings(options: list[str]) -> list[str]:
 
 
 async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
-    folder = ClusterFolder(given.dir)
+    folder = DataDirectory(given.dir)
     folder.make()
     kept = folder.load().instances if folder.exists() else ()
     folder.save(
-        ClusterSpec(given.id, 0, 0, "", (ProcessSpec("control", "control", "", given.control, ""), *kept))
+        DeploymentSpec(given.id, 0, 0, "", (ProcessSpec("control", "control", "", given.control, ""), *kept))
     )
-    local = LocalProcesses(folder, RealClock(), random.Random(), nursery=Nursery())
+    local = ProcessSupervisor(folder, RealClock(), random.Random(), nursery=ForkServer())
     async with asyncio.TaskGroup() as group:
         tasks = group.create_task(local.run()), group.create_task(_obey(given, local))
         await stopping.wait()
@@ -113,7 +113,7 @@ def main() -> int:
     add_tls_option(parser)
     given = parser.parse_args()
     given.options += ["--tls", str(given.tls.folder)] if given.tls else []
-    if (folder := ClusterFolder(given.dir)).exists() and folder.load().of_role("storage"):
+    if (folder := DataDirectory(given.dir)).exists() and folder.load().of_role("storage"):
         parser.error(f"{given.dir} contains a whole deployment: choose another --dir")
     events.configure(given.dir / "log" / f"{given.id}.log")
     return lifecycle.run(with_upkeep(lambda stopping: _serve(given, stopping), given.tls))

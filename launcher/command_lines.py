@@ -7,8 +7,8 @@ from launcher.local_cluster import (
     MACHINE,
     MODULES,
     SUPERVISOR,
-    ClusterFolder,
-    ClusterSpec,
+    DataDirectory,
+    DeploymentSpec,
     ProcessSpec,
 )
 from runtime.aws_signature import KEY_FILE
@@ -17,20 +17,20 @@ from volume.database import EngineName
 from volume.endpoint import GATEWAY_METRICS_PORT
 
 
-def machine_command_line(folder: ClusterFolder) -> list[str]:
+def machine_command_line(folder: DataDirectory) -> list[str]:
     return _first_words(folder, "launcher.machine", MACHINE)
 
 
-def supervisor_command_line(folder: ClusterFolder) -> list[str]:
+def supervisor_command_line(folder: DataDirectory) -> list[str]:
     return _first_words(folder, "launcher.supervisor", SUPERVISOR)
 
 
-def _first_words(folder: ClusterFolder, module: str, id: str) -> list[str]:
+def _first_words(folder: DataDirectory, module: str, id: str) -> list[str]:
     # -P: do not import from the current directory.
     return [sys.executable, "-P", "-m", module_name(module), "--id", id, "--dir", str(folder.data_dir(id))]
 
 
-def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
+def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> list[str]:
     """Return a process's command line. It contains the name and directory by which pids.py recognises it."""
     words, machine = _first_words(folder, MODULES[process.role], process.id), spec.machine
     control = ["--control", str(folder.control_planes_file) if machine else spec.control.address]
@@ -63,7 +63,7 @@ def command_line(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec)
     return [*words, *(["--tls", str(folder.tls_dir)] if machine else []), *process.options]
 
 
-def _instance_words(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
+def _instance_words(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> list[str]:
     words = ["--key-file", str(folder.data_dir("api") / KEY_FILE), "--sql", process.sql]
     if spec.machine:
         words += ["--password-file", str(folder.password_file), "--keep-password"]
@@ -77,7 +77,7 @@ def _instance_words(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSp
     return [*words, *_engine_words(spec, process.engine)]
 
 
-def _engine_words(spec: ClusterSpec, engine: EngineName) -> list[str]:
+def _engine_words(spec: DeploymentSpec, engine: EngineName) -> list[str]:
     if engine is EngineName.MYSQL:
         words = ["--engine", str(engine), *(["--mysql", spec.mysql] if spec.mysql else [])]
     else:

@@ -10,14 +10,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.objects import write_privately
 
 
 class ConflictFiles:
     """Reads and writes these files for one data directory."""
 
-    def __init__(self, folder: ClusterFolder) -> None:
+    def __init__(self, folder: DataDirectory) -> None:
         self.conflict: Final = folder.path / "conflict.txt"
         self._provisional = folder.path / "deployment.provisional"
         self._foreign_hosts = folder.path / "foreign-hosts.txt"

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from clients.council import COUNCIL
-from launcher.etcd_folder import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFolder, OwnSeat
+from launcher.etcd_folder import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose_program, find_etcd_programs
 from proto import council_pb2 as pb
 from runtime import certificates, events, lifecycle, linux
@@ -42,7 +42,9 @@ _OPTIONS: Final = (
 )
 
 
-async def start_etcd(program: EtcdProgram, folder: EtcdFolder, seat: OwnSeat) -> asyncio.subprocess.Process:
+async def start_etcd(
+    program: EtcdProgram, folder: EtcdFiles, seat: LocalEtcdMember
+) -> asyncio.subprocess.Process:
     words = [*_OPTIONS, program.any_peer_address_flag, f"--name={seat.name}", f"--data-dir={folder.data}"]
     for option, file in folder.write_tls_files(seat).items():
         words += [f"--{option}-file={file}", f"--peer-{option}-file={file}"]
@@ -64,7 +66,7 @@ async def start_etcd(program: EtcdProgram, folder: EtcdFolder, seat: OwnSeat) ->
     )
 
 
-async def _cluster_minor(folder: EtcdFolder, seat: OwnSeat) -> int | None:
+async def _cluster_minor(folder: EtcdFiles, seat: LocalEtcdMember) -> int | None:
     """Return the etcd cluster's minor version before this member starts; None if any will do."""
     if (noted := folder.cluster_minor()) is not None:
         return noted
@@ -75,7 +77,7 @@ async def _cluster_minor(folder: EtcdFolder, seat: OwnSeat) -> int | None:
     return MINORS[0] if folder.has_data() and folder.program.exists() else None
 
 
-async def _note_cluster_minor(folder: EtcdFolder, seat: OwnSeat, program: EtcdProgram) -> None:
+async def _note_cluster_minor(folder: EtcdFiles, seat: LocalEtcdMember, program: EtcdProgram) -> None:
     """Record the etcd cluster's version until it reaches this member's.
 
     It rises when the last member is upgraded.
@@ -97,7 +99,7 @@ async def _as_numbers(address: str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-async def _ask_for_seat(tls: Tls, control: str, number: int | None) -> OwnSeat:
+async def _ask_for_seat(tls: Tls, control: str, number: int | None) -> LocalEtcdMember:
     key, complaint = certificates.make_key(), ""
     request = pb.TakeSeatRequest(certificate_request=certificates.make_request(key), number=number)
     transport = SocketTransport(tls)
@@ -111,7 +113,7 @@ async def _ask_for_seat(tls: Tls, control: str, number: int | None) -> OwnSeat:
                 await asyncio.sleep(_AGAIN_S)
                 continue
             others = tuple(it.other_urls)
-            return OwnSeat(
+            return LocalEtcdMember(
                 it.number, it.name, it.address, it.url, others, it.founds, it.certificate, it.authority, key
             )
     finally:
@@ -128,7 +130,7 @@ async def _end(etcd: asyncio.subprocess.Process) -> None:
     await etcd.wait()
 
 
-async def hold_seat(folder: EtcdFolder, tls: Tls, control: str) -> None:
+async def hold_seat(folder: EtcdFiles, tls: Tls, control: str) -> None:
     """Run this machine's etcd member until it exits or is replaced. Cancellation stops etcd."""
     found, seat = await find_etcd_programs(folder), folder.seat()
     if seat is None or not folder.has_data():
@@ -166,7 +168,7 @@ async def hold_seat(folder: EtcdFolder, tls: Tls, control: str) -> None:
 
 
 async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
-    holding = asyncio.create_task(hold_seat(EtcdFolder(given.dir.parent), Tls.load(given.tls), given.control))
+    holding = asyncio.create_task(hold_seat(EtcdFiles(given.dir.parent), Tls.load(given.tls), given.control))
     await asyncio.wait([holding, asyncio.create_task(stopping.wait())], return_when=asyncio.FIRST_COMPLETED)
     holding.cancel()
     with suppress(asyncio.CancelledError):

@@ -32,7 +32,7 @@ The metadata migrates in one, so etcd's defaults of 128 and 1.5 MiB are too low.
 
 
 @dataclass(frozen=True, slots=True)
-class OwnSeat:
+class LocalEtcdMember:
     """This machine's etcd membership: `TakeSeatReply` of proto/council.proto, with the certificate's key."""
 
     number: int
@@ -46,7 +46,7 @@ class OwnSeat:
     key: str = field(repr=False)
 
 
-class EtcdFolder:
+class EtcdFiles:
     """The etcd files in a machine's data directory."""
 
     def __init__(self, machine: Path) -> None:
@@ -87,7 +87,7 @@ class EtcdFolder:
         if minor != self.cluster_minor():
             write_privately(self._minor, b"%d\n" % minor)
 
-    def write_tls_files(self, seat: OwnSeat) -> dict[str, Path]:
+    def write_tls_files(self, seat: LocalEtcdMember) -> dict[str, Path]:
         """Write the TLS files, and return them keyed by the word that names each in etcd's flags."""
         texts = {"cert": seat.certificate, "key": seat.key, "trusted-ca": seat.authority}
         for kind, text in texts.items():
@@ -97,13 +97,13 @@ class EtcdFolder:
     def tls_file(self, kind: str) -> Path:
         return self.path / "tls" / f"{kind}.pem"
 
-    def seat(self) -> OwnSeat | None:
+    def seat(self) -> LocalEtcdMember | None:
         """Return the stored membership, if any. Raises UnknownFormat."""
         try:
             found = json.loads(self._seat.read_bytes())
             if found.pop("format") != FORMAT:
                 raise ValueError("another format")
-            seat: OwnSeat = typed(OwnSeat, found)
+            seat: LocalEtcdMember = typed(LocalEtcdMember, found)
         except FileNotFoundError:
             return None
         except MALFORMED as error:
@@ -112,7 +112,7 @@ class EtcdFolder:
             ) from error
         return seat
 
-    def save(self, seat: OwnSeat) -> None:
+    def save(self, seat: LocalEtcdMember) -> None:
         write_privately(self._seat, json.dumps({"format": FORMAT, **asdict(seat)}).encode())
 
     def forget_seat(self) -> None:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from db_instance.engines import programs
-from launcher.etcd_folder import EtcdFolder, OwnSeat
+from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
 from runtime.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.typed_json import MALFORMED
@@ -57,7 +57,7 @@ class EtcdProgram(NamedTuple):
         return f"--{'experimental-' if self.minor < 6 else ''}peer-skip-client-san-verification"
 
 
-async def find_etcd_programs(folder: EtcdFolder | None = None) -> list[EtcdProgram]:
+async def find_etcd_programs(folder: EtcdFiles | None = None) -> list[EtcdProgram]:
     """Return only the operator's choice, or else the default programs, best first. Raises InvalidRequest."""
     if folder is not None and (folder.program.is_symlink() or folder.program.exists()):
         return [await inspect_program(folder.program)]
@@ -121,7 +121,7 @@ def choose_program(found: Sequence[EtcdProgram], cluster_minor: int | None, link
     )
 
 
-async def ask_cluster_minor(folder: EtcdFolder, seat: OwnSeat, urls: Sequence[str]) -> int | None:
+async def ask_cluster_minor(folder: EtcdFiles, seat: LocalEtcdMember, urls: Sequence[str]) -> int | None:
     """The etcd cluster's minor version, from the peer ports of these members. None if none of them knows it."""
     context = ssl.create_default_context(cadata=seat.authority)
     context.check_hostname = False  # only members have a certificate of this CA

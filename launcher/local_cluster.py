@@ -30,7 +30,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from runtime.addresses import address_at
 from runtime.deployment import ID_LENGTH
 from runtime.master_key import ENCRYPTION_FILE
@@ -94,7 +94,7 @@ class ProcessSpec:
     """Instances only: the cluster that this instance belongs to. All clusters share the other processes."""
     options: tuple[str, ...] = ()
     """Extra command-line arguments."""
-    wanted: Wanted = Wanted.RUNNING
+    wanted: DesiredState = DesiredState.RUNNING
     endpoint: str = ""
     """Instances of clones only: the clone's cluster endpoint, if it is on this machine."""
     engine: EngineName = EngineName.POSTGRES
@@ -131,7 +131,7 @@ class MachineSpec:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterSpec:
+class DeploymentSpec:
     """The content of cluster.json: the deployment's settings, and its processes on this machine."""
 
     name: str
@@ -203,7 +203,7 @@ class ClusterSpec:
     def engine_of(self, cluster: str) -> EngineName:
         return next((process.engine for process in self.instances_of(cluster)), self.engine)
 
-    def with_engine(self, engine: EngineName) -> "ClusterSpec":
+    def with_engine(self, engine: EngineName) -> "DeploymentSpec":
         """Set the engine of `main`, which must not have a volume yet."""
         first = self.instances_of(MAIN_VOLUME)
         changed = (replace(each, engine=engine) if each in first else each for each in self.processes)
@@ -221,15 +221,15 @@ class ClusterSpec:
         """The process of this name, or all processes of this zone. Empty if there is neither."""
         return tuple(process for process in self.processes if target and target in (process.id, process.az))
 
-    def with_machine(self, **changes: Any) -> "ClusterSpec":
+    def with_machine(self, **changes: Any) -> "DeploymentSpec":
         assert self.machine is not None
         return replace(self, machine=replace(self.machine, **changes))
 
-    def with_wanted(self, ids: set[str], wanted: Wanted) -> "ClusterSpec":
+    def with_wanted(self, ids: set[str], wanted: DesiredState) -> "DeploymentSpec":
         changed = (replace(each, wanted=wanted) if each.id in ids else each for each in self.processes)
         return replace(self, processes=tuple(changed))
 
-    def with_changed(self, changed: ProcessSpec) -> "ClusterSpec":
+    def with_changed(self, changed: ProcessSpec) -> "DeploymentSpec":
         return replace(
             self, processes=tuple(changed if each.id == changed.id else each for each in self.processes)
         )
@@ -240,27 +240,27 @@ class ClusterSpec:
         Raises LocalClusterError if the target is one.
         """
         for each in self.instances:
-            if each.id == target and each.wanted is Wanted.STOPPED:
+            if each.id == target and each.wanted is DesiredState.STOPPED:
                 raise LocalClusterError(
                     f"{target} belongs to {each.cluster}, which is stopped or paused; start it with"
                     f" `sixfold start-cluster {each.cluster}`"
                 )
-        return tuple(each for each in self.matching(target) if each.wanted is not Wanted.STOPPED)
+        return tuple(each for each in self.matching(target) if each.wanted is not DesiredState.STOPPED)
 
-    def with_process(self, added: ProcessSpec) -> "ClusterSpec":
+    def with_process(self, added: ProcessSpec) -> "DeploymentSpec":
         """Add a process after the others of its role."""
         roles = list(MODULES)
         processes = sorted((*self.processes, added), key=lambda each: roles.index(each.role))
         return replace(self, processes=tuple(processes))
 
-    def without(self, id: str) -> "ClusterSpec":
+    def without(self, id: str) -> "DeploymentSpec":
         return replace(self, processes=tuple(each for each in self.processes if each.id != id))
 
     def to_json(self) -> str:
         return json.dumps({"format": FORMAT, **asdict(self)}, indent=2) + "\n"
 
     @classmethod
-    def from_json(cls, text: str) -> "ClusterSpec":
+    def from_json(cls, text: str) -> "DeploymentSpec":
         """Raises LocalClusterError unless the text is what `to_json` writes."""
         try:
             found = json.loads(text)
@@ -295,14 +295,14 @@ class ClusterSpec:
 def _process_from(found: dict[str, Any]) -> ProcessSpec:
     if found["role"] not in MODULES:
         raise ValueError(f"unknown process role {found['role']!r}")
-    wanted, options = Wanted(found["wanted"]), tuple(str(option) for option in found["options"])
+    wanted, options = DesiredState(found["wanted"]), tuple(str(option) for option in found["options"])
     if "endpoint" not in found and found.get("cluster", MAIN_VOLUME) != MAIN_VOLUME:  # format 2
         found["endpoint"] = re.sub(r"\d+:", "1:", found["sql"])
     engine = EngineName(found.get("engine", EngineName.POSTGRES))
     return ProcessSpec(**{**found, "wanted": wanted, "options": options, "engine": engine})
 
 
-class ClusterFolder:
+class DataDirectory:
     """The data directory of a deployment on this machine."""
 
     def __init__(self, path: Path) -> None:
@@ -368,7 +368,7 @@ class ClusterFolder:
     def make(self) -> None:
         (self.path / "run").mkdir(parents=True, exist_ok=True)
 
-    def load(self) -> ClusterSpec:
+    def load(self) -> DeploymentSpec:
         try:
             text = self.spec_file.read_text(encoding="utf-8")
         except (FileNotFoundError, NotADirectoryError) as error:
@@ -377,9 +377,9 @@ class ClusterFolder:
             raise LocalClusterError(f"cannot read {self.spec_file}: {error.strerror}") from error
         except UnicodeDecodeError as error:
             raise LocalClusterError(f"cluster.json is corrupt: {error}") from error
-        return ClusterSpec.from_json(text)
+        return DeploymentSpec.from_json(text)
 
-    def save(self, spec: ClusterSpec) -> None:
+    def save(self, spec: DeploymentSpec) -> None:
         _replace(self.spec_file, spec.to_json())
 
     def save_control_planes(self, addresses: Sequence[str]) -> None:
@@ -387,7 +387,7 @@ class ClusterFolder:
         if addresses and not (file.exists() and file.read_text() == text):
             _replace(file, text)
 
-    def change(self, edit: Callable[[ClusterSpec], ClusterSpec]) -> ClusterSpec:
+    def change(self, edit: Callable[[DeploymentSpec], DeploymentSpec]) -> DeploymentSpec:
         """Load, edit and save as one step, even if other processes do the same."""
         with self.lock("cluster.lock"):
             edited = edit(self.load())

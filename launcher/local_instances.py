@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-from launcher.local_cluster import ClusterSpec, LocalClusterError, ProcessSpec
+from launcher.local_cluster import DeploymentSpec, LocalClusterError, ProcessSpec
 from runtime.addresses import host_and_port
 from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
@@ -22,7 +22,7 @@ OWN_PORTS: Final = (20, 40)
 
 
 def next_instance(
-    spec: ClusterSpec,
+    spec: DeploymentSpec,
     az: str,
     tier: int = TIER_USUAL,
     cluster: str = MAIN_VOLUME,
@@ -50,7 +50,7 @@ def next_instance(
 
 
 def instance_at(
-    spec: ClusterSpec, id: str, az: str, host: str, port: int, cluster: str, engine: EngineName
+    spec: DeploymentSpec, id: str, az: str, host: str, port: int, cluster: str, engine: EngineName
 ) -> ProcessSpec:
     address, metrics = (f"{host}:{spec.base_port + offset}" for offset in OWN_PORTS)
     endpoint = "" if cluster == MAIN_VOLUME else f"{_network(host)}.1:{port}"
@@ -71,7 +71,7 @@ def next_name(cluster: str, taken: Collection[str]) -> str:
     return next(id for number in count(1) if (id := f"{prefix}{number}") not in taken)
 
 
-def free_endpoint(spec: ClusterSpec, endpoints: Iterable[str]) -> str:
+def free_endpoint(spec: DeploymentSpec, endpoints: Iterable[str]) -> str:
     """The cluster endpoint of a new clone, in a network that no instance and none of these endpoints uses."""
     taken = {_network(each) for each in (*endpoints, *(each.sql for each in spec.instances))}
     for number in range(1, CLONES_MAX + 1):
@@ -86,13 +86,13 @@ def _network(address: str) -> str:
     return address.rpartition(".")[0]
 
 
-def emptiest_zone(spec: ClusterSpec, role: str, avoided: Collection[str] = ()) -> str:
+def emptiest_zone(spec: DeploymentSpec, role: str, avoided: Collection[str] = ()) -> str:
     """The zone with the fewest processes of this role; one of `avoided` only if there is no other."""
     taken = [process.az for process in spec.of_role(role)]
     return min(spec.zones, key=lambda az: (az in avoided, taken.count(az), az))
 
 
-def check_zone(spec: ClusterSpec, az: str | None) -> None:
+def check_zone(spec: DeploymentSpec, az: str | None) -> None:
     """Raises LocalClusterError if an operator has chosen a zone that does not exist."""
     if az is not None and az not in spec.zones:
         raise LocalClusterError(f"unknown zone {az!r}; choose one of {', '.join(spec.zones)}")

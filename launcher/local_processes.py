@@ -16,12 +16,12 @@ from typing import Final
 
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError, ProcessSpec
-from launcher.nursery import Nursery
+from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError, ProcessSpec
+from launcher.nursery import ForkServer
 from launcher.plan import (
     Action,
-    ProcessFacts,
-    Wanted,
+    DesiredState,
+    ProcessStatus,
     crashes_after_exit,
     plan_processes,
     restart_delay_s,
@@ -47,7 +47,7 @@ _LOOK_S: Final = 1.0
 _BEGIN_S: Final = 0.02
 """The poll interval while the fork server is starting."""
 
-CommandLine = Callable[[ClusterFolder, ClusterSpec, ProcessSpec], list[str]]
+CommandLine = Callable[[DataDirectory, DeploymentSpec, ProcessSpec], list[str]]
 
 
 @dataclass(slots=True)
@@ -66,16 +66,16 @@ class _Watched:
     """All of /proc was searched for the process, in case its pid file is missing."""
 
 
-class LocalProcesses:
+class ProcessSupervisor:
     """The supervisor that reconciles this machine's processes with cluster.json."""
 
     def __init__(
         self,
-        folder: ClusterFolder,
+        folder: DataDirectory,
         clock: Clock,
         dice: random.Random,
         command: CommandLine = command_line,
-        nursery: Nursery | None = None,
+        nursery: ForkServer | None = None,
     ) -> None:
         self._folder = folder
         self._clock = clock
@@ -89,7 +89,7 @@ class LocalProcesses:
         """True while all processes are being stopped."""
         self._news = asyncio.Event()
 
-    def spec(self) -> ClusterSpec:
+    def spec(self) -> DeploymentSpec:
         """The content of cluster.json. The file is only read again if it was replaced."""
         stat = self._folder.spec_file.stat()
         version = (stat.st_ino, stat.st_mtime_ns)
@@ -97,7 +97,7 @@ class LocalProcesses:
             self._spec, self._spec_version = self._folder.load(), version
         return self._spec
 
-    def facts(self) -> list[ProcessFacts]:
+    def facts(self) -> list[ProcessStatus]:
         """Return the current state of each process, and record which ones have exited since the last poll."""
         return [self._look_at(process) for process in self._ours()]
 
@@ -140,13 +140,13 @@ class LocalProcesses:
 
     def _rests(self) -> bool:
         """Are rare polls enough? The exit of a process is noticed at once in any case."""
-        return {each.wanted for each in self._spec.instances} == {Wanted.STOPPED}
+        return {each.wanted for each in self._spec.instances} == {DesiredState.STOPPED}
 
     def wake(self) -> None:
         """Make `until_news` return at once, because cluster.json has changed."""
         self._news.set()
 
-    async def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
+    async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         """Set the desired state of a process or a zone, and wait until it is reached. Returns the processes.
 
         Raises VolumeBusy while the deployment is stopping.
@@ -159,14 +159,14 @@ class LocalProcesses:
             raise InvalidRequest(str(error)) from error
         if not ids:
             raise InvalidRequest(f"no process or zone of this deployment is named {target!r}")
-        if wanted is Wanted.PAUSED:
+        if wanted is DesiredState.PAUSED:
             ids = {facts.id for facts in self._facts_of(ids) if facts.pid is not None}
             if not ids:
                 raise InvalidRequest(f"cannot pause {target}: it is not running")
         await self._want(ids, wanted)
         return sorted(ids)
 
-    async def _want(self, ids: set[str], wanted: Wanted) -> None:
+    async def _want(self, ids: set[str], wanted: DesiredState) -> None:
         if self.ending:
             raise VolumeBusy(f"{', '.join(sorted(ids))}: the deployment is stopping")
         self._change(lambda spec: spec.with_wanted(ids, wanted))
@@ -182,8 +182,8 @@ class LocalProcesses:
     async def stop(self, ids: Collection[str]) -> None:
         """Stop these processes cleanly, and do not restart them. Raises VolumeBusy if one does not exit."""
         ours = [process for process in self._ours() if process.id in ids]
-        if any(process.wanted is not Wanted.STOPPED for process in ours):
-            self._change(lambda spec: spec.with_wanted(set(ids), Wanted.STOPPED))
+        if any(process.wanted is not DesiredState.STOPPED for process in ours):
+            self._change(lambda spec: spec.with_wanted(set(ids), DesiredState.STOPPED))
         await self._end(ours)
         if not self._all_dead(list(ids)):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
@@ -207,7 +207,7 @@ class LocalProcesses:
         """
         if all(process.id != id for process in self._ours()):
             return
-        await self._want({id}, Wanted.KILLED)
+        await self._want({id}, DesiredState.KILLED)
         if not self._all_dead([id]):
             raise VolumeBusy(f"cannot remove {id}: its process has not exited yet; try again")
         try:
@@ -226,7 +226,7 @@ class LocalProcesses:
         await self._end([process for process in ours if process.role == "instance"])
         await self._end(ours)
 
-    def _change(self, edit: Callable[[ClusterSpec], ClusterSpec]) -> ClusterSpec:
+    def _change(self, edit: Callable[[DeploymentSpec], DeploymentSpec]) -> DeploymentSpec:
         try:
             edited = self._folder.change(edit)
         except (OSError, LocalClusterError) as error:
@@ -237,13 +237,13 @@ class LocalProcesses:
     def _ours(self) -> list[ProcessSpec]:
         return [process for process in self.spec().processes if process.role != "control"]
 
-    def _facts_of(self, ids: Collection[str]) -> list[ProcessFacts]:
+    def _facts_of(self, ids: Collection[str]) -> list[ProcessStatus]:
         return [facts for facts in self.facts() if facts.id in ids]
 
     def _watch(self, id: str) -> _Watched:
         return self._watched.setdefault(id, _Watched())
 
-    def _look_at(self, process: ProcessSpec) -> ProcessFacts:
+    def _look_at(self, process: ProcessSpec) -> ProcessStatus:
         now = self._clock.monotonic()
         watched = self._watch(process.id)
         alive = self._find(process.id, watched)
@@ -253,7 +253,7 @@ class LocalProcesses:
             watched.pid, watched.since = alive.pid, now
             self._wake_at_end_of(alive.pid)
             events.info("process.adopted", id=process.id, pid=alive.pid)
-        return ProcessFacts(
+        return ProcessStatus(
             id=process.id,
             role=process.role,
             az=process.az,
@@ -267,7 +267,7 @@ class LocalProcesses:
             last_exit=watched.last_exit,
         )
 
-    def _find(self, id: str, watched: _Watched) -> pids.Alive | None:
+    def _find(self, id: str, watched: _Watched) -> pids.LiveProcess | None:
         if watched.child is not None and (alive := pids.look_at_child(watched.child)) is not None:
             return alive
         # A new process exits at once if another process of its name is running. Then the other one is
@@ -278,7 +278,7 @@ class LocalProcesses:
 
     def _note_exit(self, process: ProcessSpec, watched: _Watched, now: float) -> None:
         watched.last_exit = _exit_of(watched.child)
-        if self.ending or process.wanted is not Wanted.RUNNING:
+        if self.ending or process.wanted is not DesiredState.RUNNING:
             events.info("process.ended", id=process.id, pid=watched.pid, how=watched.last_exit)
         else:
             self._put_off("process.crashed", process.id, now - watched.since, now)

@@ -15,10 +15,10 @@ from clients.address_claims import claim_addresses
 from clients.machines import MACHINES
 from clients.trust import keep_renewed
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import ClusterFolder, LocalClusterError, Stage
+from launcher.local_cluster import DataDirectory, LocalClusterError, Stage
 from launcher.machine_orders import running_of, settings_of
 from launcher.machine_processes import MachineProcesses
-from launcher.nursery import Nursery
+from launcher.nursery import ForkServer
 from proto import machines_pb2 as pb
 from runtime import events, lifecycle
 from runtime.clock import until_tick
@@ -39,14 +39,14 @@ _PROBE_EVERY_S: Final = 1.0
 _FAILURES: Final = (VolumeError, OSError, LocalClusterError)
 
 
-class Reporter:
+class MachineAgent:
     """The machine's agent: it reports to the control plane, and applies the assignments in the responses.
 
     These are two loops, because a process may take seconds to exit, and a machine that does not report for so
     long counts as unreachable.
     """
 
-    def __init__(self, folder: ClusterFolder, processes: MachineProcesses, transport: Transport) -> None:
+    def __init__(self, folder: DataDirectory, processes: MachineProcesses, transport: Transport) -> None:
         self._folder = folder
         self._processes = processes
         self._transport = transport
@@ -149,10 +149,10 @@ class Reporter:
             log.warning(event, reason=str(error))
 
 
-async def _serve(folder: ClusterFolder, nursery: Nursery, stopping: asyncio.Event) -> int:
+async def _serve(folder: DataDirectory, nursery: ForkServer, stopping: asyncio.Event) -> int:
     processes = MachineProcesses(folder, nursery)
     transport = SocketTransport(tls := Tls.load(folder.tls_dir))
-    reporter = Reporter(folder, processes, transport)
+    reporter = MachineAgent(folder, processes, transport)
     async with asyncio.TaskGroup() as group:
         renewing = keep_renewed(transport, tls, str(folder.control_planes_file))
         others = [group.create_task(each) for each in (processes.run(), reporter.report(), renewing)]
@@ -177,10 +177,10 @@ def main() -> int:
     )
     given = parser.parse_args()
     events.configure(given.dir / "log" / f"{given.id}.log")
-    folder = ClusterFolder(given.dir.parent)
+    folder = DataDirectory(given.dir.parent)
     try:
         with folder.lock("machine.lock", wait=False):
-            nursery = Nursery()
+            nursery = ForkServer()
             return lifecycle.run(lambda stopping: _serve(folder, nursery, stopping))
     except _FAILURES as error:
         print(f"machine: {error}", file=sys.stderr)

@@ -3,24 +3,24 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from launcher.local_cluster import ClusterSpec, ProcessSpec, Stage
-from launcher.plan import ProcessFacts, Wanted
+from launcher.local_cluster import DeploymentSpec, ProcessSpec, Stage
+from launcher.plan import DesiredState, ProcessStatus
 from proto import machines_pb2 as pb
 from volume.database import engine_called
 from volume.ids import MAIN_VOLUME
 
 
-def running_of(processes: Iterable[ProcessFacts]) -> list[pb.Running]:
+def running_of(processes: Iterable[ProcessStatus]) -> list[pb.Running]:
     names = pb.Running.DESCRIPTOR.fields_by_name
     return [pb.Running(**{name: getattr(each, name) for name in names}) for each in processes]
 
 
-def settings_of(spec: ClusterSpec) -> pb.Settings:
+def settings_of(spec: DeploymentSpec) -> pb.Settings:
     """Return the settings that `sixfold up` can change."""
     return pb.Settings(engine_settings=spec.settings, local_cache_mib=spec.local_cache_mib)
 
 
-def with_settings(spec: ClusterSpec, settings: pb.Settings) -> ClusterSpec:
+def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec:
     assert spec.machine is not None
     return replace(
         spec,
@@ -35,7 +35,7 @@ def with_settings(spec: ClusterSpec, settings: pb.Settings) -> ClusterSpec:
     )
 
 
-def as_ordered(spec: ClusterSpec, orders: pb.ReportReply) -> ClusterSpec:
+def as_ordered(spec: DeploymentSpec, orders: pb.ReportReply) -> DeploymentSpec:
     """Return the machine's cluster.json with an assignment of the control plane applied."""
     assert spec.machine is not None
     before = {each.id: each for each in spec.processes}
@@ -59,7 +59,7 @@ def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
         told.metrics,
         told.sql,
         cluster=told.cluster or MAIN_VOLUME,
-        wanted=Wanted(told.wanted),
+        wanted=DesiredState(told.wanted),
         engine=engine_called(told.engine),
     )
     if before is None:
@@ -72,9 +72,9 @@ def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
     )
 
 
-def must_end(before: ClusterSpec, after: ClusterSpec) -> list[str]:
+def must_end(before: DeploymentSpec, after: DeploymentSpec) -> list[str]:
     """Return the processes that are removed, are stopped, or need another command line."""
-    kept = {each.id: each for each in after.processes if each.wanted is not Wanted.STOPPED}
+    kept = {each.id: each for each in after.processes if each.wanted is not DesiredState.STOPPED}
     return [each.id for each in before.processes if each.id not in kept or not _is_same(each, kept[each.id])]
 
 

@@ -5,10 +5,10 @@ import random
 from typing import Final
 
 from launcher.engine_fetches import EngineFetches
-from launcher.local_cluster import ClusterFolder, ProcessSpec, Stage
-from launcher.local_processes import SETTLE_S_MAX, LocalProcesses
+from launcher.local_cluster import DataDirectory, ProcessSpec, Stage
+from launcher.local_processes import SETTLE_S_MAX, ProcessSupervisor
 from launcher.machine_orders import as_ordered, must_end
-from launcher.nursery import Nursery
+from launcher.nursery import ForkServer
 from launcher.plan import plan_processes
 from proto import machines_pb2 as pb
 from runtime.clock import RealClock
@@ -18,10 +18,10 @@ _LAST_WORDS_S: Final = 5.0
 """When the whole deployment stops: how long the leader has to notify all machines and the operator."""
 
 
-class MachineProcesses(LocalProcesses):
+class MachineProcesses(ProcessSupervisor):
     """The process supervisor of a machine's agent."""
 
-    def __init__(self, folder: ClusterFolder, nursery: Nursery | None) -> None:
+    def __init__(self, folder: DataDirectory, nursery: ForkServer | None) -> None:
         super().__init__(folder, RealClock(), random.Random(), nursery=nursery)
         self._fetches = EngineFetches()
         self._seen: object = None

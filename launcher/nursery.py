@@ -36,10 +36,10 @@ _COMMAND_LINE_BYTES: Final = 8192
 _REQUEST_BYTES_MAX: Final = 65536
 
 
-class Born:
+class ForkedProcess:
     """A process that the fork server has started. It implements `pids.Child`, like `subprocess.Popen`."""
 
-    def __init__(self, pid: int, nursery: "Nursery") -> None:
+    def __init__(self, pid: int, nursery: "ForkServer") -> None:
         self.pid = pid
         self.returncode: int | None = None
         self._nursery = nursery
@@ -57,7 +57,7 @@ class Born:
         return self.returncode
 
 
-class Nursery:
+class ForkServer:
     """The parent's handle on the fork server."""
 
     def __init__(self) -> None:
@@ -65,8 +65,8 @@ class Nursery:
 
     def _begin(self) -> None:
         self._is_ready = False
-        self._born: dict[int, Born] = {}
-        self._newest: Born | None = None
+        self._born: dict[int, ForkedProcess] = {}
+        self._newest: ForkedProcess | None = None
         self._socket, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with its:
             # The last argument is padding: a fork overwrites this command line with its own.
@@ -90,7 +90,7 @@ class Nursery:
         self.hear()
         return self._is_ready
 
-    def run(self, words: list[str], folder: Path, output: int) -> Born:
+    def run(self, words: list[str], folder: Path, output: int) -> ForkedProcess:
         """Start a process, like pids.run. Raises OSError."""
         socket.send_fds(self._socket, [json.dumps([str(folder), words]).encode()], [output])
         self._newest = None
@@ -99,7 +99,7 @@ class Nursery:
                 raise ChildProcessError("the fork server has exited")
         return self._newest
 
-    def knows(self, born: Born) -> bool:
+    def knows(self, born: ForkedProcess) -> bool:
         """Will the fork server report the exit of this process?"""
         return self._born.get(born.pid) is born
 
@@ -117,7 +117,7 @@ class Nursery:
         if status is not None:
             self._born.pop(pid).returncode = status
         elif pid:
-            self._born[pid] = self._newest = Born(pid, self)
+            self._born[pid] = self._newest = ForkedProcess(pid, self)
         else:
             self._is_ready = True
         return True

@@ -15,7 +15,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, Protocol
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from launcher.plan import Action
 from runtime.installation import IMPORT_ROOT
 
@@ -33,7 +33,7 @@ STOPPED_STATES: Final = "Tt"
 
 
 @dataclass(frozen=True, slots=True)
-class Alive:
+class LiveProcess:
     """A live process: its pid, and whether it is frozen."""
 
     pid: int
@@ -54,7 +54,7 @@ class Child(Protocol):
 Run = Callable[[list[str], Path, int], Child]
 
 
-def find(folder: ClusterFolder, id: str) -> Alive | None:
+def find(folder: DataDirectory, id: str) -> LiveProcess | None:
     """The process in the pid file, if it still runs and is ours."""
     try:
         pid = int(folder.pid_file(id).read_text())
@@ -63,11 +63,11 @@ def find(folder: ClusterFolder, id: str) -> Alive | None:
     return look_at(folder, id, pid)
 
 
-def search(folder: ClusterFolder, id: str) -> Alive | None:
+def search(folder: DataDirectory, id: str) -> LiveProcess | None:
     return search_all(folder, [id]).get(id)
 
 
-def search_all(folder: ClusterFolder, ids: Iterable[str]) -> dict[str, Alive]:
+def search_all(folder: DataDirectory, ids: Iterable[str]) -> dict[str, LiveProcess]:
     """Like `find`, but if a pid file is missing or wrong, search among all processes of the machine.
 
     A pid file is missing if the program that started the process died before it could write the file.
@@ -85,15 +85,15 @@ def search_all(folder: ClusterFolder, ids: Iterable[str]) -> dict[str, Alive]:
     return {id: alive for id, alive in found.items() if alive is not None}
 
 
-def look_at(folder: ClusterFolder, id: str, pid: int) -> Alive | None:
+def look_at(folder: DataDirectory, id: str, pid: int) -> LiveProcess | None:
     """The process with this pid, if it is alive and ours."""
     state = _state(pid)
     if state in DEAD_STATES or not (_marks(folder, id) <= _command_line(pid) or has_moved(folder, id, pid)):
         return None
-    return Alive(pid, state in STOPPED_STATES)
+    return LiveProcess(pid, state in STOPPED_STATES)
 
 
-def has_moved(folder: ClusterFolder, id: str, pid: int) -> bool:
+def has_moved(folder: DataDirectory, id: str, pid: int) -> bool:
     """Whether this is our process, started when the data directory had another path."""
     words = _command_line(pid)
     dirs = [Path(os.fsdecode(value)) for option, value in words if option == b"--dir"]
@@ -105,13 +105,13 @@ def has_moved(folder: ClusterFolder, id: str, pid: int) -> bool:
         return False
 
 
-def look_at_child(child: Child) -> Alive | None:
+def look_at_child(child: Child) -> LiveProcess | None:
     """Like `look_at`, for a process that we have started. Its command line may not be there yet."""
     state = _state(child.pid)
     if state in DEAD_STATES or child.returncode is not None:
         child.poll()
         return None
-    return Alive(child.pid, state in STOPPED_STATES)
+    return LiveProcess(child.pid, state in STOPPED_STATES)
 
 
 def has_ended(pid: int) -> bool:
@@ -133,7 +133,7 @@ def _state(pid: int) -> str:
         return "X"
 
 
-def _marks(folder: ClusterFolder, id: str) -> set[tuple[bytes, bytes]]:
+def _marks(folder: DataDirectory, id: str) -> set[tuple[bytes, bytes]]:
     """The argument pairs that identify the process of this name."""
     return {_id_words(id), (b"--dir", os.fsencode(folder.data_dir(id)))}
 
@@ -150,7 +150,7 @@ def _command_line(pid: int) -> set[tuple[bytes, bytes]]:
         return set()
 
 
-def write_pid(folder: ClusterFolder, id: str, pid: int) -> None:
+def write_pid(folder: DataDirectory, id: str, pid: int) -> None:
     path = folder.pid_file(id)
     temporary = path.with_suffix(".new")
     temporary.write_text(f"{pid}\n")
@@ -170,7 +170,7 @@ def run(words: list[str], folder: Path, output: int) -> "subprocess.Popen[bytes]
     )
 
 
-def start(folder: ClusterFolder, id: str, words: list[str], run: Run = run) -> Child:
+def start(folder: DataDirectory, id: str, words: list[str], run: Run = run) -> Child:
     """Start a process that outlives us, and write its pid file."""
     if not folder.exists():  # a storage node would start without its data at the old path
         raise FileNotFoundError(f"{folder.path} was moved or deleted")
@@ -202,7 +202,7 @@ def send(pid: int, what: signal.Signals) -> None:
         os.kill(pid, what)
 
 
-def ask_to_end(alive: Alive) -> None:
+def ask_to_end(alive: LiveProcess) -> None:
     """Send SIGTERM, and SIGCONT to a frozen process so that it can react."""
     send(alive.pid, signal.SIGTERM)
     if alive.paused:

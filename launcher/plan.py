@@ -16,7 +16,7 @@ STEADY_AFTER_S: Final = 10.0
 """After a process has run for this long, its crash count is reset."""
 
 
-class Wanted(StrEnum):
+class DesiredState(StrEnum):
     """The desired state of a process."""
 
     RUNNING = "running"
@@ -27,14 +27,14 @@ class Wanted(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class ProcessFacts:
+class ProcessStatus:
     """A process's desired state, and its state as the operating system reports it."""
 
     id: str
     role: str
     az: str
     address: str
-    wanted: Wanted
+    wanted: DesiredState
     pid: int | None = None
     """None if the process is not alive."""
     paused: bool = False
@@ -55,22 +55,22 @@ class Action(Enum):
     KILL = auto()
 
 
-def plan_processes(processes: Iterable[ProcessFacts]) -> dict[str, Action]:
+def plan_processes(processes: Iterable[ProcessStatus]) -> dict[str, Action]:
     """Return the action for each process that is not in its desired state."""
     actions = {facts.id: _action_for(facts) for facts in processes}
     return {id: action for id, action in actions.items() if action is not None}
 
 
-def _action_for(facts: ProcessFacts) -> Action | None:
+def _action_for(facts: ProcessStatus) -> Action | None:
     alive = facts.pid is not None
     match facts.wanted:
-        case Wanted.RUNNING if not alive:
+        case DesiredState.RUNNING if not alive:
             return Action.START if facts.restart_in_s <= 0 else None
-        case Wanted.RUNNING if facts.paused:
+        case DesiredState.RUNNING if facts.paused:
             return Action.RESUME
-        case Wanted.PAUSED if alive and not facts.paused:
+        case DesiredState.PAUSED if alive and not facts.paused:
             return Action.PAUSE
-        case Wanted.KILLED if alive:
+        case DesiredState.KILLED if alive:
             return Action.KILL
         case _:
             return None

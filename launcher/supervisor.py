@@ -15,9 +15,9 @@ from typing import Final
 
 from launcher import pids
 from launcher.command_lines import supervisor_command_line
-from launcher.local_cluster import CONTROL_LOCK, SUPERVISOR, ClusterFolder, ClusterSpec, ProcessSpec
-from launcher.local_processes import LocalProcesses
-from launcher.nursery import Nursery
+from launcher.local_cluster import CONTROL_LOCK, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.local_processes import ProcessSupervisor
+from launcher.nursery import ForkServer
 from launcher.plan import Action, plan_processes
 from runtime import events, lifecycle
 from runtime.clock import RealClock
@@ -26,25 +26,25 @@ _GRACE_S: Final = 1.0
 """The delay before a restart, because a signal to all processes of a service reaches them one by one."""
 
 
-class SupervisorProcess(LocalProcesses):
+class SupervisorProcess(ProcessSupervisor):
     """Keeps the supervisor running. This is the control plane's side."""
 
-    def __init__(self, folder: ClusterFolder, nursery: Nursery) -> None:
+    def __init__(self, folder: DataDirectory, nursery: ForkServer) -> None:
         super().__init__(
             folder, RealClock(), random.Random(), lambda *_: supervisor_command_line(folder), nursery
         )
 
-    def spec(self) -> ClusterSpec:
+    def spec(self) -> DeploymentSpec:
         return replace(super().spec(), processes=(ProcessSpec(SUPERVISOR, "supervisor", "", "", ""),))
 
     def _rests(self) -> bool:
         return True
 
 
-class ControlPlaneProcess(LocalProcesses):
+class ControlPlaneProcess(ProcessSupervisor):
     """Keeps the control plane running. This is the supervisor's side."""
 
-    def __init__(self, folder: ClusterFolder, stopping: asyncio.Event) -> None:
+    def __init__(self, folder: DataDirectory, stopping: asyncio.Event) -> None:
         super().__init__(folder, RealClock(), random.Random())
         self._stopping = stopping
 
@@ -75,7 +75,7 @@ class ControlPlaneProcess(LocalProcesses):
         return [self.spec().control]
 
 
-async def _serve(folder: ClusterFolder, stopping: asyncio.Event) -> int:
+async def _serve(folder: DataDirectory, stopping: asyncio.Event) -> int:
     async with asyncio.TaskGroup() as tasks:
         watching = tasks.create_task(ControlPlaneProcess(folder, stopping).run())
         await stopping.wait()
@@ -89,7 +89,7 @@ def main() -> int:
     parser.add_argument("--dir", required=True, type=Path, help="for its log, inside the data directory")
     given = parser.parse_args()
     events.configure(given.dir / "log" / f"{given.id}.log")
-    return lifecycle.run(lambda stopping: _serve(ClusterFolder(given.dir.parent), stopping))
+    return lifecycle.run(lambda stopping: _serve(DataDirectory(given.dir.parent), stopping))
 
 
 if __name__ == "__main__":

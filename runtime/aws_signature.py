@@ -44,26 +44,26 @@ class BadSignature(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class KeyPair:
+class AccessKey:
     id: str
     secret: str = field(repr=False)
 
 
-class Signed(NamedTuple):
+class SignatureScope(NamedTuple):
     """What a valid signature was made for."""
 
     service: str
     region: str
 
 
-def read_key_pair(path: Path) -> KeyPair:
+def read_key_pair(path: Path) -> AccessKey:
     """Raises OSError, or ValueError if the file is damaged."""
     parser = configparser.ConfigParser(interpolation=None)
     try:
         parser.read_string(read_text(path))
-        found = KeyPair(parser["default"]["aws_access_key_id"], parser["default"]["aws_secret_access_key"])
+        found = AccessKey(parser["default"]["aws_access_key_id"], parser["default"]["aws_secret_access_key"])
     except (configparser.Error, KeyError, InvalidRequest):
-        found = KeyPair("", "")  # the parser's message may quote the secret
+        found = AccessKey("", "")  # the parser's message may quote the secret
     if not found.id or not found.secret or not (found.id + found.secret).isprintable():
         raise ValueError(
             f"{path} has no key pair in its section [default]: delete the file to get a new pair"
@@ -82,14 +82,14 @@ def ensure_key_pair(path: Path) -> None:
 
 
 def check_request(
-    keys: KeyPair,
+    keys: AccessKey,
     method: str,
     path: str,
     query: str,
     headers: Iterable[tuple[str, str]],
     body: bytes,
     now_s: float,
-) -> Signed:
+) -> SignatureScope:
     """`path` and `query` are still URL-encoded. Raises BadSignature."""
     values: dict[str, list[str]] = {}
     for name, value in headers:
@@ -108,7 +108,7 @@ def check_request(
     return signed
 
 
-def check_token(keys: KeyPair, token: str, user: str, now_s: float) -> str:
+def check_token(keys: AccessKey, token: str, user: str, now_s: float) -> str:
     """Check a token of `generate-db-auth-token`. Returns the HOST:PORT that it was made for. Raises BadSignature."""
     address, _, query = token.partition("/?")
     given = dict(parse_qsl(query, keep_blank_values=True))
@@ -133,7 +133,7 @@ def _canonical(
     return "\n".join([*lines, "", ";".join(headers), hashlib.sha256(body).hexdigest()])
 
 
-def _check(keys: KeyPair, credential: str, date: str, canonical: str, signature: str) -> Signed:
+def _check(keys: AccessKey, credential: str, date: str, canonical: str, signature: str) -> SignatureScope:
     id, *scope = credential.split("/")
     if len(scope) != 4 or not date or scope[0] != date[:8]:
         raise BadSignature("IncompleteSignature", "the signature lacks its scope or its date")
@@ -148,7 +148,7 @@ def _check(keys: KeyPair, credential: str, date: str, canonical: str, signature:
         key = hmac.digest(key, part.encode(), "sha256")
     if not hmac.compare_digest(key.hex().encode(), signature.encode()):
         raise BadSignature("SignatureDoesNotMatch", "the signature does not match: check the secret key")
-    return Signed(service=scope[2], region=scope[1])
+    return SignatureScope(service=scope[2], region=scope[1])
 
 
 def _check_age(date: str, valid_s: int, now_s: float) -> None:

@@ -12,7 +12,7 @@ from datetime import timedelta
 from functools import cache
 from typing import Any, Final
 
-from runtime.object_access import ARCHIVE_KEY, CA_BUNDLE, MACHINE_ROLE, Access
+from runtime.object_access import ARCHIVE_KEY, CA_BUNDLE, MACHINE_ROLE, ObjectStoreAccess
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 
 _CLIENT: Final = {"timeout": "120s", "connect_timeout": "5s"}
@@ -37,7 +37,7 @@ _EXIT_POLL_S: Final = 0.002
 
 
 class Bucket:
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: ObjectStoreAccess) -> None:
         access.check()
         from obstore import exceptions, store
 

@@ -31,7 +31,7 @@ _EARLY_S: Final = LIFE_S
 
 
 @dataclass(frozen=True, slots=True)
-class Authority:
+class CertificateAuthority:
     certificate: str
     key: str = field(repr=False)
 
@@ -48,7 +48,7 @@ def make_request(key: str) -> str:
     return request.sign(_key(key), hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
-def make_authority(name: str, now: float) -> Authority:
+def make_authority(name: str, now: float) -> CertificateAuthority:
     """No two authorities have the same subject. So TLS calls a foreign certificate foreign, and not damaged."""
     key = make_key()
     subject = _named(f"Sixfold {name[:32]} {x509.random_serial_number() % 16**12:012x}")
@@ -58,11 +58,11 @@ def make_authority(name: str, now: float) -> Authority:
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
     )
-    return Authority(_signed(draft, key), key)
+    return CertificateAuthority(_signed(draft, key), key)
 
 
 def sign(
-    authority: Authority,
+    authority: CertificateAuthority,
     request: str,
     name: str,
     hosts: Iterable[str],
@@ -86,7 +86,7 @@ def sign(
         raise InvalidRequest(f"sign a certificate for {name!r}: {error}") from None
 
 
-def renew(authority: Authority, certificate: str, name: str, now: float) -> str:
+def renew(authority: CertificateAuthority, certificate: str, name: str, now: float) -> str:
     """The certificate of this machine again, valid from now on; empty while it is young. Raises InvalidRequest."""
     try:
         old = x509.load_pem_x509_certificate(certificate.encode())
@@ -115,7 +115,7 @@ def hosts_in(certificate: str) -> list[str]:
 
 
 def _issue(
-    authority: Authority,
+    authority: CertificateAuthority,
     key: object,
     name: str,
     hosts: list[x509.GeneralName],

@@ -4,13 +4,13 @@ import asyncio
 from typing import Final
 
 from runtime.callers import Caller
-from runtime.lobby import Lobby
+from runtime.lobby import PendingConnections
 from runtime.tls import Tls
 from runtime.tls_layer import TlsLayer
 from volume.errors import MachineRemoved, NotTrusted
 
 
-class Doorkeeper:
+class AdmissionPolicy:
     """What a door asks of the port's owner. These are the answers for a port that demands certificates."""
 
     admits_strangers = False
@@ -28,15 +28,15 @@ class Doorkeeper:
         """The door has refused a connection."""
 
 
-class Door:
+class Admission:
     def __init__(
-        self, tls: Tls | None = None, keeper: Doorkeeper | None = None, deployment: str = ""
+        self, tls: Tls | None = None, keeper: AdmissionPolicy | None = None, deployment: str = ""
     ) -> None:
         """Without `tls`, everybody is admitted who does not name another deployment ID."""
         self.deployment: Final = deployment
         self.tls: Final = tls
-        self.keeper: Final = keeper or Doorkeeper()
-        self.lobby: Final = Lobby(self.keeper.turn_away)
+        self.keeper: Final = keeper or AdmissionPolicy()
+        self.lobby: Final = PendingConnections(self.keeper.turn_away)
 
     def begin_tls(self, connection: asyncio.Transport, above: asyncio.BaseProtocol) -> TlsLayer:
         assert self.tls is not None

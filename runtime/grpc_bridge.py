@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from runtime.callers import Caller, set_caller
 from runtime.calls import error_to_tell
-from runtime.door import Door, caller_at
+from runtime.door import Admission, caller_at
 from runtime.events import get_logger
 from runtime.pipe import PipeEnd
 from runtime.transport import Unary
@@ -63,7 +63,7 @@ async def call_once(address: str, method: str, request: bytes, protocol: int) ->
 class GrpcBridge:
     """Passes connections on to a gRPC server at a private UNIX socket. The first connection starts that server."""
 
-    def __init__(self, handlers: Mapping[str, Unary], protocol: int, door: Door) -> None:
+    def __init__(self, handlers: Mapping[str, Unary], protocol: int, door: Admission) -> None:
         self._handlers = handlers
         self._door = door
         self._protocol = str(protocol)

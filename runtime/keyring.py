@@ -5,10 +5,10 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
-from runtime.object_access import ARCHIVE_KEY, Access
-from runtime.object_store import Objects
+from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.object_store import ObjectStore
 from runtime.objects import open_objects, write_privately
-from runtime.sealed import Key, Sealer
+from runtime.sealed import AeadCipher, Key
 from volume.errors import InvalidRequest, StoreUnavailable
 
 KEYS_FILE: Final = "object-keys.json"
@@ -17,17 +17,20 @@ _FORMAT: Final = 1
 
 class Keyring:
     def __init__(
-        self, folder: Path | None, connect: Callable[[Access], Objects] = open_objects, key: Key | None = None
+        self,
+        folder: Path | None,
+        connect: Callable[[ObjectStoreAccess], ObjectStore] = open_objects,
+        key: Key | None = None,
     ) -> None:
         """`folder`: the service's own; None keeps the keys in memory only. `key`: that of an encrypted cluster."""
-        self._sealer = key and Sealer(key.derive(b"keyring"))
+        self._sealer = key and AeadCipher(key.derive(b"keyring"))
         self.connect: Final = connect
         """Opens a store without remembering its keys."""
         self._path = folder / KEYS_FILE if folder else None
         self._keys = self._load()
-        self._open: dict[str, Objects] = {}
+        self._open: dict[str, ObjectStore] = {}
 
-    def remember(self, access: Access) -> None:
+    def remember(self, access: ObjectStoreAccess) -> None:
         if ARCHIVE_KEY in access.keys and self._sealer is None:
             raise InvalidRequest(
                 f"the backup at {access.url} is encrypted, and this cluster is not: restore it into a new --dir"
@@ -41,10 +44,10 @@ class Keyring:
             self._save({url: keys for url, keys in self._keys.items() if url in urls})
             self._open.clear()
 
-    def access(self, url: str) -> Access:
-        return Access(url, self._keys.get(url, {}))
+    def access(self, url: str) -> ObjectStoreAccess:
+        return ObjectStoreAccess(url, self._keys.get(url, {}))
 
-    def open(self, url: str) -> Objects:
+    def open(self, url: str) -> ObjectStore:
         """Raises InvalidRequest if the keys are missing."""
         if url not in self._open:
             self._open[url] = self.connect(self.access(url))

@@ -22,7 +22,7 @@ OnRefusal = Callable[[Caller, str], None]
 """Is told who was refused, and why."""
 
 
-class Lobby:
+class PendingConnections:
     def __init__(self, on_refusal: OnRefusal = lambda who, reason: None, stay_s: float | None = None) -> None:
         """`stay_s` replaces STAY_S_MAX."""
         self._on_refusal = on_refusal

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from runtime.objects import write_privately
-from runtime.sealed import KEY_BYTES, Key, Sealer
+from runtime.sealed import KEY_BYTES, AeadCipher, Key
 from runtime.user_files import decode_text
 from volume.errors import InvalidRequest, UnknownFormat, VolumeError
 from volume.typed_json import MALFORMED, as_json, typed
@@ -140,7 +140,7 @@ class WrappedKey:
 
     @classmethod
     def of(cls, key: Key, master: Key, after_us: int = 0) -> "WrappedKey":
-        wrapped = Sealer(master.derive(b"wrap")).seal(key.secret).hex()
+        wrapped = AeadCipher(master.derive(b"wrap")).seal(key.secret).hex()
         return cls(key.id, master.id, wrapped, max(after_us + 1, time.time_ns() // 1000))
 
     @classmethod
@@ -154,7 +154,7 @@ class WrappedKey:
         """`what`: what is encrypted, for the error."""
         master = source.closest_to(self.master_id)
         with suppress(ValueError):
-            if secret := Sealer(master.derive(b"wrap")).open(bytes.fromhex(self.wrapped)):
+            if secret := AeadCipher(master.derive(b"wrap")).open(bytes.fromhex(self.wrapped)):
                 return Key(secret)
         if master.id == self.master_id:
             raise InvalidRequest(f"the master key is right, but the stored key of {what} is damaged")
@@ -204,7 +204,7 @@ class Encryption:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterKey(Key):
+class DataKey(Key):
     file: Path
 
     def wrapped(self) -> WrappedKey:
@@ -223,12 +223,12 @@ def master_id_in(path: Path) -> str:
         return ""
 
 
-def cluster_key(path: Path | None) -> ClusterKey | None:
+def cluster_key(path: Path | None) -> DataKey | None:
     """The key for a process with `--encryption PATH`; None without that option."""
     if path is None:
         return None
     found = Encryption.load(path)
-    return ClusterKey(found.key.unwrap(found.source, "this cluster").secret, path)
+    return DataKey(found.key.unwrap(found.source, "this cluster").secret, path)
 
 
 def add_encryption_option(parser: argparse.ArgumentParser) -> None:

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import GaugeMetricFamily, HistogramMetricFamily, Metric
 
 from runtime.door import caller_at
-from runtime.lobby import Lobby
+from runtime.lobby import PendingConnections
 
 _REQUEST_BYTES_MAX: Final = 8192
 _REQUEST_S: Final = 5.0
@@ -21,7 +21,7 @@ _REQUEST_S: Final = 5.0
 _SECONDS: Final = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
 
 
-class Durations:
+class DurationHistogram:
     """A histogram of times. It is cheap enough for every commit."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ def memory_metrics() -> Iterator[Metric]:
 
 async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:
     """Answer until closed. Raises OSError if the port is in use."""
-    lobby = Lobby(stay_s=_REQUEST_S)
+    lobby = PendingConnections(stay_s=_REQUEST_S)
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = cast(asyncio.Transport, writer.transport)

@@ -52,7 +52,7 @@ _BUCKET_URL: Final = re.compile(r"(s3|gs|az)://[A-Za-z0-9][A-Za-z0-9._-]*(/[^/?#
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class ObjectStoreAccess:
     url: str
     """An absolute path, or SCHEME://BUCKET/PREFIX."""
     keys: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -92,12 +92,12 @@ class Access:
         return re.sub(r"\?\S+", "", text)  # the query of a URL may hold a signature
 
 
-def access_from_environment(typed: str, environment: Mapping[str, str] = os.environ) -> Access:
+def access_from_environment(typed: str, environment: Mapping[str, str] = os.environ) -> ObjectStoreAccess:
     """The store that a user means. Raises InvalidRequest."""
     scheme, is_url, rest = typed.partition("://")
     scheme = scheme.lower()
     if typed and (scheme == "file" if is_url else not re.match(r"(s3|gs|az):", scheme)):
-        return Access(os.path.abspath(os.path.expanduser(rest if is_url else typed)))
+        return ObjectStoreAccess(os.path.abspath(os.path.expanduser(rest if is_url else typed)))
     keys = {
         option: value
         for option, variables in _VARIABLES.get(scheme, {}).items()
@@ -114,7 +114,7 @@ def access_from_environment(typed: str, environment: Mapping[str, str] = os.envi
         keys[CA_BUNDLE] = _certificates_in(file)
     if environment.get("SIXFOLD_MACHINE_ROLE") == "1":
         keys[MACHINE_ROLE] = "1"
-    access = Access(f"{scheme}://{rest.rstrip('/')}", keys)
+    access = ObjectStoreAccess(f"{scheme}://{rest.rstrip('/')}", keys)
     access.check()
     return access
 

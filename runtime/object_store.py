@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 
-class Objects(Protocol):
+class ObjectStore(Protocol):
     url: str
     """Without secrets."""
 
@@ -16,7 +16,7 @@ class Objects(Protocol):
         """Store an object durably. Without `replace`, raises ObjectExists if the name is taken.
 
         S3 gives the same error (409) for a conflict with a concurrent request, even if neither one stores the object.
-        A caller that relies on the object must confirm that it exists, as `Archive.create` does.
+        A caller that relies on the object must confirm that it exists, as `BackupStore.create` does.
         """
         ...
 

@@ -10,10 +10,10 @@ from typing import Final, TypeVar
 
 from runtime.bucket import Bucket
 from runtime.folders import make_folder, sync_folder
-from runtime.object_access import ARCHIVE_KEY, Access
-from runtime.object_store import Objects
+from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.object_store import ObjectStore
 from runtime.sealed import Key
-from runtime.sealed_objects import SealedObjects
+from runtime.sealed_objects import EncryptedObjectStore
 from volume.errors import ObjectExists, ObjectMissing, StoreUnavailable
 
 T = TypeVar("T")
@@ -23,15 +23,15 @@ _FOLDER_S: Final = 60.0
 """A folder may be on a file server that does not answer."""
 
 
-def open_objects(access: Access) -> Objects:
+def open_objects(access: ObjectStoreAccess) -> ObjectStore:
     """Sends no request. Raises InvalidRequest."""
     access.check()
-    objects = ObjectFolder(Path(access.url)) if access.is_folder else Bucket(access)
+    objects = DirectoryObjectStore(Path(access.url)) if access.is_folder else Bucket(access)
     key = access.keys.get(ARCHIVE_KEY)
-    return SealedObjects(objects, Key(bytes.fromhex(key))) if key else objects
+    return EncryptedObjectStore(objects, Key(bytes.fromhex(key))) if key else objects
 
 
-class ObjectFolder:
+class DirectoryObjectStore:
     """Each object is a file that only its owner can read. obstore's folder would not sync it."""
 
     def __init__(self, root: Path) -> None:

@@ -35,7 +35,7 @@ class Key:
         return self.derive(b"id").secret[:8].hex()
 
 
-class Sealer:
+class AeadCipher:
     """AES-GCM for data that is written in whole pieces, also at the same place again and again.
 
     Each piece carries its nonce. Nonces count up from a random number of 96 bits, so none comes twice, whatever a crash

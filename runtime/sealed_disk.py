@@ -57,7 +57,7 @@ class FileCipher(KeyStream):
         return self.apply(offset, data)
 
 
-class SealedDisk:
+class EncryptedDisk:
     def __init__(self, disk: Disk, key: Key) -> None:
         self._disk = disk
         self._key = key
@@ -68,7 +68,7 @@ class SealedDisk:
         self.remove_folder = disk.remove_folder
 
     def open(self, path: str, *, create: bool = False) -> File:
-        return SealedFile(self._disk.open(path, create=create), self, create=create)
+        return EncryptedFile(self._disk.open(path, create=create), self, create=create)
 
     async def replace(self, path: str, content: bytes) -> None:
         cipher = self.new_cipher()
@@ -90,8 +90,8 @@ class SealedDisk:
         return None if head is None else FileCipher(self._key, head)
 
 
-class SealedFile:
-    def __init__(self, file: File, disk: SealedDisk, *, create: bool) -> None:
+class EncryptedFile:
+    def __init__(self, file: File, disk: EncryptedDisk, *, create: bool) -> None:
         self._file = file
         self._disk = disk
         self._cipher: FileCipher | None = None

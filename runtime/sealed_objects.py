@@ -6,8 +6,8 @@ A range costs one request, as without encryption. Names and sizes stay readable.
 from collections.abc import Sequence
 from typing import Final
 
-from runtime.object_store import Objects
-from runtime.sealed import SEAL_BYTES, Key, Sealer
+from runtime.object_store import ObjectStore
+from runtime.sealed import SEAL_BYTES, AeadCipher, Key
 
 KEY_OBJECT: Final = "key"
 """The only object that is not encrypted this way: the WrappedKey (master_key.py). Listings leave it out."""
@@ -15,14 +15,14 @@ KEY_OBJECT: Final = "key"
 _PIECE_BYTES: Final = 16 * 1024
 
 
-class SealedObjects:
-    def __init__(self, objects: Objects, key: Key) -> None:
+class EncryptedObjectStore:
+    def __init__(self, objects: ObjectStore, key: Key) -> None:
         self.url = objects.url
         self._objects = objects
         self._key = key
 
-    def _sealer(self, name: str) -> Sealer:
-        return Sealer(self._key.derive(b"object " + name.encode()), _PIECE_BYTES)
+    def _sealer(self, name: str) -> AeadCipher:
+        return AeadCipher(self._key.derive(b"object " + name.encode()), _PIECE_BYTES)
 
     async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
         await self._objects.put(name, self._sealer(name).seal_pieces(data), replace=replace)

@@ -14,7 +14,7 @@ from runtime.addresses import host_and_port
 from runtime.calls import Calls, answering
 from runtime.control_planes import WHO_ANSWERS, ControlPlanes, names_several
 from runtime.deployment import ID_METHOD
-from runtime.door import Door, Doorkeeper
+from runtime.door import Admission, AdmissionPolicy
 from runtime.grpc_bridge import GrpcBridge, call_once
 from runtime.stream_client import connect
 from runtime.stream_server import StreamServer
@@ -30,7 +30,7 @@ PROTOCOL: Final = 3
 
 
 class GrpcServer:
-    def __init__(self, handlers: Handlers, door: Door) -> None:
+    def __init__(self, handlers: Handlers, door: Admission) -> None:
         self.address = ""
         self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, door)
         calls = answering({**handlers.unary, WHO_ANSWERS: self._tell_address, ID_METHOD: self._tell_id})
@@ -108,9 +108,11 @@ class SocketTransport:
         locate = partial(_locate, address)
         return connect(address, method, locate, self._client_tls, self._token, self._deployment)
 
-    async def serve(self, address: str, handlers: Handlers, keeper: Doorkeeper | None = None) -> GrpcServer:
+    async def serve(
+        self, address: str, handlers: Handlers, keeper: AdmissionPolicy | None = None
+    ) -> GrpcServer:
         """Raises OSError if the address is in use."""
-        server = GrpcServer(handlers, Door(self.tls, keeper, self._deployment))
+        server = GrpcServer(handlers, Admission(self.tls, keeper, self._deployment))
         await server.start(address)
         return server
 

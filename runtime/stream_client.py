@@ -16,7 +16,7 @@ from volume.limits import CONNECT_TIMEOUT_S
 _REFUSAL_BYTES_MAX: Final = 1000
 
 
-class _Opening(asyncio.BufferedProtocol):
+class _Handshake(asyncio.BufferedProtocol):
     """Sends a hello, and reads the server's first bytes. After a welcome, the stream takes the connection over."""
 
     def __init__(self, stream: asyncio.BaseProtocol, hello: bytes, tls: ClientTls | None = None) -> None:
@@ -83,7 +83,7 @@ class _Opening(asyncio.BufferedProtocol):
 
 async def open_relay(address: str, caller: str, tls: ClientTls, end: asyncio.BaseProtocol) -> None:
     """Connect `end` to a server that treats its bytes as those of the caller at that address. Raises OSError, VolumeError."""
-    opening = _Opening(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
+    opening = _Handshake(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
     if await opening.ask(*host_and_port(address), await tls.client_context(address)) != WELCOME:
         raise PeerUnavailable(f"relay to {address}: the peer has hung up")
 
@@ -106,7 +106,7 @@ def connect(
 
     async def reach_with_tls(tls: ClientTls, host: str, port: int) -> bool:
         """False if the peer has no TLS, and the cluster still accepts that."""
-        opening = _Opening(stream, hello, tls)
+        opening = _Handshake(stream, hello, tls)
         if await opening.ask(host, port, await tls.client_context(address)) == WELCOME:
             return True
         if opening.has_shaken_hands or not tls.policy.accepts_plain:
@@ -117,7 +117,7 @@ def connect(
         if tls is not None and await reach_with_tls(tls, host, port):
             return
         # A gRPC server may hang up on our hello without a word. To a silent client it speaks first.
-        answer = await _Opening(stream, hello, tls).ask(host, port) or await _Opening(stream, b"").ask(
+        answer = await _Handshake(stream, hello, tls).ask(host, port) or await _Handshake(stream, b"").ask(
             host, port
         )
         if answer == WELCOME:

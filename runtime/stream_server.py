@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from runtime.callers import Caller, set_caller
 from runtime.deployment import wrong_deployment
-from runtime.door import Door, caller_at
+from runtime.door import Admission, caller_at
 from runtime.events import get_logger
 from runtime.relayed import relayed
 from runtime.socket_stream import SocketStream
@@ -135,9 +135,9 @@ class StreamServer:
         self,
         handlers: Mapping[str, StreamHandler],
         on_grpc_client: Callable[[asyncio.Transport, bytes], None] = lambda connection, _: connection.abort(),
-        door: Door | None = None,
+        door: Admission | None = None,
     ) -> None:
-        self.door = door or Door()
+        self.door = door or Admission()
         self.on_grpc_client = on_grpc_client
         self._handlers = handlers
         self._listener: asyncio.Server | None = None

@@ -6,7 +6,7 @@ import shlex
 import typer
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder, ClusterSpec
+from launcher.local_cluster import DataDirectory, DeploymentSpec
 from runtime.addresses import PORT_MAX, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION
 from sixfold.hints import command
@@ -28,7 +28,7 @@ def url_of(address: str) -> str:
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
 
-def lines_to_paste(spec: ClusterSpec, folder: ClusterFolder) -> list[str]:
+def lines_to_paste(spec: DeploymentSpec, folder: DataDirectory) -> list[str]:
     """Return shell lines for using the API, or none if it is not running. The secret stays in its file."""
     lines = []
     for api in spec.of_role("api"):

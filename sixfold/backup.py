@@ -10,15 +10,15 @@ from typing import Annotated, Final
 import typer
 
 from archive.sealing import stored_key
-from archive.store import Archive
+from archive.store import BackupStore
 from clients.as_json import json_object
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto import archive_pb2 as pb
 from runtime.master_key import KeySource
 from runtime.object_access import ARCHIVE_KEY, access_from_environment
 from runtime.objects import open_objects
 from sixfold.backup_snapshots import delete_snapshot, list_snapshots
-from sixfold.backup_verify import TrialRestore, verify
+from sixfold.backup_verify import RestoreTest, verify
 from sixfold.catch_up import catch_up
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -136,8 +136,8 @@ def backup(
         raise typer.BadParameter("--postgres and --mysql apply only to the test restore of `verify`")
     key = key_source(master_key_file, master_key_command)
     if where in _ACTIONS:
-        key = key or source_of(ClusterFolder(dir))
-        trial = None if no_restore else TrialRestore(ClusterFolder(dir), postgres, mysql)
+        key = key or source_of(DataDirectory(dir))
+        trial = None if no_restore else RestoreTest(DataDirectory(dir), postgres, mysql)
         _act(where, words or [], lambda: _backup_of(cluster, dir, control), key, trial, as_json)
         return
     if key is not None:
@@ -184,7 +184,7 @@ def _act(
     words: list[str],
     own_backup: Callable[[], pb.BackupStatus],
     key: KeySource | None,
-    trial: TrialRestore | None,
+    trial: RestoreTest | None,
     as_json: bool,
 ) -> None:
     urls = len(words) - (action == "delete-snapshot")
@@ -192,7 +192,7 @@ def _act(
         raise typer.BadParameter(_USAGE)
     reported = pb.BackupStatus(url=words[0]) if urls else own_backup()
     access = backup_access(reported.url, key)
-    archive = Archive(open_objects(access))
+    archive = BackupStore(open_objects(access))
     if action == "verify":
         verify(archive, reported, key if ARCHIVE_KEY in access.keys else None, trial, as_json=as_json)
     elif action == "snapshots":

@@ -10,14 +10,14 @@ import typer
 from archive.recipes import snapshot_called
 from archive.retention import without_ended_holds
 from archive.snapshots import without_snapshot
-from archive.store import Archive
+from archive.store import BackupStore
 from archive.tidying import delete_unused
 from sixfold.clusters import to_millisecond
 from sixfold.output import console, size_text
 from volume.commit_stamps import wall_us
 
 
-async def list_snapshots(archive: Archive, *, as_json: bool) -> None:
+async def list_snapshots(archive: BackupStore, *, as_json: bool) -> None:
     found = []
     for each in (await archive.index()).snapshots:
         size = sum(layer.size_bytes for layers in (await archive.base(each.base)).layers for layer in layers)
@@ -30,7 +30,7 @@ async def list_snapshots(archive: Archive, *, as_json: bool) -> None:
         console.out(f"{archive.url} contains no snapshots. Create one with `sixfold snapshot NAME`.")
 
 
-async def delete_snapshot(archive: Archive, name: str, *, as_json: bool) -> None:
+async def delete_snapshot(archive: BackupStore, name: str, *, as_json: bool) -> None:
     index = await archive.index()
     old = snapshot_called(archive, index, name)
     index = await archive.change(

@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 
 import typer
 
-from archive.checking import ArchiveCheck, ArchiveFindings
+from archive.checking import BackupVerifier, VerificationResult
 from archive.holds import RENEW_S, hold, release
-from archive.recipes import Recipe, recipe_at
-from archive.store import Archive
-from launcher.local_cluster import ClusterFolder
+from archive.recipes import RestorePlan, recipe_at
+from archive.store import BackupStore
+from launcher.local_cluster import DataDirectory
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
 from runtime.master_key import KeySource
@@ -39,10 +39,10 @@ _STUCK_S: Final = 180.0
 _RELEASE_S: Final = 10.0
 
 
-class TrialRestore(NamedTuple):
+class RestoreTest(NamedTuple):
     """The options of the test restore. It uses the deployment's binaries unless the user has named others."""
 
-    deployment: ClusterFolder
+    deployment: DataDirectory
     postgres: str | None
     mysql: str | None
 
@@ -52,10 +52,10 @@ class TrialRestore(NamedTuple):
 
 
 def verify(
-    archive: Archive,
+    archive: BackupStore,
     reported: BackupStatus,
     key: KeySource | None,
-    trial: TrialRestore | None,
+    trial: RestoreTest | None,
     *,
     as_json: bool,
 ) -> None:
@@ -88,8 +88,8 @@ def verify(
         )
 
 
-async def _read_back(archive: Archive) -> ArchiveFindings:
-    holder, check = f"verify {secrets.token_hex(8)}", ArchiveCheck(archive)
+async def _read_back(archive: BackupStore) -> VerificationResult:
+    holder, check = f"verify {secrets.token_hex(8)}", BackupVerifier(archive)
     reading = asyncio.create_task(check.run(await hold(archive, holder, time.time())))
     renew_at_s = time.monotonic() + RENEW_S
     try:
@@ -106,7 +106,7 @@ async def _read_back(archive: Archive) -> ArchiveFindings:
         await release(archive, holder)
 
 
-def _restore_once(archive: Archive, key: KeySource | None, recipe: Recipe, bindir: str) -> int:
+def _restore_once(archive: BackupStore, key: KeySource | None, recipe: RestorePlan, bindir: str) -> int:
     """Run the test restore, and return the time of the last restored commit.
 
     The engine does not serve unless it has replayed its whole log.
@@ -122,7 +122,7 @@ def _restore_once(archive: Archive, key: KeySource | None, recipe: Recipe, bindi
                 " TMPDIR to a directory with more space, or add --no-restore"
             )
         if key is not None:
-            use_master_key(ClusterFolder(commands.folder), key)
+            use_master_key(DataDirectory(commands.folder), key)
         commands.run(
             "restore", "--from", archive.url, "--base-port", str(port), f"--{engine}={bindir}", "main"
         )
@@ -135,7 +135,7 @@ def _restore_once(archive: Archive, key: KeySource | None, recipe: Recipe, bindi
         return time_us
 
 
-def _holders(archive: Archive) -> set[str]:
+def _holders(archive: BackupStore) -> set[str]:
     return {holder for holder, _ in asyncio.run(archive.index()).holds}
 
 

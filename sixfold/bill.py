@@ -14,7 +14,7 @@ from rich.text import Text
 from api.bill.charges import Quantities, charges, totals
 from api.bill.metered import SERVERLESS, quantities
 from api.bill.prices import OWN_PRICES, BadPrices, Prices, read_prices
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto.meter_pb2 import GetUsageReply, Usage
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -98,7 +98,7 @@ def _chosen(reply: GetUsageReply, cluster: str, dir: Path, control: str | None) 
             f"no usage was recorded in {reply.month}; months with usage: {', '.join(reply.months) or 'none'}"
         )
     if cluster and not control:
-        cluster = ClusterFolder(dir).load().cluster_called(cluster)
+        cluster = DataDirectory(dir).load().cluster_called(cluster)
     chosen = [each for each in reply.usage if cluster in ("", each.cluster)]
     if not chosen:
         names = ", ".join(each.cluster for each in reply.usage)

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import typer
 
 from archive.sealing import store_key, stored_key
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.master_key import Encryption, KeySource
 from runtime.object_access import access_from_environment
 from runtime.objects import open_objects
@@ -64,12 +64,12 @@ def change_key(
     if backup is not None:
         asyncio.run(_change_backup(backup, old, new))
         return
-    master_id = _change_folder(ClusterFolder(dir), old, new)
+    master_id = _change_folder(DataDirectory(dir), old, new)
     console.out(f"Changed the master key of {dir} to {master_id}.")
     _tell_what_is_left(dir, master_id)
 
 
-def _change_folder(folder: ClusterFolder, old: KeySource | None, new: KeySource) -> str:
+def _change_folder(folder: DataDirectory, old: KeySource | None, new: KeySource) -> str:
     if not folder.is_encrypted:
         folder.load()  # raises if there is no deployment
         raise not_encrypted(folder)

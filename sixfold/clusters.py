@@ -16,7 +16,7 @@ from typing import Annotated
 
 import typer
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.capacity import (
     Gateway,
@@ -73,11 +73,11 @@ def create(
     with ControlClient(control_address(dir, control)) as client:
         chosen = engine or engine_called(client.status().engine)
         if control is None:
-            fetch_for(ClusterFolder(dir), chosen)
+            fetch_for(DataDirectory(dir), chosen)
         made = client.create_empty_cluster(new, chosen, wish)
         found = _until_ready(client, made.instance, new, dir, control)
     console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - began_s:.1f} s.")
-    for line in how_to_reach(found, ClusterFolder(dir)):
+    for line in how_to_reach(found, DataDirectory(dir)):
         console.out(line)
 
 
@@ -85,7 +85,7 @@ def _until_ready(
     client: ControlClient, instance: str, new: str, dir: Path, control: str | None
 ) -> ClusterStatus:
     try:
-        return wait_until_ready(ClusterFolder(dir), instance, client, new)
+        return wait_until_ready(DataDirectory(dir), instance, client, new)
     except CommandFailed as error:
         raise CommandFailed(
             f"{error}; remove {new} with `{command('delete', new, dir=dir, control=control)}`"
@@ -133,7 +133,7 @@ def clone(
         for end_s in ends:
             console.out(f"It will be deleted at {to_second(end_s)}.")
         print_disabled(found)
-        for line in how_to_reach(found, ClusterFolder(dir)):
+        for line in how_to_reach(found, DataDirectory(dir)):
             console.out(line)
     if as_json:
         print_json(new, made.landed.time_us, found)
@@ -148,7 +148,7 @@ def past(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
         with _explaining_early_times(client, source):
             made = client.create_cluster(source, name, moment_us(at), TTL_S)
         with redirect_stdout(sys.stderr):
-            wait_until_ready(ClusterFolder(dir), made.instance, client, name)
+            wait_until_ready(DataDirectory(dir), made.instance, client, name)
             if console.is_terminal:
                 console.out(f"Reading {source} as of {to_millisecond(made.landed.time_us)}.")
         yield name

@@ -17,9 +17,9 @@ from typing import Annotated, Final
 import typer
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.addresses import address_at, host_and_port
-from runtime.aws_signature import KEY_FILE, REGION, KeyPair, read_key_pair
+from runtime.aws_signature import KEY_FILE, REGION, AccessKey, read_key_pair
 from runtime.deployment import wrong_deployment
 from runtime.objects import write_privately
 from sixfold.api_access import parse_api, url_of
@@ -52,14 +52,14 @@ def console(
     With --control, the console has the role of the access token in
     SIXFOLD_TOKEN.
     """
-    folder, token = ClusterFolder(dir), token_in_environment() if control else ""
+    folder, token = DataDirectory(dir), token_in_environment() if control else ""
     if control and not token:
         raise CommandFailed(
             "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold token`"
         )
     url, own = url_of(parse_api(api) if api else _api_address(folder, control)), folder.data_dir("api")
     try:
-        keys = KeyPair(key_id_of(token), aws_secret_of(token)) if token else read_key_pair(own / KEY_FILE)
+        keys = AccessKey(key_id_of(token), aws_secret_of(token)) if token else read_key_pair(own / KEY_FILE)
         link, valid_s = _new_link(url, keys)
     except PermissionError as error:
         raise CommandFailed(
@@ -82,7 +82,7 @@ def console(
     typer.echo(link)
 
 
-def _api_address(folder: ClusterFolder, control: str | None) -> str:
+def _api_address(folder: DataDirectory, control: str | None) -> str:
     if control:
         where = control_address(folder.path, control)
         with ControlClient(where) as client:
@@ -101,7 +101,7 @@ def _api_address(folder: ClusterFolder, control: str | None) -> str:
     return processes[0].address
 
 
-def _new_link(url: str, keys: KeyPair) -> tuple[str, int]:
+def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
     """Return the link and its lifetime in seconds. It uses an IP address, because the console rejects host
     names.
     """

@@ -19,8 +19,8 @@ from clients.meter import METER
 from clients.regions import REGIONS, standing_from
 from clients.restores import RESTORES
 from clients.service import Reply, Service
-from control_plane.decisions.model import Appointment, Instance, InstanceReport
-from launcher.plan import Wanted
+from control_plane.decisions.model import Instance, InstanceReport, WriterTerm
+from launcher.plan import DesiredState
 from proto import control_pb2 as pb
 from proto import instance_pb2, machines_pb2, regions_pb2
 from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest
@@ -43,14 +43,14 @@ from proto.meter_pb2 import GetUsageReply, GetUsageRequest
 from proto.restore_pb2 import RestoreReply, RestoreRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.deployment import ID_METHOD, wrong_deployment
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from runtime.transport import Transport
 from sixfold.errors import OlderCluster
 from volume.database import EngineName
 from volume.endpoint import Endpoint
 from volume.errors import DeadlineExceeded, InvalidRequest, NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
-from volume.regions import Standing
+from volume.regions import RegionState
 
 T = TypeVar("T")
 
@@ -75,7 +75,7 @@ _RESTART: Final = (
 )
 
 
-class ControlPlane(NamedTuple):
+class ControlTarget(NamedTuple):
     """A control plane's address, and the credentials with which to call it."""
 
     address: str
@@ -98,8 +98,8 @@ class ControlClient:
     the user.
     """
 
-    def __init__(self, where: ControlPlane | str) -> None:
-        self._where = ControlPlane(where) if isinstance(where, str) else where
+    def __init__(self, where: ControlTarget | str) -> None:
+        self._where = ControlTarget(where) if isinstance(where, str) else where
         self._address = self._where.address
         self._runner = asyncio.Runner()
         self._transport: Transport | None = None
@@ -128,7 +128,7 @@ class ControlClient:
             raise OlderCluster(_RESTART)
         return reply.status
 
-    def set_wanted(self, target: str, wanted: Wanted) -> list[str]:
+    def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         """Set the desired state of a process or a zone (start, freeze, resume or kill), and return the
         affected processes.
         """
@@ -217,7 +217,7 @@ class ControlClient:
         request = pb.CreateClusterRequest(fork=pb.ForkVolumeRequest(name=name), engine=engine)
         return self._call(request, pb.CreateClusterReply, SLOW_S_MAX)
 
-    def restore(self, access: Access, name: str, time_us: int | None, snapshot: str) -> None:
+    def restore(self, access: ObjectStoreAccess, name: str, time_us: int | None, snapshot: str) -> None:
         keys = ObjectAccess(url=access.url, keys=access.keys)
         request = RestoreRequest(access=keys, name=name, time_us=time_us, snapshot=snapshot)
         self._run(lambda transport: RESTORES.ask(transport, self._address, request, RestoreReply, SLOW_S_MAX))
@@ -258,11 +258,11 @@ class ControlClient:
         reply = self._call(pb.FailoverRequest(to=to, cluster=cluster), pb.FailoverReply, SLOW_S_MAX)
         return reply.writer, reply.term
 
-    def writers(self, cluster: str = MAIN_VOLUME) -> list[Appointment]:
+    def writers(self, cluster: str = MAIN_VOLUME) -> list[WriterTerm]:
         """Return all writer terms of the cluster, newest first."""
         reply = self._call(pb.GetWritersRequest(cluster=cluster), pb.GetWritersReply, QUICK_S_MAX)
         return [
-            Appointment(each.term, each.instance, each.reason, each.lost_at_s, each.served_at_s or None)
+            WriterTerm(each.term, each.instance, each.reason, each.lost_at_s, each.served_at_s or None)
             for each in reply.writer
         ]
 
@@ -317,7 +317,7 @@ class ControlClient:
         request = GetUsageRequest(month=month)
         return self._run(lambda it: METER.ask(it, self._address, request, GetUsageReply, SLOW_S_MAX))
 
-    def ask_region(self, request: Message) -> Standing:
+    def ask_region(self, request: Message) -> RegionState:
         """Send a request of proto/regions.proto, and return the region state."""
         reply, address = regions_pb2.Standing, self._address
         return standing_from(self._run(lambda it: REGIONS.ask(it, address, request, reply, 2 * SLOW_S_MAX)))

@@ -21,8 +21,8 @@ from volume.endpoint import (
     READER_ENDPOINT,
     SAME_PORT_READER_ENDPOINT,
     WRITER_ENDPOINT,
+    BalancingPolicy,
     Endpoint,
-    Spread,
 )
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -120,7 +120,7 @@ def _table(cluster: str, client: ControlClient) -> Table:
             GATEWAY_ENDPOINT,
         ):
             members = [each for each in in_order(endpoint, here, {}) if each.serves]
-            readers = members if endpoint.spread is Spread.ALL else readers_or_writer(members)
+            readers = members if endpoint.spread is BalancingPolicy.ALL else readers_or_writer(members)
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
     for target in here:
         table.add_row(target.id, target.sql, target.id if target.serves else "not responding")

@@ -12,7 +12,7 @@ import typer
 
 from clients.instance import login_from
 from db_instance.engines import programs
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto import status_pb2 as pb
 from runtime.addresses import address_at, host_and_port
 from runtime.password_file import read_password
@@ -92,7 +92,7 @@ EngineOption = Annotated[
 ]
 
 
-def bindir_of(folder: ClusterFolder, engine: EngineName) -> str:
+def bindir_of(folder: DataDirectory, engine: EngineName) -> str:
     """Return the directory given with `up --postgres` or `up --mysql`; empty for the bundled binaries."""
     if not folder.exists():
         return ""
@@ -112,7 +112,7 @@ def fetch(engine: EngineName) -> None:
         )
 
 
-def fetch_for(folder: ClusterFolder, engine: EngineName) -> None:
+def fetch_for(folder: DataDirectory, engine: EngineName) -> None:
     """Download the engine unless the deployment uses the user's own binaries."""
     if not bindir_of(folder, engine):
         fetch(engine)
@@ -125,7 +125,7 @@ def login_of(instances: Iterable[pb.Instance]) -> Login:
     )
 
 
-def how_to_connect(engine: EngineName, address: str, login: Login, folder: ClusterFolder) -> list[str]:
+def how_to_connect(engine: EngineName, address: str, login: Login, folder: DataDirectory) -> list[str]:
     """A command that opens a prompt, and a URL for drivers."""
     client = CLIENTS[engine]
     return [
@@ -134,7 +134,7 @@ def how_to_connect(engine: EngineName, address: str, login: Login, folder: Clust
     ]
 
 
-def _how_to_reach_machines(found: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
+def _how_to_reach_machines(found: pb.ClusterStatus, folder: DataDirectory) -> list[str]:
     """Return connection instructions. Every machine routes the endpoint's port to the writer, so a client
     needs only one reachable machine.
     """
@@ -155,7 +155,7 @@ def _how_to_reach_machines(found: pb.ClusterStatus, folder: ClusterFolder) -> li
     return [*lines, f"  The password is in {where}"]
 
 
-def use_password(folder: ClusterFolder) -> None:
+def use_password(folder: DataDirectory) -> None:
     """Pass the deployment's password, if any, to the clients that this command starts. Other users cannot
     read its environment.
     """
@@ -166,7 +166,7 @@ def use_password(folder: ClusterFolder) -> None:
             os.environ.setdefault("PGSSLMODE", "require")
 
 
-def how_to_reach(found: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
+def how_to_reach(found: pb.ClusterStatus, folder: DataDirectory) -> list[str]:
     """How to connect to the writer of this cluster."""
     if found.machines and found.endpoint:
         return _how_to_reach_machines(found, folder)

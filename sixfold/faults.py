@@ -15,8 +15,8 @@ import typer
 
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.local_cluster import CONTROL_LOCK, MACHINE, ClusterFolder, ClusterSpec, ProcessSpec
-from launcher.plan import Action, ProcessFacts, Wanted, plan_processes
+from launcher.local_cluster import CONTROL_LOCK, MACHINE, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.plan import Action, DesiredState, ProcessStatus, plan_processes
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
@@ -32,27 +32,27 @@ Target = Annotated[
 
 def kill(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Kill processes with SIGKILL. They stay down until `start`."""
-    _want(dir, control, target, Wanted.KILLED, "killed")
+    _want(dir, control, target, DesiredState.KILLED, "killed")
 
 
 def pause(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Freeze processes with SIGSTOP, until `resume`."""
-    _want(dir, control, target, Wanted.PAUSED, "paused")
+    _want(dir, control, target, DesiredState.PAUSED, "paused")
 
 
 def resume(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Resume frozen processes."""
-    _want(dir, control, target, Wanted.RUNNING, "running")
+    _want(dir, control, target, DesiredState.RUNNING, "running")
 
 
 def start(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Restart killed processes."""
-    _want(dir, control, target, Wanted.RUNNING, "started")
+    _want(dir, control, target, DesiredState.RUNNING, "started")
 
 
-def _want(dir: Path, control: str | None, target: str, wanted: Wanted, done: str) -> None:
+def _want(dir: Path, control: str | None, target: str, wanted: DesiredState, done: str) -> None:
     if control is None:
-        changed = _want_here(ClusterFolder(dir), target, wanted)
+        changed = _want_here(DataDirectory(dir), target, wanted)
     else:
         with ControlClient(control_address(dir, control)) as client:
             changed = client.set_wanted(target, wanted)
@@ -60,7 +60,7 @@ def _want(dir: Path, control: str | None, target: str, wanted: Wanted, done: str
         typer.echo(f"{id} {done}")
 
 
-def _want_here(folder: ClusterFolder, target: str, wanted: Wanted) -> list[str]:
+def _want_here(folder: DataDirectory, target: str, wanted: DesiredState) -> list[str]:
     spec = folder.load()
     if spec.machine:
         return _want_on_machines(folder, spec.machine.name, target, wanted)
@@ -78,7 +78,7 @@ def _want_here(folder: ClusterFolder, target: str, wanted: Wanted) -> list[str]:
         return _directly(folder, processes, wanted)
 
 
-def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Wanted) -> list[str]:
+def _want_on_machines(folder: DataDirectory, own: str, target: str, wanted: DesiredState) -> list[str]:
     """Set the desired state in a deployment of several machines.
 
     `control`, `endpoints` and `api` mean those of this machine. Without a control plane, only this machine is
@@ -105,10 +105,10 @@ def _want_on_machines(folder: ClusterFolder, own: str, target: str, wanted: Want
         return _directly(folder, processes, wanted)
 
 
-def _directly(folder: ClusterFolder, processes: Sequence[ProcessSpec], wanted: Wanted) -> list[str]:
+def _directly(folder: DataDirectory, processes: Sequence[ProcessSpec], wanted: DesiredState) -> list[str]:
     """Apply the desired state without the control plane, and return the affected processes."""
     ids = [process.id for process in processes]
-    if wanted is Wanted.PAUSED and not (ids := list(pids.search_all(folder, ids))):
+    if wanted is DesiredState.PAUSED and not (ids := list(pids.search_all(folder, ids))):
         raise CommandFailed("nothing to pause: it is not running")
     spec = folder.change(lambda spec: spec.with_wanted(set(ids), wanted))
     changed = [spec.process(id) for id in ids]
@@ -124,7 +124,7 @@ def _directly(folder: ClusterFolder, processes: Sequence[ProcessSpec], wanted: W
     return ids
 
 
-def _start(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> None:
+def _start(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> None:
     """Start a process. If the control plane's lock is held, the supervisor or `sixfold up` is already
     starting it.
     """
@@ -134,11 +134,11 @@ def _start(folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> No
             pids.start(folder, process.id, command_line(folder, spec, process))
 
 
-def _left_to_do(folder: ClusterFolder, processes: Sequence[ProcessSpec]) -> dict[str, Action]:
+def _left_to_do(folder: DataDirectory, processes: Sequence[ProcessSpec]) -> dict[str, Action]:
     """Return the action that each process still needs to reach its desired state."""
     found, facts = pids.search_all(folder, [each.id for each in processes]), []
     for each in processes:
         alive = found.get(each.id)
         pid, paused = (alive.pid, alive.paused) if alive is not None else (None, False)
-        facts.append(ProcessFacts(each.id, each.role, each.az, each.address, each.wanted, pid, paused))
+        facts.append(ProcessStatus(each.id, each.role, each.az, each.address, each.wanted, pid, paused))
     return plan_processes(facts)

@@ -11,12 +11,12 @@ from typing import Annotated, Final
 
 import typer
 
-from archive.recipes import Recipe, recipe_at
-from archive.store import Archive
+from archive.recipes import RestorePlan, recipe_at
+from archive.store import BackupStore
 from clients.regions import FIRST_STANDING
-from launcher.local_cluster import ClusterFolder, ClusterSpec
+from launcher.local_cluster import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from runtime.objects import open_objects
 from runtime.password_file import password_in_environment, write_password
 from sixfold.control_client import ControlClient
@@ -34,7 +34,7 @@ from sixfold.up import BasePort, MySql, Postgres, Set, engine_options
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
-from volume.regions import Region, Standing
+from volume.regions import Region, RegionState
 
 _BACKUP_S: Final = 20.0
 _LOOK_S: Final = 0.5
@@ -78,7 +78,7 @@ def follow(
     Its reader endpoint serves reads, and its cluster endpoint routes to the
     primary region.
     """
-    began_s, folder = time.monotonic(), ClusterFolder(dir)
+    began_s, folder = time.monotonic(), DataDirectory(dir)
     primary = parse_region(primary_name, cluster_url)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
     if folder.exists():
@@ -122,7 +122,7 @@ def follow(
     _say_what_next(spec, standing, dir)
 
 
-def _say_what_next(spec: ClusterSpec, standing: Standing, dir: Path) -> None:
+def _say_what_next(spec: DeploymentSpec, standing: RegionState, dir: Path) -> None:
     console.out(f"  {spec.process('endpoints').address} serves reads")
     console.out(f"  {spec.endpoint} routes to the primary")
     console.out(f"  {command('regions', dir=dir)}")
@@ -131,7 +131,7 @@ def _say_what_next(spec: ClusterSpec, standing: Standing, dir: Path) -> None:
         console.out(f"Next, give it an access token of the primary: {giving}")
 
 
-def _join(primary: Region, own: Region, backup: Access) -> Standing:
+def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionState:
     """Register with the primary. It retains its log only from now on, so wait until the backup reaches this
     time.
     """
@@ -152,12 +152,12 @@ def _join(primary: Region, own: Region, backup: Access) -> Standing:
     return standing
 
 
-async def _until_backed_up(access: Access, time_s: float) -> Recipe:
+async def _until_backed_up(access: ObjectStoreAccess, time_s: float) -> RestorePlan:
     """Wait until the backup reaches `time_s`. After a timeout an older one is accepted, because the primary
     may have been idle.
     """
     give_up_at = time.monotonic() + _BACKUP_S
-    archive = Archive(open_objects(access))
+    archive = BackupStore(open_objects(access))
     while True:
         index, is_late = await archive.index(), time.monotonic() > give_up_at
         if is_late or any(span.bases for span in index.spans):
@@ -167,7 +167,7 @@ async def _until_backed_up(access: Access, time_s: float) -> Recipe:
         await asyncio.sleep(_LOOK_S)
 
 
-def _save(standing: Standing, path: Path) -> None:
+def _save(standing: RegionState, path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("wb") as file:
         file.write(pb.Standing(**asdict(standing)).SerializeToString())

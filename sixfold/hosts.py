@@ -13,7 +13,7 @@ from runtime.addresses import PORT_MAX, address_at, is_loopback
 from sixfold.errors import CommandFailed
 
 
-class Written(NamedTuple):
+class TypedAddress(NamedTuple):
     """An address as the user typed it: a host and an optional port."""
 
     host: str
@@ -24,7 +24,7 @@ class Written(NamedTuple):
         return self.host if self.port is None else address_at(self.host, self.port)
 
 
-def parse_address(text: str) -> Written:
+def parse_address(text: str) -> TypedAddress:
     """Parse HOST, HOST:PORT, an IPv6 address with or without brackets, or a URL.
 
     Raises typer.BadParameter.
@@ -37,7 +37,7 @@ def parse_address(text: str) -> Written:
         raise typer.BadParameter(
             f"invalid address {text!r}: use a form such as 10.0.0.1, db1.example.com or 10.0.0.1:5440"
         )
-    return Written(found[1] or found[2] or found[4], int(found[3]) if found[3] else None)
+    return TypedAddress(found[1] or found[2] or found[4], int(found[3]) if found[3] else None)
 
 
 def parse_zone(text: str) -> str:

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
@@ -39,7 +39,7 @@ def add_reader(
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         added = client.start_instance(cluster, az, tier)
-        found = wait_until_ready(ClusterFolder(dir), added.instance, client, cluster)
+        found = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
     role = "writer" if found.writer == added.instance else "reader"
     console.out(
         f"Added {role} {added.instance} ({added.az}, {added.sql}) in {time.monotonic() - began_s:.1f} s."

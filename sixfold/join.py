@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
-from launcher.local_cluster import CONTROL_PORTS, ClusterFolder, ClusterSpec, MachineSpec
+from launcher.local_cluster import CONTROL_PORTS, DataDirectory, DeploymentSpec, MachineSpec
 from launcher.machine_orders import with_settings
 from proto import machines_pb2 as pb
 from runtime.addresses import PORT_MAX, address_at, host_and_port, is_loopback
@@ -18,9 +18,9 @@ from runtime.master_key import KeySource
 from runtime.objects import write_privately
 from runtime.password_file import write_password
 from runtime.user_files import UserFile, chunks_of, decode_text
-from sixfold.control_client import ControlClient, ControlPlane
+from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.errors import CommandFailed
-from sixfold.hosts import Written, address_towards, own_address, parse_address, parse_zone, resolve
+from sixfold.hosts import TypedAddress, address_towards, own_address, parse_address, parse_zone, resolve
 from sixfold.layout import BASE_PORTS
 from sixfold.machine_up import check_machine_ports
 from sixfold.master_key import MasterKeyCommand, check_outside, key_source, take_cluster_key, use_master_key
@@ -35,7 +35,7 @@ _MAKE_ONE: Final = "create one with `sixfold invite` on a machine of the deploym
 
 def invite(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Print a single-use join token for a new machine. It expires after an hour."""
-    if control is None and ClusterFolder(dir).load().machine is None:
+    if control is None and DataDirectory(dir).load().machine is None:
         raise CommandFailed(
             "this deployment listens only on loopback: run `sixfold up --listen ADDRESS` to let machines join"
         )
@@ -84,7 +84,7 @@ def join(
     --token-file or SIXFOLD_TOKEN provides one. If the data directory has
     already joined, it only starts the machine.
     """
-    folder, other = ClusterFolder(dir), parse_address(address)
+    folder, other = DataDirectory(dir), parse_address(address)
     host = listen and own_address(parse_address(listen).host)
     master = key_source(master_key_file, master_key_command)
     if not folder.exists():
@@ -99,7 +99,7 @@ def join(
     run(dir, replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api), detach=detach)
 
 
-def _has_own_deployment(folder: ClusterFolder, other: Written) -> bool:
+def _has_own_deployment(folder: DataDirectory, other: TypedAddress) -> bool:
     """Return whether `sixfold up` has created a deployment here that `other` does not belong to."""
     from runtime.tls import read_policy  # slow to import
 
@@ -139,7 +139,7 @@ def _read_token(file: Path | None) -> str:
 
 
 def _join(
-    folder: ClusterFolder, other: Written, wish: MachineSpec, token: str, master: KeySource | None
+    folder: DataDirectory, other: TypedAddress, wish: MachineSpec, token: str, master: KeySource | None
 ) -> None:
     """Join the deployment. cluster.json is written last, and until then the same join token can be used
     again.
@@ -176,12 +176,12 @@ def _join(
     write_password(folder.password_file, reply.password)
     write_privately(folder.data_dir("api") / KEY_FILE, reply.api_key_file)
     folder.save_control_planes(reply.control_planes)
-    empty = ClusterSpec("", 0, 0, "", (), machine=replace(wish, name=reply.name))
+    empty = DeploymentSpec("", 0, 0, "", (), machine=replace(wish, name=reply.name))
     folder.save(with_settings(empty, reply.settings))
     console.out(f"Joined the deployment as {reply.name}, in {wish.az}, at {wish.host}.")
 
 
-def _find_control(other: Written, token: str) -> ControlPlane:
+def _find_control(other: TypedAddress, token: str) -> ControlTarget:
     """Find the control plane. Users give the SQL port, the control plane's port, or none. Raises
     CommandFailed.
     """
@@ -191,7 +191,7 @@ def _find_control(other: Written, token: str) -> ControlPlane:
     ports = [each + CONTROL_PORTS[0] for each in ([other.port] if other.port else BASE_PORTS.values())]
     ports = [each for each in (*ports, other.port) if each and each <= PORT_MAX]
     for address in (address_at(host, port) for port in ports for host in hosts):
-        with ControlClient(control := ControlPlane(address, token=token)) as client:
+        with ControlClient(control := ControlTarget(address, token=token)) as client:
             try:
                 client.meet()
             except NotTrusted as error:

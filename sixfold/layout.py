@@ -28,7 +28,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-from launcher.local_cluster import ClusterSpec, ProcessSpec
+from launcher.local_cluster import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
 from runtime.addresses import PORT_MAX, host_and_port
 from sixfold.errors import CommandFailed
@@ -52,7 +52,7 @@ def cluster_spec(
     base_port: int = BASE_PORT,
     segment_size: int = SEGMENT_SIZE_BYTES,
     engine: EngineName = EngineName.POSTGRES,
-) -> ClusterSpec:
+) -> DeploymentSpec:
     def process(number: int, id: str, role: str, az: str) -> ProcessSpec:
         address, metrics = (f"{HOST}:{base_port + offset + number}" for offset in (10, 30))
         return ProcessSpec(id, role, az, address, metrics)
@@ -62,11 +62,11 @@ def cluster_spec(
         *(process(n, f"s{n}", "storage", f"az{(n + 1) // 2}") for n in range(1, STORAGE_NODES + 1)),
         ProcessSpec("endpoints", "endpoints", "", f"{HOST}:{base_port + 1}", metrics=""),
     )
-    spec = ClusterSpec("main", segment_size, base_port, f"{HOST}:{base_port}", processes, engine=engine)
+    spec = DeploymentSpec("main", segment_size, base_port, f"{HOST}:{base_port}", processes, engine=engine)
     return with_api(with_readers(spec, 0))
 
 
-def with_api(spec: ClusterSpec, address: str | None = None) -> ClusterSpec:
+def with_api(spec: DeploymentSpec, address: str | None = None) -> DeploymentSpec:
     """Return the spec with an API server, which deployments of earlier releases lack.
 
     None keeps its address.
@@ -76,7 +76,7 @@ def with_api(spec: ClusterSpec, address: str | None = None) -> ClusterSpec:
     return spec.without(before.id).with_process(replace(before, address=address or before.address))
 
 
-def with_readers(spec: ClusterSpec, readers: int) -> ClusterSpec:
+def with_readers(spec: DeploymentSpec, readers: int) -> DeploymentSpec:
     """Return the spec with a writer and at least this many readers, added in the zones with the fewest
     instances.
     """
@@ -85,7 +85,7 @@ def with_readers(spec: ClusterSpec, readers: int) -> ClusterSpec:
     return spec
 
 
-def next_storage(spec: ClusterSpec, az: str, is_free: Callable[[int], bool]) -> ProcessSpec:
+def next_storage(spec: DeploymentSpec, az: str, is_free: Callable[[int], bool]) -> ProcessSpec:
     """Return a new storage node, with the next name and free ports above those of all other processes."""
     numbers = [int(process.id[1:]) for process in spec.processes if re.fullmatch(r"s\d+", process.id)]
     after = max(host_and_port(address)[1] for address, _, what in listeners(spec) if what != "api")
@@ -96,7 +96,7 @@ def next_storage(spec: ClusterSpec, az: str, is_free: Callable[[int], bool]) -> 
     return ProcessSpec(f"s{max(numbers, default=0) + 1}", "storage", az, address, metrics)
 
 
-def moved(spec: ClusterSpec, base_port: int) -> ClusterSpec:
+def moved(spec: DeploymentSpec, base_port: int) -> DeploymentSpec:
     """Return the spec with all ports shifted to start at `base_port`."""
     by = base_port - spec.base_port
 
@@ -128,7 +128,7 @@ def machine_ports(base_port: int) -> list[int]:
     return [base_port + offset for offset in (0, 1, *range(10, 17), *range(30, 37), *range(41, 48))]
 
 
-def listeners(spec: ClusterSpec) -> list[tuple[str, str, str]]:
+def listeners(spec: DeploymentSpec) -> list[tuple[str, str, str]]:
     """Return every address that the deployment listens on, as (address, process, purpose)."""
     first = {process.cluster: process.id for process in reversed(spec.instances)}
     found = [(spec.endpoint_of(cluster), id, "cluster endpoint") for cluster, id in first.items()]

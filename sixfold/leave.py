@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 import typer
 
-from launcher.local_cluster import ClusterFolder, MachineSpec, Stage
+from launcher.local_cluster import DataDirectory, MachineSpec, Stage
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from sixfold.control_client import ControlClient
@@ -66,7 +66,7 @@ def leave(
     A machine's segments and instances first move to other machines, without
     downtime. A detached region keeps its data, and starts to accept writes.
     """
-    folder = ClusterFolder(dir)
+    folder = DataDirectory(dir)
     own = None if control else folder.load().machine
     with ControlClient(control_address(dir, control)) as client:
         machine = _machine_meant(name, own, found := client.status())

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from launcher import pids
-from launcher.local_cluster import CONTROL_PORTS, MACHINE, ClusterFolder, ClusterSpec, MachineSpec, Stage
-from launcher.plan import Wanted
+from launcher.local_cluster import CONTROL_PORTS, MACHINE, DataDirectory, DeploymentSpec, MachineSpec, Stage
+from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from runtime.addresses import address_at
 from runtime.password_file import password_in_environment, read_password, write_password
@@ -43,7 +43,7 @@ ALONE_S_MAX: Final = 20.0
 _SQL_CONNECT_S: Final = 2
 
 
-def check_machine(spec: ClusterSpec, settings: Settings) -> None:
+def check_machine(spec: DeploymentSpec, settings: Settings) -> None:
     """Raise CommandFailed unless this data directory can become, or remain, one of several machines with
     these settings.
     """
@@ -84,7 +84,7 @@ def check_machine_ports(host: str, base_port: int, advice: str) -> None:
             raise CommandFailed(f"{address} is in use by another program; {advice}")
 
 
-def make_way(folder: ClusterFolder, spec: ClusterSpec, settings: Settings) -> None:
+def make_way(folder: DataDirectory, spec: DeploymentSpec, settings: Settings) -> None:
     """Prepare for `found`: check the ports, and stop the deployment if it runs on loopback. Raises
     CommandFailed.
     """
@@ -99,7 +99,7 @@ def make_way(folder: ClusterFolder, spec: ClusterSpec, settings: Settings) -> No
         console.out("Clients now need TLS and a password.")
 
 
-def found(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
+def found(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
     """Convert a stopped loopback deployment into the first of several machines. After an interruption, call
     this again.
     """
@@ -114,7 +114,7 @@ def found(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
     return folder.change(lambda spec: replace(spec, machine=machine, endpoint=machine.at(base_port)))
 
 
-def _first_password(folder: ClusterFolder) -> str:
+def _first_password(folder: DataDirectory) -> str:
     if given := password_in_environment():
         return given
     return (
@@ -122,7 +122,7 @@ def _first_password(folder: ClusterFolder) -> str:
     ) or secrets.token_hex(16)
 
 
-def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers: int = 0) -> str:
+def wait_for_machine(folder: DataDirectory, process: pids.Child | None, readers: int = 0) -> str:
     """Wait until this machine's processes are ready and the writer accepts connections.
 
     Other machines may depend on this one, so on a timeout it keeps running, and the result tells the user
@@ -164,7 +164,7 @@ def wait_for_machine(folder: ClusterFolder, process: pids.Child | None, readers:
             client.until_news()
 
 
-def has_broken_process(folder: ClusterFolder) -> bool:
+def has_broken_process(folder: DataDirectory) -> bool:
     """Return whether a process of this machine is in a crash loop."""
     machine = folder.load().machine
     with ControlClient(control_address(folder.path)) as client:
@@ -172,13 +172,13 @@ def has_broken_process(folder: ClusterFolder) -> bool:
     return machine is not None and status is not None and _broken(status, machine.name) is not None
 
 
-def _check_alive(folder: ClusterFolder, process: pids.Child | None) -> None:
+def _check_alive(folder: DataDirectory, process: pids.Child | None) -> None:
     if process is not None and process.poll() is not None:
         check_machine(folder.load(), Settings())  # it may have learned that it was removed
         raise did_not_start(folder, MACHINE, f"exited with status {process.returncode}")
 
 
-def _problems(folder: ClusterFolder, status: pb.ClusterStatus, *, may_fail: bool) -> list[str]:
+def _problems(folder: DataDirectory, status: pb.ClusterStatus, *, may_fail: bool) -> list[str]:
     spec, problems = folder.load(), []
     assert spec.machine is not None
     is_heard = any(each.name == spec.machine.name and each.state != "silent" for each in status.machines)
@@ -200,7 +200,9 @@ def _needed(status: pb.ClusterStatus, machine: str) -> Collection[pb.Process]:
     """Return the processes to wait for. The database works without api and etcd, whose crashes `warnings`
     reports.
     """
-    started = (each for each in status.processes if each.machine == machine and each.wanted != Wanted.STOPPED)
+    started = (
+        each for each in status.processes if each.machine == machine and each.wanted != DesiredState.STOPPED
+    )
     return [each for each in started if each.role not in ("api", "etcd") or not each.crashes]
 
 
@@ -217,7 +219,7 @@ def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) 
     return missing > 0
 
 
-def how_to_join(spec: ClusterSpec, status: pb.ClusterStatus, folder: ClusterFolder) -> list[str]:
+def how_to_join(spec: DeploymentSpec, status: pb.ClusterStatus, folder: DataDirectory) -> list[str]:
     """Return join instructions, unless every zone has a machine. A join token is shown only on a terminal,
     because other output ends up in logs.
     """

@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 
 from archive.sealing import archive_key, stored_key
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.master_key import Encryption, KeySource, WrappedKey
-from runtime.object_access import ARCHIVE_KEY, Access, access_from_environment
+from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
 from runtime.objects import open_objects, write_privately
 from runtime.sealed import KEY_BYTES, Key
 from sixfold.errors import CommandFailed
@@ -46,12 +46,12 @@ def key_source(file: Path | None, command: str | None) -> KeySource | None:
     return KeySource(command=command, runs_in=os.getcwd()) if command else None
 
 
-def source_of(folder: ClusterFolder) -> KeySource | None:
+def source_of(folder: DataDirectory) -> KeySource | None:
     """Return the source of the data directory's master key, or None if it is not encrypted."""
     return Encryption.load(folder.encryption_file).source if folder.is_encrypted else None
 
 
-def use_master_key(folder: ClusterFolder, source: KeySource | None) -> None:
+def use_master_key(folder: DataDirectory, source: KeySource | None) -> None:
     """Before a start, encrypt a new data directory or verify an encrypted one's key. The key's source is
     saved.
     """
@@ -71,7 +71,7 @@ def use_master_key(folder: ClusterFolder, source: KeySource | None) -> None:
             replace(found, source=source).save(folder.encryption_file)
 
 
-def take_cluster_key(folder: ClusterFolder, source: KeySource | None, wrapped: bytes) -> None:
+def take_cluster_key(folder: DataDirectory, source: KeySource | None, wrapped: bytes) -> None:
     """Store the data key on a joining machine. `wrapped` comes from the control plane, which has compared the
     master key IDs.
     """
@@ -83,13 +83,13 @@ def take_cluster_key(folder: ClusterFolder, source: KeySource | None, wrapped: b
     Encryption(source, key).save(folder.encryption_file)
 
 
-def _has_data(folder: ClusterFolder) -> bool:
+def _has_data(folder: DataDirectory) -> bool:
     return folder.exists() or any(
         any(folder.path.glob(pattern)) for pattern in ("*/metadata.db", "*/node", "*/segments")
     )
 
 
-def not_encrypted(folder: ClusterFolder) -> CommandFailed:
+def not_encrypted(folder: DataDirectory) -> CommandFailed:
     return CommandFailed(
         f"{folder.path} is not encrypted, and cannot be encrypted in place. Create an encrypted copy"
         " with `sixfold backup URL --wait`, and then `sixfold restore --from URL --dir NEW"
@@ -97,7 +97,7 @@ def not_encrypted(folder: ClusterFolder) -> CommandFailed:
     )
 
 
-def check_outside(folder: ClusterFolder, source: KeySource | None) -> None:
+def check_outside(folder: DataDirectory, source: KeySource | None) -> None:
     if source is not None and source.file and Path(source.file).resolve().is_relative_to(folder.path):
         raise CommandFailed(
             f"the master key must not be stored with the data: choose a file outside {folder.path}"
@@ -114,7 +114,7 @@ def make_if_missing(source: KeySource) -> None:
         )
 
 
-def backup_access(url: str, source: KeySource | None) -> Access:
+def backup_access(url: str, source: KeySource | None) -> ObjectStoreAccess:
     """Return the access to a backup location, including the backup's data key if it is encrypted."""
     access = access_from_environment(url)
     if (wrapped := asyncio.run(stored_key(open_objects(access)))) is None:
@@ -125,4 +125,4 @@ def backup_access(url: str, source: KeySource | None) -> Access:
             " with --master-key-file or --master-key-command"
         )
     key = archive_key(wrapped.unwrap(source, f"the backup at {access.url}"))
-    return Access(access.url, {**access.keys, ARCHIVE_KEY: key.secret.hex()})
+    return ObjectStoreAccess(access.url, {**access.keys, ARCHIVE_KEY: key.secret.hex()})

@@ -6,10 +6,10 @@ from typing import Annotated, Final
 import typer
 from rich.status import Status
 
-from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
+from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
-from sixfold.control_client import ControlClient, ControlPlane
+from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.errors import CommandFailed
 from sixfold.layout import HOST, next_storage
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
@@ -50,7 +50,7 @@ def add_node(
     If you manage the processes yourself, start the node first. Then register it
     with --id, --az, --address and --control.
     """
-    folder = ClusterFolder(dir)
+    folder = DataDirectory(dir)
     if (id, address, control) == (None, None, None) and not folder.load().machine:
         added = _start_node(folder, az)
         console.out(f"Added storage node {added.id} in {added.az} at {added.address}.")
@@ -67,15 +67,15 @@ def add_node(
         raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
 
 
-def _has_machines(where: ControlPlane) -> bool:
+def _has_machines(where: ControlTarget) -> bool:
     with ControlClient(where) as client:
         return bool(client.status().machines)
 
 
-def _start_node(folder: ClusterFolder, az: str | None) -> ProcessSpec:
+def _start_node(folder: DataDirectory, az: str | None) -> ProcessSpec:
     """Start another storage node in a local deployment, and return once it responds."""
 
-    def add(spec: ClusterSpec) -> ClusterSpec:
+    def add(spec: DeploymentSpec) -> DeploymentSpec:
         zone = az or emptiest_zone(spec, "storage")
         return spec.with_process(next_storage(spec, zone, lambda port: not is_taken(f"{HOST}:{port}")))
 

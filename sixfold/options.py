@@ -9,9 +9,9 @@ import typer
 
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import CONTROL_PORTS, ClusterFolder, ClusterSpec, Stage
+from launcher.local_cluster import CONTROL_PORTS, DataDirectory, DeploymentSpec, Stage
 from runtime.addresses import address_at
-from sixfold.control_client import ControlPlane
+from sixfold.control_client import ControlTarget
 from sixfold.errors import CommandFailed
 from sixfold.hosts import parse_address
 from sixfold.layout import BASE_PORT
@@ -54,7 +54,7 @@ def _is_elsewhere(context: typer.Context) -> bool:
 
 
 def own_name(context: typer.Context, name: str) -> str:
-    folder = ClusterFolder(Path(context.params.get("dir", DEFAULT_DIR)))
+    folder = DataDirectory(Path(context.params.get("dir", DEFAULT_DIR)))
     if name == MAIN_VOLUME or _is_elsewhere(context) or not folder.exists():
         return name
     return folder.load().cluster_called(name)
@@ -76,27 +76,29 @@ def token_in_environment() -> str:
     return os.environ.get("SIXFOLD_TOKEN", "").removeprefix("\ufeff").strip()
 
 
-def control_address(dir: Path, control: str | None = None) -> ControlPlane:
+def control_address(dir: Path, control: str | None = None) -> ControlTarget:
     """Return the control plane of --control, with the environment's token or certificate; else the data
     directory's.
     """
     if control:
         tls, silence = os.environ.get("SIXFOLD_TLS"), f"the control plane is not responding at {control}"
         addresses = ",".join(_with_port(each) for each in control.split(","))
-        return ControlPlane(addresses, Path(tls) if tls else None, token_in_environment(), silence)
-    folder = ClusterFolder(dir)
+        return ControlTarget(addresses, Path(tls) if tls else None, token_in_environment(), silence)
+    folder = DataDirectory(dir)
     spec = folder.load()
     if spec.machine is None:
         is_ours = pids.search(folder, spec.control.id) is not None
-        return ControlPlane(spec.control.address, deployment=folder.deployment_id(), must_confirm=not is_ours)
+        return ControlTarget(
+            spec.control.address, deployment=folder.deployment_id(), must_confirm=not is_ours
+        )
     check_has_not_left(spec)
     check_no_conflict(folder)
     known = folder.control_planes_file.read_text().strip().replace(",", ", ")
     silence = f"no control plane is responding at {known} (start one with `sixfold up` on those machines)"
-    return ControlPlane(str(folder.control_planes_file), folder.tls_dir, silence=silence)
+    return ControlTarget(str(folder.control_planes_file), folder.tls_dir, silence=silence)
 
 
-def check_has_not_left(spec: ClusterSpec) -> None:
+def check_has_not_left(spec: DeploymentSpec) -> None:
     if spec.machine and spec.machine.stage is Stage.LEFT:
         raise CommandFailed(
             f"{spec.machine.name} was removed from its deployment: delete this data directory, or choose"
@@ -104,7 +106,7 @@ def check_has_not_left(spec: ClusterSpec) -> None:
         )
 
 
-def check_no_conflict(folder: ClusterFolder) -> None:
+def check_no_conflict(folder: DataDirectory) -> None:
     files = ConflictFiles(folder)
     if claimant := files.claimant():
         raise CommandFailed(

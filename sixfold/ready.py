@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from launcher.local_cluster import ClusterFolder
-from launcher.plan import Wanted
+from launcher.local_cluster import DataDirectory
+from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
 from sixfold.control_client import ControlClient
@@ -85,7 +85,7 @@ def status_or_none(client: ControlClient) -> pb.ClusterStatus | None:
 
 
 def wait_until_ready(
-    folder: ClusterFolder, id: str, control: ControlClient, cluster: str = MAIN_VOLUME
+    folder: DataDirectory, id: str, control: ControlClient, cluster: str = MAIN_VOLUME
 ) -> pb.ClusterStatus:
     """Return the status once a new process is ready. Raises CommandFailed if it does not start."""
     deadline = StartDeadline(READY_S_MAX)
@@ -102,12 +102,12 @@ def wait_until_ready(
             control.until_news()
 
 
-def until_others_serve(folder: ClusterFolder, control: ControlClient) -> None:
+def until_others_serve(folder: DataDirectory, control: ControlClient) -> None:
     """Wait for the writers of the clusters other than `main`. One that fails is reported, but is not an
     error.
     """
     deadline = StartDeadline(OTHERS_S_MAX)
-    started = (each for each in folder.load().instances if each.wanted is not Wanted.STOPPED)
+    started = (each for each in folder.load().instances if each.wanted is not DesiredState.STOPPED)
     for cluster in sorted({each.cluster for each in started} - {MAIN_VOLUME}):
         while not any(map(_is_settled, instances := _instances(control, cluster))):
             deadline.watch(instances)
@@ -159,7 +159,7 @@ def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
         control.until_news()
 
 
-def problem_of(folder: ClusterFolder, process: pb.Process, found: pb.ClusterStatus) -> str:
+def problem_of(folder: DataDirectory, process: pb.Process, found: pb.ClusterStatus) -> str:
     """Return why a process is not ready, or "" if it is. Raises CommandFailed if it is in a crash loop."""
     problem = readiness_problem(process, found)
     if problem and process.crashes >= CRASHES_MAX:
@@ -181,14 +181,14 @@ def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
     return "" if state in ("running", "ok") else state
 
 
-def did_not_start(folder: ClusterFolder, id: str, why: str) -> CommandFailed:
+def did_not_start(folder: DataDirectory, id: str, why: str) -> CommandFailed:
     """Show the last lines that the process has written. Returns the error to raise."""
     for line in last_lines(folder, id.partition("@")[0]):
         console.out(f"  {line}")
     return CommandFailed(f"{id} did not start: {why}")
 
 
-def last_lines(folder: ClusterFolder, id: str) -> list[str]:
+def last_lines(folder: DataDirectory, id: str) -> list[str]:
     """The last lines of a process's log, then of its stderr."""
     lines = []
     for path in (folder.log_file(id), folder.stderr_file(id)):

@@ -17,7 +17,7 @@ from sixfold.output import console
 from sixfold.ready import READY_S_MAX, look
 from sixfold.region_status import backup_warning, exact_time, region_notes, regions_table
 from sixfold.times import parse_length
-from volume.regions import Reign, Standing
+from volume.regions import PrimaryTerm, RegionState
 
 _NO_LIMIT: Final = ("off", "none")
 
@@ -135,7 +135,7 @@ def leave_region(client: ControlClient, region: str | None) -> None:
         )
 
 
-def _until_begun(client: ControlClient, standing: Standing) -> Reign:
+def _until_begun(client: ControlClient, standing: RegionState) -> PrimaryTerm:
     assert standing.charter is not None
     reign = standing.charter.reign
     until_regions(

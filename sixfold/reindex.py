@@ -2,7 +2,7 @@
 
 import time
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.engines import use_password
@@ -30,7 +30,7 @@ def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = 
     if writer is None:
         raise CommandFailed("no writer is accepting connections: see `sixfold status`")
     if control is None:
-        use_password(ClusterFolder(dir))
+        use_password(DataDirectory(dir))
     stale = [StaleIndex(each.database, each.schema, each.name) for each in writer.stale_indexes]
     failed = sum(not _rebuild(writer.sql_address, writer.login.user, index) for index in stale)
     if failed:

@@ -13,14 +13,14 @@ from typing import Annotated, Final
 
 import typer
 
-from archive.contents import ArchiveIndex, Facts
-from archive.recipes import Recipe, earliest_us, recipe_at, recipe_of_snapshot
-from archive.store import Archive
+from archive.contents import BackupIndex, ClusterProperties
+from archive.recipes import RestorePlan, earliest_us, recipe_at, recipe_of_snapshot
+from archive.store import BackupStore
 from control_plane.decisions.rules import check_name
-from launcher.local_cluster import AWAITS_RESTORE, ClusterFolder, ClusterSpec
+from launcher.local_cluster import AWAITS_RESTORE, DataDirectory, DeploymentSpec
 from proto.status_pb2 import ClusterStatus
 from runtime.master_key import KeySource
-from runtime.object_access import ARCHIVE_KEY, Access
+from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects import open_objects
 from sixfold.clusters import At, clone, moment_us, to_millisecond
 from sixfold.control_client import ControlClient
@@ -96,7 +96,7 @@ def restore(
     if url is None:
         clone(names[1], dir=dir, cluster=names[0], control=control, as_json=as_json)
     elif not names:
-        access = backup_access(url, key or source_of(ClusterFolder(dir)))
+        access = backup_access(url, key or source_of(DataDirectory(dir)))
         asyncio.run(_look_into(access, moment_us(at) if at else None, ""))
     else:
         began_s = time.monotonic()
@@ -121,7 +121,7 @@ def restore_from(
     directory.
     """
     check_name(new, "restore")
-    folder, cluster = ClusterFolder(dir), new
+    folder, cluster = DataDirectory(dir), new
     if key and control is None and folder.exists() and not folder.is_encrypted:
         raise CommandFailed(f"the deployment in {folder.path} is not encrypted: restore into a new --dir")
     access = backup_access(url, key or source_of(folder))
@@ -159,9 +159,9 @@ def restore_from(
             raise
 
 
-async def _look_into(access: Access, time_us: int | None, snapshot: str) -> Recipe:
+async def _look_into(access: ObjectStoreAccess, time_us: int | None, snapshot: str) -> RestorePlan:
     """Print the backup's contents and the restore point, and return the restore plan."""
-    archive = Archive(open_objects(access))
+    archive = BackupStore(open_objects(access))
     index = await archive.index()
     _tell_contents(access.url, index)
     recipe = await (
@@ -177,7 +177,7 @@ async def _look_into(access: Access, time_us: int | None, snapshot: str) -> Reci
     return recipe
 
 
-def _tell_contents(url: str, index: ArchiveIndex) -> None:
+def _tell_contents(url: str, index: BackupIndex) -> None:
     first_us = min((earliest_us(span) for span in index.spans if span.bases), default=None)
     since = f", restorable from {to_millisecond(first_us + 999)}" if first_us else ""
     console.out(f"{url} contains the backup of {index.cluster}{since}.")
@@ -185,7 +185,7 @@ def _tell_contents(url: str, index: ArchiveIndex) -> None:
         console.out(f"  snapshot {each.name}: {to_millisecond(wall_us(each.base.time_us))}")
 
 
-def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) -> str:
+def _start(folder: DataDirectory, new: str, facts: ClusterProperties, settings: Settings) -> str:
     """Start the deployment unless it is running, and return the control plane's name for the new cluster."""
     engine = facts.engine
     if folder.exists():
@@ -212,7 +212,7 @@ def _start(folder: ClusterFolder, new: str, facts: Facts, settings: Settings) ->
     return MAIN_VOLUME
 
 
-def _check_empty(folder: ClusterFolder, spec: ClusterSpec) -> None:
+def _check_empty(folder: DataDirectory, spec: DeploymentSpec) -> None:
     """Reject leftover files, because old segments could have the new volume's number."""
     for process in spec.processes:
         if any((folder.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
@@ -222,7 +222,7 @@ def _check_empty(folder: ClusterFolder, spec: ClusterSpec) -> None:
 
 
 def _until_it_answers(
-    client: ControlClient, folder: ClusterFolder, cluster: str, watch: str
+    client: ControlClient, folder: DataDirectory, cluster: str, watch: str
 ) -> ClusterStatus:
     give_up_at = time.monotonic() + _STUCK_S
     with console.status("restoring") as spinner:
@@ -263,7 +263,7 @@ def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, contr
         f"The new cluster has no backup. Start one with `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`."
     )
     print_disabled(found)
-    folder = ClusterFolder(dir)
+    folder = DataDirectory(dir)
     is_first = cluster == MAIN_VOLUME and control is None
     for line in what_next(folder.load(), folder, login) if is_first else how_to_reach(found, folder):
         console.out(line)

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
-from launcher.local_cluster import ClusterFolder, ClusterSpec
+from launcher.local_cluster import DataDirectory, DeploymentSpec
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.layout import moved, with_api
@@ -31,7 +31,7 @@ class OptionRollback:
     binaries.
     """
 
-    def __init__(self, folder: ClusterFolder, settings: Settings, *, upgrades_mysql: bool = False) -> None:
+    def __init__(self, folder: DataDirectory, settings: Settings, *, upgrades_mysql: bool = False) -> None:
         self.has_started = False
         """Whether processes have run with the new options, so that the metadata may depend on them."""
         self._folder = folder
@@ -103,7 +103,7 @@ class OptionRollback:
         folder.spec_file.unlink()
         return "No deployment was created."
 
-    def _reverted(self, spec: ClusterSpec, earlier: ClusterSpec) -> ClusterSpec:
+    def _reverted(self, spec: DeploymentSpec, earlier: DeploymentSpec) -> DeploymentSpec:
         """Revert only this command's options, because another machine may have changed the others
         meanwhile.
         """

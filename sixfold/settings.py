@@ -7,8 +7,8 @@ import sys
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
-from launcher.local_cluster import ClusterFolder, ClusterSpec
-from launcher.plan import Wanted
+from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.plan import DesiredState
 from runtime.addresses import host_and_port
 from runtime.installation import module_name
 from sixfold.engines import CLIENTS, bindir_of, fetch
@@ -49,7 +49,7 @@ class Settings:
         return self.mysql if engine is EngineName.MYSQL else self.postgres
 
 
-def engine_for(folder: ClusterFolder, settings: Settings) -> EngineName:
+def engine_for(folder: DataDirectory, settings: Settings) -> EngineName:
     """Return the engine of `main`. Raises CommandFailed if the settings request another one."""
     if not folder.exists():
         only_mysql = (settings.mysql or (settings.writers or 1) > 1) and not settings.postgres
@@ -63,7 +63,7 @@ def engine_for(folder: ClusterFolder, settings: Settings) -> EngineName:
     return engine
 
 
-def check_engines(folder: ClusterFolder, settings: Settings) -> None:
+def check_engines(folder: DataDirectory, settings: Settings) -> None:
     """Raise CommandFailed if an engine would not start with these settings, so that only valid ones are
     saved.
 
@@ -97,7 +97,7 @@ def _check_programs(engine: EngineName, bindir: str, values: Iterable[str]) -> s
     return check.stdout.strip()
 
 
-def newer_mysql(folder: ClusterFolder, settings: Settings) -> str:
+def newer_mysql(folder: DataDirectory, settings: Settings) -> str:
     """The version that --mysql names, if it is of a later release series than the saved binaries; else empty."""
     if settings.mysql is None or not folder.exists() or settings.mysql == folder.load().mysql:
         return ""
@@ -109,12 +109,12 @@ def newer_mysql(folder: ClusterFolder, settings: Settings) -> str:
     return new if new_series > old_series else ""
 
 
-def new_spec(engine: EngineName, settings: Settings) -> ClusterSpec:
+def new_spec(engine: EngineName, settings: Settings) -> DeploymentSpec:
     base_port = settings.base_port or BASE_PORTS[engine]
     return cluster_spec(base_port, settings.segment_size or SEGMENT_SIZE_BYTES, engine)
 
 
-def prepare(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
+def prepare(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
     """Create or update cluster.json, and reset the desired state of killed and frozen processes
     to running.
     """
@@ -137,11 +137,11 @@ def prepare(folder: ClusterFolder, settings: Settings) -> ClusterSpec:
     return folder.change(lambda before: _renewed(before, settings))
 
 
-def changes(spec: ClusterSpec, settings: Settings) -> bool:
+def changes(spec: DeploymentSpec, settings: Settings) -> bool:
     return _renewed(spec, settings) != _renewed(spec, Settings())
 
 
-def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
+def _renewed(before: DeploymentSpec, settings: Settings) -> DeploymentSpec:
     """Return the spec with the new settings, and all processes set to run, except those of
     stopped clusters.
     """
@@ -155,7 +155,7 @@ def _renewed(before: ClusterSpec, settings: Settings) -> ClusterSpec:
         here,
         is_group=writers > 1,
         processes=tuple(
-            each if each.wanted is Wanted.STOPPED else replace(each, wanted=Wanted.RUNNING)
+            each if each.wanted is DesiredState.STOPPED else replace(each, wanted=DesiredState.RUNNING)
             for each in here.processes
         ),
         postgres=before.postgres if settings.postgres is None else settings.postgres,
@@ -177,7 +177,7 @@ def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -
     return tuple(setting for setting in values.values() if setting.partition("=")[2])
 
 
-def check_ports(spec: ClusterSpec, alive: Collection[str]) -> None:
+def check_ports(spec: DeploymentSpec, alive: Collection[str]) -> None:
     """Raise CommandFailed if another program uses an address that the database needs."""
     advice = "stop that program" if spec.machine else "choose other ports with --base-port"
     for address, id, what in listeners(spec):
@@ -186,7 +186,7 @@ def check_ports(spec: ClusterSpec, alive: Collection[str]) -> None:
             raise CommandFailed(f"{address} ({what} of {id}) is in use by another program; {advice}")
 
 
-def check_api(folder: ClusterFolder, settings: Settings) -> None:
+def check_api(folder: DataDirectory, settings: Settings) -> None:
     """Raise CommandFailed if the API server cannot listen at --api, so that only a valid address is saved."""
     if settings.api is None:
         return

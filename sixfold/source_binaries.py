@@ -8,7 +8,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from launcher.local_cluster import ClusterFolder, LocalClusterError
+from launcher.local_cluster import DataDirectory, LocalClusterError
 from sixfold.control_client import ControlClient
 from sixfold.engines import bindir_of
 from sixfold.errors import CommandFailed
@@ -23,7 +23,7 @@ def with_source_binaries(settings: Settings, engine: EngineName, url: str) -> Se
     """Use the binaries of the default deployment if it writes the backup at `url`, unless the user has named others."""
     if settings.bindir(engine) is not None:
         return settings
-    source = ClusterFolder(Path(os.environ.get("SIXFOLD_DIR") or DEFAULT_DIR))
+    source = DataDirectory(Path(os.environ.get("SIXFOLD_DIR") or DEFAULT_DIR))
     try:
         if not (bindir := bindir_of(source, engine)) or url not in _backup_urls(source):
             return settings
@@ -40,6 +40,6 @@ def with_source_binaries(settings: Settings, engine: EngineName, url: str) -> Se
     )
 
 
-def _backup_urls(folder: ClusterFolder) -> set[str]:
+def _backup_urls(folder: DataDirectory) -> set[str]:
     with ControlClient(control_address(folder.path)) as client:
         return {client.status(each.volume.name).backup.url for each in client.clusters() if each.is_cluster}

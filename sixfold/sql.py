@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -39,7 +39,7 @@ def sql(
     The script may come from pg_dump, pg_dumpall or mysqldump. The few
     statements that Sixfold cannot run are rewritten or skipped, with a notice.
     """
-    folder = ClusterFolder(dir)
+    folder = DataDirectory(dir)
     if control is None:
         use_password(folder)
 
@@ -61,7 +61,7 @@ def sql(
 
 
 def _server(
-    folder: ClusterFolder, control: str | None, cluster: str, instance: str | None, *, reader: bool
+    folder: DataDirectory, control: str | None, cluster: str, instance: str | None, *, reader: bool
 ) -> tuple[EngineName, str, Login]:
     """Return the engine, address and login for the cluster's writer, one of its readers, or the named
     instance.
@@ -107,7 +107,7 @@ def _server(
     return engine, addresses[instance], login
 
 
-def _check_listener(folder: ClusterFolder, found: ClusterStatus, cluster: str, instance: str | None) -> None:
+def _check_listener(folder: DataDirectory, found: ClusterStatus, cluster: str, instance: str | None) -> None:
     """Raise CommandFailed unless a process of this data directory owns the SQL address.
 
     The engine's client cannot send a deployment ID, and another deployment may have bound a port that this
@@ -130,7 +130,7 @@ def _check_listener(folder: ClusterFolder, found: ClusterStatus, cluster: str, i
             )
 
 
-def _nearest(found: ClusterStatus, folder: ClusterFolder) -> str:
+def _nearest(found: ClusterStatus, folder: DataDirectory) -> str:
     """Return the writer's address if it serves. Otherwise return an endpoint, which waits for a writer or
     routes to the primary region.
     """
@@ -146,7 +146,7 @@ def _nearest(found: ClusterStatus, folder: ClusterFolder) -> str:
     )
 
 
-def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:
+def _add_own_machine(found: ClusterStatus, folder: DataDirectory) -> None:
     """Complete the status from this machine. Without a control plane, its endpoint still routes to the last
     known writer.
     """
@@ -161,7 +161,7 @@ def _add_own_machine(found: ClusterStatus, folder: ClusterFolder) -> None:
     found.endpoint = next(iter(writers), spec.endpoint if found.cluster == MAIN_VOLUME else "")
 
 
-def _served(folder: ClusterFolder, cluster: str, control: str | None, *, with_readers: bool) -> ClusterStatus:
+def _served(folder: DataDirectory, cluster: str, control: str | None, *, with_readers: bool) -> ClusterStatus:
     """Return the status, resuming the cluster if it is paused. Raises CommandFailed if it is stopped or has
     no instance.
     """

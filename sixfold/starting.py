@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 from launcher import pids
 from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
-from launcher.etcd_folder import EtcdFolder
-from launcher.local_cluster import CONTROL_LOCK, ClusterFolder, ClusterSpec, Stage
-from launcher.plan import Wanted
+from launcher.etcd_folder import EtcdFiles
+from launcher.local_cluster import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
+from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from runtime.aws_signature import KEY_FILE, ensure_key_pair
 from sixfold import machine_up
@@ -55,12 +55,12 @@ class StartResult(NamedTuple):
     """
 
 
-def check_exists(folder: ClusterFolder) -> None:
+def check_exists(folder: DataDirectory) -> None:
     """Raise CommandFailed if a start would create a deployment, or an empty database in one that has lost its metadata."""
     missing = folder.spec_file
     if folder.exists():
         machine, missing = folder.load().machine, folder.data_dir("control") / "metadata.db"
-        if missing.exists() or (machine and (not machine.is_first or EtcdFolder(folder.path).is_in_charge())):
+        if missing.exists() or (machine and (not machine.is_first or EtcdFiles(folder.path).is_in_charge())):
             return
     raise CommandFailed(
         f"{missing} is missing, and --existing creates no deployment. Check that the disk is mounted. If the data is"
@@ -68,11 +68,11 @@ def check_exists(folder: ClusterFolder) -> None:
     )
 
 
-def start(folder: ClusterFolder, settings: Settings) -> StartResult:
+def start(folder: DataDirectory, settings: Settings) -> StartResult:
     return _start_alone(folder, settings, _wait_until_ready)
 
 
-def start_processes(folder: ClusterFolder, settings: Settings) -> None:
+def start_processes(folder: DataDirectory, settings: Settings) -> None:
     """Start the deployment, and return once the control plane responds. A restore needs no more, and `main`
     may be missing or lost.
     """
@@ -81,11 +81,11 @@ def start_processes(folder: ClusterFolder, settings: Settings) -> None:
     _start_alone(folder, settings, _wait_for_control)
 
 
-_Wait = Callable[[ClusterFolder, pids.Child | None], str | None]
+_Wait = Callable[[DataDirectory, pids.Child | None], str | None]
 """A function that waits for startup. It may return what is still missing."""
 
 
-def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResult:
+def _start_alone(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
     try:
         with (
             folder.lock("up.lock", wait=False),
@@ -99,7 +99,7 @@ def _start_alone(folder: ClusterFolder, settings: Settings, wait: _Wait) -> Star
         raise CommandFailed(f"cannot start a deployment in {folder.path}: {error}") from error
 
 
-def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResult:
+def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
     engine_for(folder, settings)  # checked first, because `sixfold down` would not help with another engine
     before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
     check_no_conflict(folder)
@@ -143,10 +143,10 @@ def _start(folder: ClusterFolder, settings: Settings, wait: _Wait) -> StartResul
     return StartResult(True, missing)
 
 
-def _check_tables_with_one_writer(folder: ClusterFolder, settings: Settings) -> None:
+def _check_tables_with_one_writer(folder: DataDirectory, settings: Settings) -> None:
     """Start the deployment, ask MySQL about its tables, and stop it again. Raises CommandFailed."""
 
-    def wait_and_check(folder: ClusterFolder, control: pids.Child | None) -> None:
+    def wait_and_check(folder: DataDirectory, control: pids.Child | None) -> None:
         _wait_until_ready(folder, control)
         with ControlClient(control_address(folder.path)) as client:
             check_tables(client)
@@ -163,7 +163,7 @@ def _check_tables_with_one_writer(folder: ClusterFolder, settings: Settings) -> 
 
 
 def _launch(
-    folder: ClusterFolder, settings: Settings, wait: _Wait, rollback: OptionRollback, *, founds: bool
+    folder: DataDirectory, settings: Settings, wait: _Wait, rollback: OptionRollback, *, founds: bool
 ) -> str:
     """Save the settings, start the processes, and wait. Returns what is still missing."""
     spec = prepare(folder, settings)
@@ -190,7 +190,7 @@ def _launch(
         raise CommandFailed("interrupted; the deployment was stopped") from None
 
 
-def _already_runs(folder: ClusterFolder) -> bool:
+def _already_runs(folder: DataDirectory) -> bool:
     if not folder.exists():
         return False
     kill_moved(folder, folder.load())
@@ -200,7 +200,7 @@ def _already_runs(folder: ClusterFolder) -> bool:
     return alive is not None
 
 
-def _wait_for_control(folder: ClusterFolder, control: pids.Child | None) -> None:
+def _wait_for_control(folder: DataDirectory, control: pids.Child | None) -> None:
     first, give_up_at = folder.load().ids[0], time.monotonic() + READY_S_MAX
     with ControlClient(control_address(folder.path)) as client:
         while status_or_none(client) is None:
@@ -209,7 +209,7 @@ def _wait_for_control(folder: ClusterFolder, control: pids.Child | None) -> None
             client.until_news()
 
 
-def _check_restored(folder: ClusterFolder, found: pb.ClusterStatus) -> None:
+def _check_restored(folder: DataDirectory, found: pb.ClusterStatus) -> None:
     if not found.HasField("volume") and found.restore.state != "preparing":
         why = found.restore.problem or "it was interrupted"
         raise CommandFailed(
@@ -218,7 +218,7 @@ def _check_restored(folder: ClusterFolder, found: pb.ClusterStatus) -> None:
         )
 
 
-def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None:
+def _wait_until_ready(folder: DataDirectory, control: pids.Child | None) -> None:
     """Wait until all processes are ready and the writer accepts connections. Raises CommandFailed if a
     process does not start.
 
@@ -237,7 +237,7 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
                     _check_restored(folder, found)
                 CLIENTS[spec.engine].preload()  # this slow import overlaps the start of the other processes
                 # The database works without the API server, whose crashes `warnings` reports.
-                started = (each for each in found.processes if each.wanted != Wanted.STOPPED)
+                started = (each for each in found.processes if each.wanted != DesiredState.STOPPED)
                 needed = (each for each in started if each.role != "api" or not each.crashes)
                 problems = {each.id: problem_of(folder, each, found) for each in needed}
             # a secondary's primary may be unreachable
@@ -258,7 +258,7 @@ def _wait_until_ready(folder: ClusterFolder, control: pids.Child | None) -> None
             client.until_news()
 
 
-def _sql_problem(spec: ClusterSpec, found: pb.ClusterStatus | None) -> str:
+def _sql_problem(spec: DeploymentSpec, found: pb.ClusterStatus | None) -> str:
     """Return why the writer does not respond yet, or "" if it does."""
     if found and found.capacity.HasField("pause_after_s"):  # a connection would resume the cluster
         answers = is_taken(spec.endpoint)

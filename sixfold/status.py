@@ -13,8 +13,8 @@ from rich.text import Text
 from clients.as_json import json_object
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import ClusterFolder, ProcessSpec
-from launcher.plan import Wanted
+from launcher.local_cluster import DataDirectory, ProcessSpec
+from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from proto.archive_pb2 import BackupStatus
 from sixfold.control_client import ControlClient
@@ -40,7 +40,7 @@ def status(
     control: Control = None,
 ) -> None:
     """Show the health of a cluster: its machines, processes, instances, segments and backup."""
-    found = status_of(ClusterFolder(dir), cluster, control)
+    found = status_of(DataDirectory(dir), cluster, control)
     if as_json:
         typer.echo(json.dumps(status_object(found)))
     else:
@@ -58,7 +58,7 @@ def status_object(found: pb.ClusterStatus) -> dict[str, Any]:
 
 
 def status_of(
-    folder: ClusterFolder, cluster: str = MAIN_VOLUME, address: str | None = None
+    folder: DataDirectory, cluster: str = MAIN_VOLUME, address: str | None = None
 ) -> pb.ClusterStatus:
     """Return the status, from pid files and the instances if the control plane is down. `address` is
     --control.
@@ -91,7 +91,7 @@ def status_of(
     return found
 
 
-def ask_instances(folder: ClusterFolder, cluster: str) -> list[pb.Instance]:
+def ask_instances(folder: DataDirectory, cluster: str) -> list[pb.Instance]:
     """The names and reports of the instances that run, without the control plane."""
     spec = folder.load()
     with ControlClient(control_address(folder.path)) as client:
@@ -102,17 +102,17 @@ def ask_instances(folder: ClusterFolder, cluster: str) -> list[pb.Instance]:
         ]
 
 
-def _runs(folder: ClusterFolder, process: ProcessSpec) -> bool:
+def _runs(folder: DataDirectory, process: ProcessSpec) -> bool:
     alive = pids.search(folder, process.id)
     return alive is not None and not alive.paused
 
 
-def _process(process: ProcessSpec, alive: pids.Alive | None) -> pb.Process:
+def _process(process: ProcessSpec, alive: pids.LiveProcess | None) -> pb.Process:
     row = pb.Process(
         id=process.id, role=process.role, az=process.az, address=process.address, wanted=process.wanted
     )
     if alive is None:
-        row.state = "killed" if process.wanted is Wanted.KILLED else "stopped"
+        row.state = "killed" if process.wanted is DesiredState.KILLED else "stopped"
     else:
         row.pid, row.state = alive.pid, "paused" if alive.paused else "running"
     return row

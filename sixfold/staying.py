@@ -3,7 +3,7 @@
 import time
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder, ClusterSpec
+from launcher.local_cluster import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.options import check_no_conflict, control_address
@@ -12,7 +12,7 @@ from sixfold.ready import did_not_start, status_or_none
 from sixfold.stop import running, stop
 
 
-def stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
+def stay(folder: DataDirectory, spec: DeploymentSpec) -> None:
     """Print each change of a process's state, until Ctrl-C or another command stops the deployment."""
     console.out("Running in the foreground; Ctrl-C stops it. Use --detach to run in the background.")
     try:
@@ -27,7 +27,7 @@ def stay(folder: ClusterFolder, spec: ClusterSpec) -> None:
     console.out("Stopped.")
 
 
-def _watch(folder: ClusterFolder, spec: ClusterSpec) -> None:
+def _watch(folder: DataDirectory, spec: DeploymentSpec) -> None:
     shown: dict[str, str] = {}
     with ControlClient(control_address(folder.path)) as client, console.status("running") as spinner:
         while any(pids.find(folder, id) is not None for id in (spec.ids[:1] if spec.machine else spec.ids)):

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import typer
 
 from launcher import pids
-from launcher.local_cluster import SUPERVISOR, ClusterFolder, ClusterSpec
+from launcher.local_cluster import SUPERVISOR, DataDirectory, DeploymentSpec
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Dir, control_address
@@ -35,7 +35,7 @@ def down(
     ] = False,
 ) -> None:
     """Stop the deployment, or only this machine if there are several. The data is kept."""
-    folder = ClusterFolder(dir)
+    folder = DataDirectory(dir)
     if not folder.exists():
         console.out(f"There is no deployment in {folder.path}, so nothing was stopped.")
         return
@@ -50,7 +50,7 @@ def down(
         console.out(f"The deployment in {folder.path} is not running.")
 
 
-def _stop_all_machines(folder: ClusterFolder) -> None:
+def _stop_all_machines(folder: DataDirectory) -> None:
     with ControlClient(control_address(folder.path)) as client:
         machines = client.status().machines
         client.shutdown()
@@ -61,12 +61,12 @@ def _stop_all_machines(folder: ClusterFolder) -> None:
         console.out(f"{each.name} {told}.")
 
 
-def running(folder: ClusterFolder, spec: ClusterSpec) -> list[str]:
+def running(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
     """The processes that are alive, in the order of cluster.json."""
     return list(pids.search_all(folder, spec.ids))
 
 
-def stop(folder: ClusterFolder, spec: ClusterSpec) -> None:
+def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     """Stop all processes, and wait until they have exited. Raises CommandFailed if one does not exit."""
     kill_moved(folder, spec)
     control = pids.search(folder, spec.ids[0])
@@ -94,7 +94,7 @@ def stop(folder: ClusterFolder, spec: ClusterSpec) -> None:
         _unmount(folder.data_dir(process.id))
 
 
-def _end_control_plane(folder: ClusterFolder, id: str) -> None:
+def _end_control_plane(folder: DataDirectory, id: str) -> None:
     """Stop the control plane and its supervisor. They restart each other, so this may take several rounds."""
     for _ in range(_ROUNDS_MAX):
         if not pids.search_all(folder, [id, SUPERVISOR]):
@@ -103,7 +103,7 @@ def _end_control_plane(folder: ClusterFolder, id: str) -> None:
         _end(folder, [SUPERVISOR])
 
 
-def kill_moved(folder: ClusterFolder, spec: ClusterSpec) -> None:
+def kill_moved(folder: DataDirectory, spec: DeploymentSpec) -> None:
     """Kill the processes that started before the data directory was moved. Without their files, they cannot
     shut down cleanly.
     """
@@ -123,7 +123,7 @@ def _unmount(instance: Path) -> None:
             subprocess.run([*command, str(where)], check=False)
 
 
-def _end(folder: ClusterFolder, ids: Sequence[str], within_s: float | None = None) -> None:
+def _end(folder: DataDirectory, ids: Sequence[str], within_s: float | None = None) -> None:
     """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time."""
     for alive in _alive_after(0.0, folder, ids):
         pids.ask_to_end(alive)
@@ -132,7 +132,7 @@ def _end(folder: ClusterFolder, ids: Sequence[str], within_s: float | None = Non
     _alive_after(KILL_S_MAX, folder, ids)
 
 
-def _alive_after(seconds: float, folder: ClusterFolder, ids: Sequence[str]) -> list[pids.Alive]:
+def _alive_after(seconds: float, folder: DataDirectory, ids: Sequence[str]) -> list[pids.LiveProcess]:
     """Wait up to `seconds` for the processes to exit, and return those that are still alive."""
     give_up_at = time.monotonic() + seconds
     while True:

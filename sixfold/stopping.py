@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto.clusters_pb2 import ChangeClusterRequest
 from sixfold.control_client import ControlClient
 from sixfold.hints import command
@@ -38,5 +38,5 @@ def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -
             console.out(f"{found.trouble}.")
             return
         for each in found.instances:
-            found = wait_until_ready(ClusterFolder(dir), each.id, client, name)
+            found = wait_until_ready(DataDirectory(dir), each.id, client, name)
     console.out(f"Started {name} at {found.endpoint} in {time.monotonic() - began_s:.1f} s.")

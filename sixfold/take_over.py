@@ -8,8 +8,8 @@ from typing import Annotated, Final
 import typer
 
 from launcher import pids
-from launcher.etcd_folder import ETCD_ID, EtcdFolder
-from launcher.local_cluster import MACHINE, ClusterFolder
+from launcher.etcd_folder import ETCD_ID, EtcdFiles
+from launcher.local_cluster import MACHINE, DataDirectory
 from proto.machines_pb2 import LeaveRequest
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -37,8 +37,8 @@ def take_over(
     The lost machines are removed. They must never start again with their data
     directories.
     """
-    folder = ClusterFolder(dir)
-    machine, etcd = folder.load().machine, EtcdFolder(folder.path)
+    folder = DataDirectory(dir)
+    machine, etcd = folder.load().machine, EtcdFiles(folder.path)
     if machine is None or not (etcd.is_in_charge() and etcd.has_data()):
         raise CommandFailed(
             "this machine has no etcd member with a copy of the metadata: run this command on one that has"
@@ -64,7 +64,7 @@ def take_over(
             _remove(client, name)
 
 
-def _start_alone(folder: ClusterFolder, etcd: EtcdFolder, client: ControlClient) -> None:
+def _start_alone(folder: DataDirectory, etcd: EtcdFiles, client: ControlClient) -> None:
     etcd.alone.touch()
     try:
         if alive := pids.search(folder, ETCD_ID):

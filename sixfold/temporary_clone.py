@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from proto.clusters_pb2 import ChangeClusterRequest
-from sixfold.control_client import ControlClient, ControlPlane
+from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.options import control_address
 from volume.errors import VolumeError
 
@@ -47,7 +47,7 @@ def deleted_at_exit(client: ControlClient, name: str, dir: Path, control: str | 
         cleaner.communicate(b"\n")
 
 
-def _renew(control: ControlPlane, name: str, done: threading.Event) -> None:
+def _renew(control: ControlTarget, name: str, done: threading.Event) -> None:
     while not done.wait(_RENEW_S):
         with suppress(VolumeError), ControlClient(control) as client:
             client.change_cluster(ChangeClusterRequest(name=name, ttl_s=TTL_S))

@@ -8,7 +8,7 @@ from rich.console import Group
 from rich.live import Live
 from rich.text import Text
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto import status_pb2 as pb
 from sixfold.machine_status import machines_table
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
@@ -25,7 +25,7 @@ EVERY_S: Final = 1.0
 
 def top(dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None) -> None:
     """Show a live view of zones, processes, instances and replica lag. Ctrl-C exits."""
-    folder = ClusterFolder(dir)
+    folder = DataDirectory(dir)
     before_s, before = time.monotonic(), 0
     with (
         suppress(KeyboardInterrupt),

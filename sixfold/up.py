@@ -10,8 +10,8 @@ from typing import Annotated, Final
 import typer
 
 from clients.capacity import capacity_from
-from launcher.local_cluster import ClusterFolder, ClusterSpec
-from launcher.plan import Wanted
+from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
 from sixfold import machine_up
@@ -237,7 +237,7 @@ def up(
     command starts that machine.
     """
     if existing:
-        check_exists(ClusterFolder(dir))
+        check_exists(DataDirectory(dir))
     written = None if listen is None else parse_address(listen)
     if written and written.port:
         base_port = _port_of_listen(written.port, base_port)
@@ -255,8 +255,8 @@ def up(
         az=az,
     )
     wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
-    _check_wish(wish, ClusterFolder(dir), writers or 1)
-    use_master_key(ClusterFolder(dir), key_source(master_key_file, master_key_command))
+    _check_wish(wish, DataDirectory(dir), writers or 1)
+    use_master_key(DataDirectory(dir), key_source(master_key_file, master_key_command))
     run(dir, settings, detach=detach, capacity=wish)
 
 
@@ -269,7 +269,7 @@ def _port_of_listen(port: int, base_port: int | None) -> int:
     return port
 
 
-def _check_wish(wish: Capacity | None, folder: ClusterFolder, writers: int) -> None:
+def _check_wish(wish: Capacity | None, folder: DataDirectory, writers: int) -> None:
     if not folder.exists():
         check_first_wish(wish)
     if wish and capacity_from(wish).has_gateway and writers > 1:
@@ -279,7 +279,7 @@ def _check_wish(wish: Capacity | None, folder: ClusterFolder, writers: int) -> N
 def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
     """Start the deployment, print the next steps, and stay in the foreground unless `detach` is set."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
-    folder = ClusterFolder(dir)
+    folder = DataDirectory(dir)
     started, missing = start(folder, settings)
     if capacity is not None:
         _give_capacity(folder, capacity, started=started)
@@ -296,7 +296,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
         console.out(line)
     for process in spec.processes:
-        if process.wanted in (Wanted.KILLED, Wanted.PAUSED):
+        if process.wanted in (DesiredState.KILLED, DesiredState.PAUSED):
             start_it = command("start", process.id, dir=dir)
             console.out(f"{process.id} is {process.wanted}: start it with `{start_it}`")
     for warning in notes:
@@ -307,7 +307,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         stay(folder, spec)
 
 
-def _give_capacity(folder: ClusterFolder, capacity: Capacity, *, started: bool) -> None:
+def _give_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
     try:
         with ControlClient(control_address(folder.path)) as client:
             apply(client, MAIN_VOLUME, capacity, is_here=True, restart=started)
@@ -318,7 +318,7 @@ def _give_capacity(folder: ClusterFolder, capacity: Capacity, *, started: bool) 
 
 
 def what_next(
-    spec: ClusterSpec, folder: ClusterFolder, login: Login, found: pb.ClusterStatus | None = None
+    spec: DeploymentSpec, folder: DataDirectory, login: Login, found: pb.ClusterStatus | None = None
 ) -> list[str]:
     """Return the commands to try next, ready to copy."""
     where = "" if folder.path == DEFAULT_DIR.resolve() else f" --dir {shlex.quote(str(folder.path))}"

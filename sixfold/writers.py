@@ -6,7 +6,7 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from launcher.local_cluster import ClusterSpec
+from launcher.local_cluster import DeploymentSpec
 from proto import status_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -16,11 +16,11 @@ from volume.ids import MAIN_VOLUME
 from volume.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_MIN, MemberState
 
 
-def writers_of(spec: ClusterSpec) -> int:
+def writers_of(spec: DeploymentSpec) -> int:
     return len(spec.group_addresses) or 1
 
 
-def check_writers(spec: ClusterSpec, writers: int | None, readers: int) -> None:
+def check_writers(spec: DeploymentSpec, writers: int | None, readers: int) -> None:
     """Raise CommandFailed unless `main` can have this many writers and readers. None keeps the number of
     writers.
     """

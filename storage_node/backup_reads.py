@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from archive.store import Archive
+from archive.store import BackupStore
 from runtime.keyring import Keyring
 from storage_node.layers.remote import CHUNK_BYTES, Chunk, ChunkId, ChunksMissing
 from volume.errors import StoreUnavailable, VolumeBusy, VolumeError
@@ -27,8 +27,8 @@ class BackupReads:
         self._coming: dict[ChunkId, asyncio.Task[Chunk | VolumeError]] = {}
         self._turns = asyncio.Semaphore(_AT_ONCE)
 
-    def archive(self, url: str) -> Archive:
-        return Archive(self.keyring.open(url))
+    def archive(self, url: str) -> BackupStore:
+        return BackupStore(self.keyring.open(url))
 
     async def until_fetched(self, read: Callable[[], Awaitable[T]]) -> T:
         """Repeat the read until it has all chunks that it needs. Raises StoreUnavailable, ArchiveDamaged, VolumeBusy."""

@@ -18,9 +18,9 @@ from runtime.disk import File, UncachedFile
 from runtime.events import get_logger
 from runtime.transport import Stream, Transport
 from storage_node import layer_changes
-from storage_node.layers.coverage import Identity, LayerInfo, Reach
+from storage_node.layers.coverage import Coverage, Identity, LayerInfo
 from storage_node.layers.layer_file import LAYER_FORMAT
-from storage_node.layers.layer_folder import LayerFolder, Sealed
+from storage_node.layers.layer_folder import LayerAttributes, LayerDirectory
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
 from volume.errors import CorruptPage, DeadlineExceeded, PeerUnavailable, VolumeBusy, VolumeError
@@ -125,7 +125,7 @@ class Copier:
 
     async def _copy_all(
         self, source: Member, segment: SegmentStore, listed: pb.ListLayersReply
-    ) -> dict[str, Sealed]:
+    ) -> dict[str, LayerAttributes]:
         """Copy or link the listed layers, each under a new name. Returns these names. If one layer cannot be copied, the
         others are removed again."""
         now = asyncio.get_running_loop().time()
@@ -134,7 +134,7 @@ class Copier:
         fill = CopyProgress(source.node, sum(missing), now)
         stream = StorageClient(self._transport, source.address).open_stream(pb.CopyLayerRequest)
         self.progress[segment] = fill
-        copied: dict[str, Sealed] = {}
+        copied: dict[str, LayerAttributes] = {}
         syncing: asyncio.Task[None] | None = None
         try:
             # Layers that the peer must send come first: the peer keeps the listed files only until a time limit.
@@ -184,7 +184,7 @@ class Copier:
         segment: SegmentStore,
         name: str,
         layer: pb.Layer,
-        here: Mapping[Identity, tuple[LayerFolder, str]],
+        here: Mapping[Identity, tuple[LayerDirectory, str]],
     ) -> bool:
         """Link the layer if this node has it already and its file is sound. False if the layer must be copied."""
         if _identity(layer) not in here:
@@ -268,12 +268,12 @@ def _identity(layer: pb.Layer) -> Identity:
     return layer.kind, Lsn(layer.lsn_from), Lsn(layer.lsn_to), layer.size, layer.crc
 
 
-def _sealed(layer: pb.Layer) -> Sealed:
-    return Sealed(layer.crc, Lsn(layer.commit_lsn), layer.commit_us, layer.emptied)
+def _sealed(layer: pb.Layer) -> LayerAttributes:
+    return LayerAttributes(layer.crc, Lsn(layer.commit_lsn), layer.commit_us, layer.emptied)
 
 
-def _reach_of(listed: pb.ListLayersReply) -> Reach:
-    return Reach(
+def _reach_of(listed: pb.ListLayersReply) -> Coverage:
+    return Coverage(
         Lsn(listed.complete_lsn),
         Timeline.decode(listed.timeline),
         Lsn(listed.known_vdl),

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 
 from runtime.uninterrupted import runs_to_its_end
 from storage_node.layers.compaction import Plan
-from storage_node.layers.coverage import LayerInfo, Reach
+from storage_node.layers.coverage import Coverage, LayerInfo
 from storage_node.layers.layer_file import LayerWriter
-from storage_node.layers.layer_folder import OpenLayers, Sealed
+from storage_node.layers.layer_folder import LayerAttributes, OpenLayers
 from storage_node.layers.layer_map import SortedLog
 from storage_node.layers.remote import RemoteLayer
 from storage_node.segment.chain import Chain
@@ -49,7 +49,9 @@ async def replace_file(
             return
         name = folder.new_name(old.kind, old.lsn_from, old.lsn_to)
         segment.disk.link(path, folder.path(name))
-        segment.layers.exchange(old, await folder.open_copied({name: Sealed(crc, *old.commit, old.emptied)}))
+        segment.layers.exchange(
+            old, await folder.open_copied({name: LayerAttributes(crc, *old.commit, old.emptied)})
+        )
         await segment.save()
         folder.retire([old.name])
 
@@ -79,7 +81,7 @@ async def link_image(
         name = segment.layers.folder.new_name(image.kind, image.lsn_from, image.lsn_to)
         segment.layers.folder.link(owner.layers.folder, image.name, name)
         try:
-            await segment.layers.add_linked(name, Sealed(image.crc, *image.commit, image.emptied))
+            await segment.layers.add_linked(name, LayerAttributes(image.crc, *image.commit, image.emptied))
         except CorruptPage as error:
             owner.fail(f"layer damaged: {error}", SegmentHealth.DAMAGED, error)
             return
@@ -118,7 +120,7 @@ async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
 
 
 @runs_to_its_end
-async def adopt(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reach) -> bool:
+async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], reach: Coverage) -> bool:
     """Replace the layers of a sound segment by copied ones that reach further.
 
     False if the segment has this log by now, or has another timeline. Then the copied layers are removed.
@@ -142,7 +144,7 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reac
 
 
 @runs_to_its_end
-async def repair(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Reach) -> bool:
+async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], reach: Coverage) -> bool:
     """Replace the layers of a damaged segment by copied ones. The segment keeps the log above them, so its SCL does not
     fall below the log that it has acknowledged.
 
@@ -174,7 +176,7 @@ async def repair(segment: SegmentStore, copied: Mapping[str, Sealed], reach: Rea
         return segment.failed is None
 
 
-async def _replace_layers(segment: SegmentStore, opened: OpenLayers, reach: Reach) -> list[str]:
+async def _replace_layers(segment: SegmentStore, opened: OpenLayers, reach: Coverage) -> list[str]:
     """Replace the layers, durably, and return the names of the old ones. Only afterwards may their log be
     acknowledged: until the manifest names the new layers, a crash would lose it. Raises SegmentFailed."""
     layers = segment.layers

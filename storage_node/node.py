@@ -27,7 +27,7 @@ from storage_node.hot_log import SegmentKey
 from storage_node.leases import Leases
 from storage_node.manifest import MANIFEST, clear_folder
 from storage_node.restoring import Restorer
-from storage_node.scrub import Scrub
+from storage_node.scrub import Scrubber
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
@@ -64,7 +64,7 @@ class StorageNode:
         self.flusher = Flusher(host, dice)
         self.fast_path = FastAppend(host, self.flusher, run_append) if run_append else None
         self.gossip = Gossip(host, transport, dice)
-        self.scrub = Scrub(host, self.flusher, self.gossip.copier, dice)
+        self.scrub = Scrubber(host, self.flusher, self.gossip.copier, dice)
         self.leases = Leases(host)
         self.compactor = Compactor(host, self.flusher, self.leases)
         self.retention = VolumeRetention(host)

@@ -8,7 +8,7 @@ new member, a segment writes the oldest format until it has heard from all membe
 from collections.abc import Iterable
 
 from storage_node.layers.layer_file import LAYER_FORMAT, PAGES_FORMAT
-from storage_node.segment.place import GroupPlace
+from storage_node.segment.place import GroupMembership
 from volume.errors import UnknownFormat
 
 
@@ -35,6 +35,6 @@ class PeerFormats:
     def has_heard(self, node: str) -> bool:
         return node in self._told
 
-    def readable_in(self, place: GroupPlace) -> int:
+    def readable_in(self, place: GroupMembership) -> int:
         """The newest layer format that all members of the group can read."""
         return min([LAYER_FORMAT, *(_meant(self._told.get(peer.node, 0)) for peer in place.peers)])

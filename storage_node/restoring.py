@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from archive.recipes import GroupRecipe
-from archive.store import Archive
+from archive.recipes import GroupRestorePlan
+from archive.store import BackupStore
 from runtime.events import get_logger
 from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
@@ -37,7 +37,7 @@ _SECTIONS_AT_ONCE: Final = 32
 @dataclass(frozen=True, slots=True)
 class BackupOrigin:
     url: str
-    recipe: GroupRecipe
+    recipe: GroupRestorePlan
     lsn: Lsn
     timeline: Timeline
     """Of the restored volume."""
@@ -104,7 +104,7 @@ class Restorer:
 
 
 async def _log_above_base(
-    segment: SegmentStore, origin: BackupOrigin, archive: Archive
+    segment: SegmentStore, origin: BackupOrigin, archive: BackupStore
 ) -> AsyncIterator[SortedLog]:
     recipe = origin.recipe
     last = recipe.complete
@@ -130,7 +130,7 @@ async def _log_above_base(
 
 
 async def _log_in_portions(
-    recipe: GroupRecipe, archive: Archive
+    recipe: GroupRestorePlan, archive: BackupStore
 ) -> AsyncIterator[list[list[tuple[PageNumber, bytes]]]]:
     """For each delta layer: the records of its sections."""
     for portion in portions(recipe.sections, _DELTA_BYTES, lambda section: section.size):

@@ -10,7 +10,7 @@ had time to renew its pin. The manifest names the LSNs that earlier pins have ke
 
 from collections.abc import Iterable
 
-from storage_node.layers.coverage import NEWEST, KeptHistory
+from storage_node.layers.coverage import NEWEST, RetainedHistory
 from storage_node.layers.layer_map import LayerMap
 from volume.ids import LSN_ZERO, Lsn
 
@@ -62,8 +62,8 @@ class Retention:
         return begins
 
     @property
-    def kept(self) -> KeptHistory:
+    def kept(self) -> RetainedHistory:
         since = min(self.read_floor, max(self.window_from, self._pressed_from))
-        return KeptHistory(
+        return RetainedHistory(
             since if self._knows_pins else LSN_ZERO, frozenset(lsn for lsn, _ in self._pins.values())
         )

@@ -70,7 +70,7 @@ class ScrubProgress:
     mended: list[str] = field(default_factory=list)
 
 
-class Scrub:
+class Scrubber:
     def __init__(self, host: SegmentHost, flusher: Flusher, copier: Copier, dice: random.Random) -> None:
         self.report = ScrubProgress()
         self.bytes_read = 0

@@ -4,14 +4,14 @@ from collections.abc import Iterator
 
 from runtime.disk import Disk
 from runtime.sealed import Key
-from runtime.sealed_disk import SealedDisk, check_key
+from runtime.sealed_disk import EncryptedDisk, check_key
 from storage_node.manifest import MANIFEST
 
 
 def disk_for(bare: Disk, key: Key | None) -> Disk:
     """Raises InvalidRequest before anything is changed: with a wrong key, the node would drop its data as damaged."""
     check_key(bare, _telling_files(bare), key)
-    return bare if key is None else SealedDisk(bare, key)
+    return bare if key is None else EncryptedDisk(bare, key)
 
 
 def _telling_files(disk: Disk) -> Iterator[str]:

@@ -10,7 +10,7 @@ SCALED: Final = "ACUs"
 
 
 @dataclass(frozen=True, slots=True)
-class Counts:
+class UsageCounts:
     """Since the instance's process has started. No count falls while that process lives."""
 
     started_s: float = 0.0
@@ -30,9 +30,9 @@ class Counts:
     acu_s: float = 0.0
     """Its capacity, multiplied by the time for which it held. Only a cluster with a maximum has one."""
 
-    def since(self, earlier: "Counts") -> "Counts":
+    def since(self, earlier: "UsageCounts") -> "UsageCounts":
         """What has been added. If `earlier` is of another process, that is everything."""
         if earlier.started_s != self.started_s:
             return self
         added = (max(0, getattr(self, each.name) - getattr(earlier, each.name)) for each in fields(self)[1:])
-        return Counts(self.started_s, *added)
+        return UsageCounts(self.started_s, *added)

@@ -29,7 +29,7 @@ PRIMARY_REGION: Final = "~primary"
 """In a following region the cluster endpoint is a relay. It leads to a cluster of this name."""
 
 
-class Spread(StrEnum):
+class BalancingPolicy(StrEnum):
     """Which of its instances get an endpoint's connections."""
 
     READERS_FIRST = ""
@@ -39,9 +39,9 @@ class Spread(StrEnum):
     """The cluster endpoint on several machines."""
 
 
-def spread_called(name: str) -> Spread:
+def spread_called(name: str) -> BalancingPolicy:
     try:
-        return Spread(name)
+        return BalancingPolicy(name)
     except ValueError:
         raise InvalidRequest(f"an endpoint cannot spread its connections over {name[:80]!r}") from None
 
@@ -58,7 +58,7 @@ class Endpoint:
     """The endpoint never leads to these instances."""
     cluster: str = MAIN_VOLUME
     """The endpoint leads to this cluster's instances only."""
-    spread: Spread = Spread.READERS_FIRST
+    spread: BalancingPolicy = BalancingPolicy.READERS_FIRST
     gateway: bool = False
     """A gateway listens there, not a relay. This and `engine` are set only in the address book."""
     engine: EngineName = EngineName.POSTGRES

@@ -48,7 +48,7 @@ def _digest(text: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class ClusterParameters:
     version: int = 0
     """Grows with each change."""
     settings: tuple[tuple[str, str], ...] = ()
@@ -58,7 +58,7 @@ class Options:
     """Members of the role rds_iam log in with IAM tokens."""
 
 
-NO_OPTIONS: Final = Options()
+NO_OPTIONS: Final = ClusterParameters()
 
 
 class Sibling(NamedTuple):

@@ -35,7 +35,7 @@ class SegmentTail:
 
 
 @dataclass(frozen=True, slots=True)
-class Recovered:
+class RecoveryResult:
     vcl: Lsn
     vdl: Lsn
     timeline: Timeline
@@ -50,7 +50,7 @@ class Recovered:
     """No commit up to the VDL has a later time. New commits must not have an earlier one."""
 
 
-def recover(tails: Sequence[SegmentTail], groups: Sequence[GroupId], epoch: Epoch) -> Recovered:
+def recover(tails: Sequence[SegmentTail], groups: Sequence[GroupId], epoch: Epoch) -> RecoveryResult:
     """Compute the end of the volume. Raises QuorumLost for a group with fewer than three tails."""
     for group in groups:
         slots = {tail.slot for tail in tails if tail.group == group}
@@ -64,7 +64,7 @@ def recover(tails: Sequence[SegmentTail], groups: Sequence[GroupId], epoch: Epoc
     cpls = [cpl for tail in tails for cpl in tail.cpls if base < cpl <= vcl and old.counts(cpl)]
     vdl = max(cpls, default=base)
     timeline = old.annul(epoch, vdl, Lsn(old.skip(vdl) + LSN_ALLOCATION_LIMIT))
-    return Recovered(
+    return RecoveryResult(
         vcl=vcl,
         vdl=vdl,
         timeline=timeline,

@@ -17,7 +17,7 @@ class Region:
 
 
 @dataclass(frozen=True, slots=True)
-class Reign:
+class PrimaryTerm:
     """The time in which one region is the primary."""
 
     term: int
@@ -39,12 +39,12 @@ class Reign:
 
 
 @dataclass(frozen=True, slots=True)
-class Charter:
+class GlobalTopology:
     """What all regions agree on. Only the primary changes it, or a region that is promoted."""
 
     id: str
     regions: tuple[Region, ...]
-    reigns: tuple[Reign, ...]
+    reigns: tuple[PrimaryTerm, ...]
     """The oldest first."""
     user: str
     """The role with which followers log in to the primary."""
@@ -53,7 +53,7 @@ class Charter:
     """Commits wait while every follower is further behind. 0: they never wait."""
 
     @property
-    def reign(self) -> Reign:
+    def reign(self) -> PrimaryTerm:
         return self.reigns[-1]
 
     @property
@@ -78,11 +78,11 @@ class Charter:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class RegionState:
     """One region's place in a global database."""
 
     own: str = ""
-    charter: Charter | None = None
+    charter: GlobalTopology | None = None
     serial: int = 0
     """Grows with each change."""
     pause: int = 0
@@ -113,7 +113,7 @@ class Standing:
         return next((each.id for each in reigns if each.cut_s and each.primary != self.own), "")
 
 
-NO_STANDING: Final = Standing()
+NO_STANDING: Final = RegionState()
 """Of a cluster that has never had another region."""
 
 

@@ -10,7 +10,7 @@ from typing import Final
 from volume.errors import InvalidRequest
 
 
-class Right(StrEnum):
+class AccessRole(StrEnum):
     """Each one includes those before it."""
 
     LOOK = "look"
@@ -18,7 +18,7 @@ class Right(StrEnum):
     ADMINISTER = "administer"
 
 
-class Act(Enum):
+class Action(Enum):
     """The kinds of action."""
 
     GREET = auto()
@@ -38,22 +38,22 @@ class Act(Enum):
     """The routine calls between the cluster's processes."""
 
 
-CHANGES: Final = {Act.JOIN, Act.OPERATE, Act.ADMINISTER}
+CHANGES: Final = {Action.JOIN, Action.OPERATE, Action.ADMINISTER}
 
 _NEEDS: Final = {
-    Act.LOOK: Right.LOOK,
-    Act.USE: Right.OPERATE,
-    Act.MEET: Right.OPERATE,
-    Act.OPERATE: Right.OPERATE,
-    Act.INSPECT: Right.ADMINISTER,
-    Act.ADMINISTER: Right.ADMINISTER,
+    Action.LOOK: AccessRole.LOOK,
+    Action.USE: AccessRole.OPERATE,
+    Action.MEET: AccessRole.OPERATE,
+    Action.OPERATE: AccessRole.OPERATE,
+    Action.INSPECT: AccessRole.ADMINISTER,
+    Action.ADMINISTER: AccessRole.ADMINISTER,
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Who:
+class Principal:
     name: str
-    right: Right | None = None
+    right: AccessRole | None = None
     is_own: bool = False
     """Is it one of the cluster's processes, or a user who could start one?"""
     key_id: str = ""
@@ -62,42 +62,42 @@ class Who:
     """Why there is no right, and what to do."""
 
 
-KEY_HOLDER: Final = Who("the cluster's key pair", Right.ADMINISTER)
+KEY_HOLDER: Final = Principal("the cluster's key pair", AccessRole.ADMINISTER)
 
 
-def may(who: Who, action: Act) -> bool:
-    if action in (Act.GREET, Act.JOIN):
+def may(who: Principal, action: Action) -> bool:
+    if action in (Action.GREET, Action.JOIN):
         return True
-    if action is Act.SERVE:
+    if action is Action.SERVE:
         return who.is_own
-    order = list(Right)
+    order = list(AccessRole)
     return who.right is not None and order.index(who.right) >= order.index(_NEEDS[action])
 
 
-def why_not(who: Who, action: Act, what: str) -> str:
+def why_not(who: Principal, action: Action, what: str) -> str:
     if who.right is None:
         return who.problem
-    if action is Act.SERVE:
+    if action is Action.SERVE:
         return f"{what} is reserved for the deployment's own processes"
     return f"{what} requires the role {_NEEDS[action]}, but {who.name} has the role {who.right}"
 
 
-def right_called(text: str) -> Right:
+def right_called(text: str) -> AccessRole:
     name = text.strip().lower()
-    for right in Right:
+    for right in AccessRole:
         if name in (right, {"look": "read", "operate": "operator", "administer": "admin"}[right]):
             return right
     raise InvalidRequest(f"unknown role {text[:40]!r}: choose look, operate or administer")
 
 
 _BY_ACTION: Final = {
-    Act.LOOK: {
+    Action.LOOK: {
         "Control": "FindPoint GetClusters GetWriters GetEndpoints Status",
         "Clusters": "Describe GetRecords GetEvents",
         "Meter": "GetUsage GetSeries",
         "Regions": "CatchUp",
     },
-    Act.OPERATE: {
+    Action.OPERATE: {
         "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
@@ -105,9 +105,9 @@ _BY_ACTION: Final = {
         "Capacities": "SetCapacity SetScaling",
         "Regions": "Switchover LimitLag Promote Leave",
     },
-    Act.USE: {"Capacities": "Wake"},
-    Act.INSPECT: {"Rights": "ListTokens GetAudit"},
-    Act.ADMINISTER: {
+    Action.USE: {"Capacities": "Wake"},
+    Action.INSPECT: {"Rights": "ListTokens GetAudit"},
+    Action.ADMINISTER: {
         "Control": "AddNode AcceptLoss Shutdown",
         "Backup": "SetBackup",
         "Restores": "Restore",
@@ -116,7 +116,7 @@ _BY_ACTION: Final = {
         "Trust": "Certify Revoke Secure SetRegionToken",
         "Machines": "MakeJoinToken Leave ChangeSettings",
     },
-    Act.SERVE: {
+    Action.SERVE: {
         "Control": "OpenVolume GetVolume AddGroup ReportMachine",
         "Trust": "Renew CertifyEngine GetPolicy",
         "Rights": "GetKey Note ActFor",
@@ -124,9 +124,9 @@ _BY_ACTION: Final = {
         "Council": "TakeSeat",
         "Capacities": "ReportGateway",
     },
-    Act.MEET: {"Regions": "Meet"},
-    Act.JOIN: {"Machines": "Join"},
-    Act.GREET: {"Machines": "ClaimAddress"},
+    Action.MEET: {"Regions": "Meet"},
+    Action.JOIN: {"Machines": "Join"},
+    Action.GREET: {"Machines": "ClaimAddress"},
 }
 
 METHODS: Final = {

@@ -37,7 +37,7 @@ class Peer:
 
 
 @dataclass(frozen=True, slots=True)
-class Founding:
+class GroupBootstrap:
     """One run fetches what the other members have, and then begins a generation."""
 
     run: str
@@ -46,7 +46,7 @@ class Founding:
 
 
 @dataclass(frozen=True, slots=True)
-class GroupOrders:
+class GroupAssignment:
     identity: str
     """Another one after each backtrack, so that no name of a transaction is used twice."""
     generation: int
@@ -54,7 +54,7 @@ class GroupOrders:
     """The name of the member's own volume."""
     peers: tuple[Peer, ...]
     """All members, always in the same order."""
-    founding: Founding | None = None
+    founding: GroupBootstrap | None = None
     joins: str = ""
     """The run that may join now."""
 

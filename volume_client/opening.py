@@ -24,7 +24,7 @@ from volume.errors import QuorumLost, StaleEpoch, StaleMembership, VolumeError
 from volume.ids import LSN_ZERO, GroupId, Lsn
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
 from volume.quorum_set import Member, QuorumSet
-from volume.recovery import Recovered, SegmentTail, recover
+from volume.recovery import RecoveryResult, SegmentTail, recover
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.segment_calls import Installed, SegmentCalls
 from volume_client.writing.commit_clock import CommitClock
@@ -44,9 +44,9 @@ _COMPLETION_POLL_S: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class OpenResult:
     layout: VolumeLayout
-    recovered: Recovered
+    recovered: RecoveryResult
     scl: dict[GroupId, dict[str, Lsn]]
     """By group and node: the SCL of each segment that has the timeline."""
     leases_end_s: float
@@ -58,7 +58,7 @@ class Opened:
         await clock.sleep(max(0.0, self.leases_end_s - clock.monotonic()))
 
 
-async def open_volume(control: VolumeControl, clock: Clock) -> Opened:
+async def open_volume(control: VolumeControl, clock: Clock) -> OpenResult:
     """Raises QuorumLost (too few segments of a group answer), StaleEpoch (another writer opens the volume, too),
     StaleMembership (a group's members have changed meanwhile: open again).
     """
@@ -93,12 +93,12 @@ async def open_volume(control: VolumeControl, clock: Clock) -> Opened:
         took_ms=round(1000 * (now_s - began_s), 1),
         leases_ms=round(1000 * max(0.0, leases_end_s - now_s), 1),
     )
-    return Opened(layout, recovered, scl, leases_end_s, commit_clock)
+    return OpenResult(layout, recovered, scl, leases_end_s, commit_clock)
 
 
 async def _complete(
     layout: VolumeLayout,
-    recovered: Recovered,
+    recovered: RecoveryResult,
     scl: dict[GroupId, dict[str, Lsn]],
     install: Callable[[GroupId, Member], Awaitable[Installed]],
 ) -> None:

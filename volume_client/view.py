@@ -26,7 +26,7 @@ from volume_client.segment_calls import NO_EPOCH, SegmentCalls
 from volume_client.versions import Versions
 
 
-class View:
+class ReadSnapshot:
     @classmethod
     async def open(
         cls,
@@ -36,7 +36,7 @@ class View:
         at: ReadPoint,
         az: str,
         cache_bytes: int,
-    ) -> "View":
+    ) -> "ReadSnapshot":
         """One attempt. Raises LsnCollected if storage has deleted the moment."""
         holder = f"view of {control.instance} {dice.getrandbits(32):08x}"
         pin = await Pin.take(control, clock, holder, at.lsn)

@@ -11,12 +11,12 @@ from api.console.history import history
 from api.console.sql import run_sql
 from api.console.state import state
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime import events
 from volume.limits import TIER_USUAL
-from volume.rights import Act
+from volume.rights import Action
 
 log = events.get_logger("console")
 
@@ -28,19 +28,19 @@ _TIME_S_MAX: Final = 2**32
 Answer = dict[str, Any]
 
 
-async def _add_reader(plane: Plane, *, cluster: str, az: str = "") -> Answer:
+async def _add_reader(plane: ControlClient, *, cluster: str, az: str = "") -> Answer:
     added = await plane.ask(
         pb.AddInstanceRequest(cluster=cluster, az=az, tier=TIER_USUAL), pb.AddInstanceReply
     )
     return {"instance": added.instance, "az": added.az}
 
 
-async def _remove_reader(plane: Plane, *, instance: str) -> Answer:
+async def _remove_reader(plane: ControlClient, *, instance: str) -> Answer:
     await plane.ask(pb.RemoveInstanceRequest(instance=instance), pb.RemoveInstanceReply, SLOW_S_MAX)
     return {}
 
 
-async def _failover(plane: Plane, *, cluster: str, to: str = "") -> Answer:
+async def _failover(plane: ControlClient, *, cluster: str, to: str = "") -> Answer:
     done = await plane.ask(pb.FailoverRequest(cluster=cluster, to=to), pb.FailoverReply, SLOW_S_MAX)
     return {"writer": done.writer}
 
@@ -52,49 +52,49 @@ def _moment(time_s: float) -> pb.Moment:
     return pb.Moment(time_us=round(time_s * 1e6))
 
 
-async def _find_moment(plane: Plane, *, cluster: str, time_s: float) -> Answer:
+async def _find_moment(plane: ControlClient, *, cluster: str, time_s: float) -> Answer:
     found = await plane.ask(pb.FindPointRequest(volume=cluster, at=_moment(time_s)), pb.FindPointReply)
     return {"landed_s": found.landed.time_us / 1e6}
 
 
-async def _clone(plane: Plane, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+async def _clone(plane: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
     fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
     await plane.ask(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
     return {}
 
 
-async def _snapshot(plane: Plane, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+async def _snapshot(plane: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
     fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
     await plane.ask(fork, pb.ForkVolumeReply, SLOW_S_MAX)
     return {}
 
 
-async def _backtrack(plane: Plane, *, cluster: str, time_s: float) -> Answer:
+async def _backtrack(plane: ControlClient, *, cluster: str, time_s: float) -> Answer:
     request = pb.BacktrackRequest(cluster=cluster, time_us=_moment(time_s).time_us)
     return {"left_s": (await plane.ask(request, pb.BacktrackReply, SLOW_S_MAX)).left_s}
 
 
-async def _delete(plane: Plane, *, cluster: str) -> Answer:
+async def _delete(plane: ControlClient, *, cluster: str) -> Answer:
     await plane.ask(pb.DeleteClusterRequest(name=cluster), pb.DeleteClusterReply, SLOW_S_MAX)
     return {}
 
 
-async def _start_cluster(plane: Plane, *, cluster: str) -> Answer:
+async def _start_cluster(plane: ControlClient, *, cluster: str) -> Answer:
     await plane.ask(clusters_pb2.ChangeClusterRequest(name=cluster, stopped=False), clusters_pb2.ChangeReply)
     return {}
 
 
-async def _kill(plane: Plane, *, target: str) -> Answer:
+async def _kill(plane: ControlClient, *, target: str) -> Answer:
     if target in ("control", "api"):
         raise invalid(f"The console could not start {target} again: use `sixfold kill {target}`.")
     return await _want(plane, target, "killed")
 
 
-async def _start(plane: Plane, *, target: str) -> Answer:
+async def _start(plane: ControlClient, *, target: str) -> Answer:
     return await _want(plane, target, "running")
 
 
-async def _want(plane: Plane, target: str, wanted: str) -> Answer:
+async def _want(plane: ControlClient, target: str, wanted: str) -> Answer:
     done = await plane.ask(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply)
     return {"processes": list(done.process)}
 
@@ -103,36 +103,36 @@ class ConsoleAction(NamedTuple):
     """A console action's handler, and the permission that it requires."""
 
     run: Callable[..., Awaitable[Answer]]
-    needs: Act
+    needs: Action
 
 
 ACTIONS: Final = {
-    "state": ConsoleAction(state, Act.LOOK),
-    "history": ConsoleAction(history, Act.LOOK),
-    "find-moment": ConsoleAction(_find_moment, Act.LOOK),
-    "add-reader": ConsoleAction(_add_reader, Act.OPERATE),
-    "remove-reader": ConsoleAction(_remove_reader, Act.OPERATE),
-    "failover": ConsoleAction(_failover, Act.OPERATE),
-    "clone": ConsoleAction(_clone, Act.OPERATE),
-    "snapshot": ConsoleAction(_snapshot, Act.OPERATE),
-    "backtrack": ConsoleAction(_backtrack, Act.OPERATE),
-    "delete": ConsoleAction(_delete, Act.OPERATE),
-    "start-cluster": ConsoleAction(_start_cluster, Act.OPERATE),
-    "kill": ConsoleAction(_kill, Act.OPERATE),
-    "start": ConsoleAction(_start, Act.OPERATE),
+    "state": ConsoleAction(state, Action.LOOK),
+    "history": ConsoleAction(history, Action.LOOK),
+    "find-moment": ConsoleAction(_find_moment, Action.LOOK),
+    "add-reader": ConsoleAction(_add_reader, Action.OPERATE),
+    "remove-reader": ConsoleAction(_remove_reader, Action.OPERATE),
+    "failover": ConsoleAction(_failover, Action.OPERATE),
+    "clone": ConsoleAction(_clone, Action.OPERATE),
+    "snapshot": ConsoleAction(_snapshot, Action.OPERATE),
+    "backtrack": ConsoleAction(_backtrack, Action.OPERATE),
+    "delete": ConsoleAction(_delete, Action.OPERATE),
+    "start-cluster": ConsoleAction(_start_cluster, Action.OPERATE),
+    "kill": ConsoleAction(_kill, Action.OPERATE),
+    "start": ConsoleAction(_start, Action.OPERATE),
     # SQL runs as a superuser, who can read the machine's keys.
-    "sql": ConsoleAction(run_sql, Act.ADMINISTER),
+    "sql": ConsoleAction(run_sql, Action.ADMINISTER),
 }
 
 
-async def perform(plane: Plane, name: str, fields: Mapping[str, Any]) -> Answer:
+async def perform(plane: ControlClient, name: str, fields: Mapping[str, Any]) -> Answer:
     """Authorize, validate and run an action. Raises ApiError and VolumeError."""
     if name not in ACTIONS:
         raise ApiError("NotFound", f"The console has no action {name!a}.", 404)
     action = ACTIONS[name]
     plane = await plane.admit(action.needs, name)
     _check(name, inspect.signature(action.run), fields)
-    if action.needs is not Act.LOOK:
+    if action.needs is not Action.LOOK:
         about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
         log.info("console.action", action=name, about=about)
     return await action.run(plane, **fields)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from api.console.state import LOOK_S_MAX
-from api.plane import Plane
+from api.plane import ControlClient
 from proto import meter_pb2 as pb
 
 SPAN_S: Final = 900
@@ -14,7 +14,7 @@ _Line = dict[float, float]
 """Values by time."""
 
 
-async def history(plane: Plane, *, cluster: str) -> dict[str, Any]:
+async def history(plane: ControlClient, *, cluster: str) -> dict[str, Any]:
     """Return each chart's lines by name. A line has a value or None for each entry of `time_s`."""
     request = pb.GetSeriesRequest(cluster=cluster, since_s=time.time() - SPAN_S, fine=True)
     series = sorted(

@@ -19,11 +19,11 @@ from starlette.routing import BaseRoute, Route
 from api.console.actions import perform
 from api.console.sessions import CODE_S, SESSION_S, ConsoleSession, ConsoleSessions
 from api.errors import ApiError, invalid
-from api.plane import Plane, Visitor
+from api.plane import Caller, ControlClient
 from runtime import events
-from runtime.aws_signature import BadSignature, Signed
+from runtime.aws_signature import BadSignature, SignatureScope
 from volume.errors import DeadlineExceeded, LsnCollected, NotAllowed, PeerUnavailable, VolumeError
-from volume.rights import Who
+from volume.rights import Principal
 
 log = events.get_logger("console")
 
@@ -50,7 +50,7 @@ _Handler = Callable[[Request], Awaitable[Response]]
 class BrowserConsole:
     """The HTTP handlers of the web console."""
 
-    def __init__(self, plane: Plane, read_body: Callable[[Request, int], Awaitable[bytes]]) -> None:
+    def __init__(self, plane: ControlClient, read_body: Callable[[Request, int], Awaitable[bytes]]) -> None:
         self._plane = plane
         self._read_body = read_body
         self._sessions = ConsoleSessions()
@@ -69,7 +69,9 @@ class BrowserConsole:
             Route("/console/{file:path}", _guarded(self._file)),
         ]
 
-    async def new_code(self, plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
+    async def new_code(
+        self, plane: ControlClient, request: Request, body: bytes, signed: SignatureScope
+    ) -> Response:
         """Handle the signed service `console`: issue a one-time code with the role of the caller's access
         key.
         """
@@ -85,7 +87,7 @@ class BrowserConsole:
         session = self._sessions.begin(str((await self._fields(request)).get("code")), time.time())
         if session is None:
             await self._plane.people.note(
-                Who(""), host_of(request), "console", "sign-in", "a wrong or old link"
+                Principal(""), host_of(request), "console", "sign-in", "a wrong or old link"
             )
             raise ApiError("BadCode", "That link was already used, or has expired. Get a new one:", 401)
         response = JSONResponse({"proof": session.proof})
@@ -112,17 +114,17 @@ class BrowserConsole:
                 "SignedOut", "This browser is not signed in. On a machine of the deployment, run:", 401
             )
         fields = await self._fields(request)
-        plane = replace(self._plane, visitor=Visitor(who, host_of(request), "console"))
+        plane = replace(self._plane, visitor=Caller(who, host_of(request), "console"))
         return JSONResponse(await perform(plane, request.path_params["action"], fields))
 
-    async def _still_holds(self, who: Who, request: Request) -> bool:
+    async def _still_holds(self, who: Principal, request: Request) -> bool:
         """Return whether the session's access token is still valid, and end the session if it is not."""
         try:
             if who.key_id:
                 await self._plane.people.key_of(who.key_id)
         except BadSignature as error:
             self._sessions.end(_session_of(request))
-            gone = Who("", key_id=who.key_id)
+            gone = Principal("", key_id=who.key_id)
             await self._plane.people.note(gone, host_of(request), "console", "a request", str(error))
             return False
         return True

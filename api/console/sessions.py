@@ -10,7 +10,7 @@ import hashlib
 import secrets
 from typing import Final, NamedTuple
 
-from volume.rights import KEY_HOLDER, Who
+from volume.rights import KEY_HOLDER, Principal
 
 CODE_S: Final = 120
 SESSION_S: Final = 12 * 3600
@@ -25,10 +25,10 @@ class ConsoleSession(NamedTuple):
     proof: str
 
 
-class _Pass(NamedTuple):
+class _Grant(NamedTuple):
     """The user and the expiry time of a code or a session."""
 
-    who: Who
+    who: Principal
     until_s: float
 
 
@@ -37,12 +37,12 @@ class ConsoleSessions:
 
     def __init__(self) -> None:
         # The keys are digests, so the timing of a lookup reveals nothing about a secret.
-        self._codes: dict[bytes, _Pass] = {}
-        self._sessions: dict[bytes, _Pass] = {}
+        self._codes: dict[bytes, _Grant] = {}
+        self._sessions: dict[bytes, _Grant] = {}
 
-    def new_code(self, now_s: float, who: Who = KEY_HOLDER) -> str:
+    def new_code(self, now_s: float, who: Principal = KEY_HOLDER) -> str:
         code = secrets.token_urlsafe(24)
-        _keep(self._codes, _digest(code), _Pass(who, now_s + CODE_S))
+        _keep(self._codes, _digest(code), _Grant(who, now_s + CODE_S))
         return code
 
     def begin(self, code: str, now_s: float) -> ConsoleSession | None:
@@ -51,10 +51,10 @@ class ConsoleSessions:
         if found is None or found.until_s <= now_s:
             return None
         session = ConsoleSession(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
-        _keep(self._sessions, _digest(*session), _Pass(found.who, now_s + SESSION_S))
+        _keep(self._sessions, _digest(*session), _Grant(found.who, now_s + SESSION_S))
         return session
 
-    def admits(self, session: ConsoleSession, now_s: float) -> Who | None:
+    def admits(self, session: ConsoleSession, now_s: float) -> Principal | None:
         """Return the user who requested the session's code, or None if the session is invalid."""
         found = self._sessions.get(_digest(*session))
         return found.who if found and found.until_s > now_s else None
@@ -67,7 +67,7 @@ def _digest(*texts: str) -> bytes:
     return hashlib.sha256(ascii(texts).encode()).digest()
 
 
-def _keep(kept: dict[bytes, _Pass], digest: bytes, new: _Pass) -> None:
+def _keep(kept: dict[bytes, _Grant], digest: bytes, new: _Grant) -> None:
     kept[digest] = new
     if len(kept) > KEPT_MAX:
         del kept[next(iter(kept))]

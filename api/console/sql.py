@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from api.console.sql_output import RUN_S_MAX, SqlOutput
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.waking import wake
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus, Instance
@@ -25,7 +25,7 @@ _runs: Final = asyncio.Semaphore(RUNS_MAX)
 
 
 async def run_sql(
-    plane: Plane, *, cluster: str, sql: str, instance: str = "", database: str = ""
+    plane: ControlClient, *, cluster: str, sql: str, instance: str = "", database: str = ""
 ) -> dict[str, Any]:
     """Run a script.
 
@@ -60,7 +60,7 @@ async def run_sql(
     }
 
 
-async def _until_awake(plane: Plane, cluster: str, instance: str) -> None:
+async def _until_awake(plane: ControlClient, cluster: str, instance: str) -> None:
     async def described() -> clusters_pb2.Cluster:
         found = (await plane.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)).cluster
         return next((each for each in found if each.name == cluster), clusters_pb2.Cluster())
@@ -77,9 +77,9 @@ async def _until_awake(plane: Plane, cluster: str, instance: str) -> None:
         found = await described()
 
 
-def _password(plane: Plane) -> str:
+def _password(plane: ControlClient) -> str:
     """Return the superuser's password. A deployment on loopback has none."""
-    folder = ClusterFolder(plane.folder.parent)
+    folder = DataDirectory(plane.folder.parent)
     return read_password(folder.password_file) if folder.exists() and folder.load().machine else ""
 
 

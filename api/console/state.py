@@ -9,7 +9,7 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from api.errors import ApiError
-from api.plane import Plane
+from api.plane import ControlClient
 from api.waking import is_resuming
 from clients.as_json import json_object
 from proto import clusters_pb2
@@ -17,13 +17,13 @@ from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from volume.ids import MAIN_VOLUME
 from volume.quorum import WRITE_QUORUM
-from volume.rights import Act, Who, may
+from volume.rights import Action, Principal, may
 
 LOOK_S_MAX: Final = 3.0
 FAILOVERS_MAX: Final = 5
 
 
-async def state(plane: Plane, *, cluster: str = "") -> dict[str, Any]:
+async def state(plane: ControlClient, *, cluster: str = "") -> dict[str, Any]:
     """Return all clusters and snapshots, and the details of `cluster`, or of `main` if that does
     not exist.
     """
@@ -45,8 +45,8 @@ async def state(plane: Plane, *, cluster: str = "") -> dict[str, Any]:
     return found | {"now_s": time.time(), "you": _you(plane.who)}
 
 
-def _you(who: Who) -> dict[str, Any]:
-    allowed = [each for each in (Act.OPERATE, Act.ADMINISTER) if may(who, each)]
+def _you(who: Principal) -> dict[str, Any]:
+    allowed = [each for each in (Action.OPERATE, Action.ADMINISTER) if may(who, each)]
     return {"name": who.name if who.key_id else "", "may": [each.name.lower() for each in allowed]}
 
 

@@ -18,10 +18,10 @@ from psycopg.pq.abc import PGresult
 from api.data import passwords
 from api.data.parameters import Parameter, Parameters
 from api.data.placeholders import for_postgres
-from api.data.postgres_types import PostgresValue, Source, bound, column, without_nul
+from api.data.postgres_types import ColumnSource, PostgresValue, bound, column, without_nul
 from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
-from api.data.tap import Tap
+from api.data.tap import LibpqRelay
 from api.errors import ApiError
 from volume.database import Login
 
@@ -115,7 +115,7 @@ class PostgresSession:
         self._connection = connection
         self._libpq = connection.pgconn
         self._in_transaction = False
-        self._tap = Tap(self._libpq.socket)
+        self._tap = LibpqRelay(self._libpq.socket)
         self._message_bytes = 0
         self._libpq.notice_handler = self._message_ended
 
@@ -168,7 +168,7 @@ class PostgresSession:
             found = Rows()
             await self._execute(_SOURCES, [PostgresValue(0, f"{{{each}}}".encode()) for each in lists], found)
             sources = [
-                Source(
+                ColumnSource(
                     _text(name), _text(item), _text(schema), _text(table), not_null == b"t", counts == b"t"
                 )
                 for name, item, schema, table, not_null, counts in found.kept
@@ -224,10 +224,10 @@ class PostgresSession:
         self._message_bytes = 0
 
 
-def _built_in(oid: int) -> Source | None:
+def _built_in(oid: int) -> ColumnSource | None:
     if not (known := psycopg.postgres.types.get(oid)):
         return None
-    return Source(known.name) if known.oid == oid else Source(f"_{known.name}", known.name)
+    return ColumnSource(known.name) if known.oid == oid else ColumnSource(f"_{known.name}", known.name)
 
 
 def _text(data: bytes | None) -> str:

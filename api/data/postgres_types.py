@@ -42,7 +42,7 @@ class PostgresValue(NamedTuple):
     binary: bool = False
 
 
-class Source(NamedTuple):
+class ColumnSource(NamedTuple):
     """The catalog information for a result column. An array type's name is `_` and its element type."""
 
     type_name: str
@@ -70,7 +70,7 @@ def without_nul(text: str) -> bytes:
     return text.encode()
 
 
-def column(label: str, modifier: int, source: Source) -> Column:
+def column(label: str, modifier: int, source: ColumnSource) -> Column:
     name, item = source.type_name, source.item_type
     precision, scale = _size(item or name, modifier)
     metadata = {

@@ -14,11 +14,11 @@ from api.data.session import DataSession
 from api.data.target import CallTarget, find_target
 from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
-from api.plane import Plane
+from api.plane import ControlClient
 from api.records import Fields
-from runtime.aws_signature import Signed
+from runtime.aws_signature import SignatureScope
 from volume.errors import NotAllowed, VolumeError
-from volume.rights import Act
+from volume.rights import Action
 
 _STATUS: Final = {
     "DatabaseNotFoundException": 404,
@@ -41,20 +41,22 @@ class DataApi:
             "/RollbackTransaction": ("RollbackTransaction", self._rollback),
         }
 
-    async def answer(self, plane: Plane, request: Request, body: bytes, _: Signed) -> Response:
+    async def answer(
+        self, plane: ControlClient, request: Request, body: bytes, _: SignatureScope
+    ) -> Response:
         try:
             reply = await self.call(plane, request.scope["path"], body)
         except ApiError as error:
             raise ApiError(error.code, error.message, _STATUS.get(error.code, error.status)) from None
         return await asyncio.to_thread(JSONResponse, reply)
 
-    async def call(self, plane: Plane, path: str, body: bytes) -> Fields:
+    async def call(self, plane: ControlClient, path: str, body: bytes) -> Fields:
         if path not in self._operations:  # Aurora, too, has ExecuteSql only for Serverless v1
             known = ", ".join(name for name, _ in self._operations.values())
             raise ApiError("BadRequestException", f"The Data API does not support {path[1:64]}. Use {known}.")
         name, operation = self._operations[path]
         try:
-            plane = await plane.admit(Act.USE, f"rds-data:{name}")
+            plane = await plane.admit(Action.USE, f"rds-data:{name}")
             given = await asyncio.to_thread(read_json, "rds-data", name, body)
             target = await find_target(plane, given)
         except BadBody as error:

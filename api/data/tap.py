@@ -15,7 +15,7 @@ _PORTION_BYTES: Final = 32 * 1024
 """Fits into the buffer of an empty socket pair."""
 
 
-class Tap:
+class LibpqRelay:
     """The relay between one libpq connection and its server socket."""
 
     def __init__(self, file: int) -> None:

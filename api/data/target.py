@@ -8,20 +8,20 @@ from api.arns import arn
 from api.data import mysql, postgres
 from api.data.session import Account, DataSession, unavailable
 from api.errors import ApiError
-from api.plane import Plane
-from api.records import Fields, Kept, get_records
+from api.plane import ControlClient
+from api.records import ApiRecord, Fields, get_records
 from api.secrets import find_secret
 from api.waking import is_resuming, wake
 from proto import clusters_pb2 as pb
 from volume.database import Login
-from volume.rights import Act, may
+from volume.rights import Action, may
 
 
 class CallTarget(NamedTuple):
     """The cluster, secret and database that a Data API call names."""
 
     cluster: pb.Cluster
-    secret: Kept
+    secret: ApiRecord
     database: str
     """Empty if the call names none."""
     needs_password: bool = False
@@ -51,7 +51,7 @@ class CallTarget(NamedTuple):
         return await postgres.connect(Account(host, int(port), database, user, password, self.needs_password))
 
 
-async def find_target(plane: Plane, given: Fields) -> CallTarget:
+async def find_target(plane: ControlClient, given: Fields) -> CallTarget:
     if given.get("schema"):
         raise ApiError(
             "BadRequestException", "The parameter schema is not supported. Name the schema in the SQL."
@@ -62,7 +62,7 @@ async def find_target(plane: Plane, given: Fields) -> CallTarget:
     secret = await find_secret(plane, given["secretArn"])
     cluster = await _cluster(plane, given["resourceArn"])
     key = arn("cluster", cluster.name)
-    if not (await get_records(plane, key)).get(key, Kept(key)).fields.get("HttpEndpointEnabled"):
+    if not (await get_records(plane, key)).get(key, ApiRecord(key)).fields.get("HttpEndpointEnabled"):
         raise ApiError(
             "HttpEndpointNotEnabledException",
             f"HttpEndpoint is not enabled for resource {key}. Call EnableHttpEndpoint.",
@@ -73,10 +73,10 @@ async def find_target(plane: Plane, given: Fields) -> CallTarget:
         )
     if cluster.paused and not cluster.stopped and not given.get("transactionId"):
         await wake(plane, cluster.name, "the Data API")
-    return CallTarget(cluster, secret, given.get("database", ""), not may(plane.who, Act.ADMINISTER))
+    return CallTarget(cluster, secret, given.get("database", ""), not may(plane.who, Action.ADMINISTER))
 
 
-async def _cluster(plane: Plane, resource: str) -> pb.Cluster:
+async def _cluster(plane: ControlClient, resource: str) -> pb.Cluster:
     named = re.fullmatch(r"arn:[^:]*:rds:[^:]*:[^:]*:cluster:(.+)", resource.lower())
     for cluster in (await plane.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster:
         if named and cluster.name == named[1] and not cluster.is_snapshot:
@@ -110,7 +110,7 @@ def _check_writer(cluster: pb.Cluster) -> None:
     raise unavailable("it is restarting, or a failover is in progress")
 
 
-def _credentials(secret: Kept) -> tuple[str, str]:
+def _credentials(secret: ApiRecord) -> tuple[str, str]:
     try:
         value = json.loads(secret.fields["SecretString"].removeprefix("\ufeff"))  # from a file with a BOM
         user, password = value["username"], value["password"]

@@ -7,12 +7,12 @@ from contextlib import suppress
 from typing import Final
 
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.estate import look
 from api.rds.failover import check_runs, wait_for_writer
 from api.rds.listing import filtered, paged
 from api.rds.moments import in_words, microseconds, too_early
-from api.records import Fields, Kept, get_records, put_records
+from api.records import ApiRecord, Fields, get_records, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2
 from volume.errors import InvalidRequest, LsnCollected, RecordChanged
@@ -20,7 +20,7 @@ from volume.errors import InvalidRequest, LsnCollected, RecordChanged
 _FILTERS: Final = {"db-cluster-backtrack-id": "BacktrackIdentifier", "db-cluster-backtrack-status": "Status"}
 
 
-async def backtrack_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def backtrack_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     cluster = (await look(plane)).cluster(given["DBClusterIdentifier"])
     check_runs(cluster)
     if given["BacktrackTo"] > time.time():
@@ -36,14 +36,14 @@ async def backtrack_db_cluster(plane: Plane, given: Fields) -> Fields:
     )
     listed = {_key(cluster, each["BacktrackedFrom"]) for each in found}
     old = [each for each in (await get_records(plane, _key(cluster))).values() if each.key not in listed]
-    new = Kept(_key(cluster, done.left_s), landed, cluster.name)
+    new = ApiRecord(_key(cluster, done.left_s), landed, cluster.name)
     with suppress(RecordChanged):  # an error here would repeat the backtrack
         await put_records(plane, new.saved(), *(each.removed() for each in old))
     status = found[-1]["Status"] if found else "completed"
     return _fields(cluster, done.left_s, status) | landed
 
 
-async def describe_db_cluster_backtracks(plane: Plane, given: Fields) -> Fields:
+async def describe_db_cluster_backtracks(plane: ControlClient, given: Fields) -> Fields:
     found = await _backtracks(plane, (await look(plane)).cluster(given["DBClusterIdentifier"]))
     if id := given.get("BacktrackIdentifier"):
         found = [each for each in found if each["BacktrackIdentifier"] == id.lower()]
@@ -52,7 +52,9 @@ async def describe_db_cluster_backtracks(plane: Plane, given: Fields) -> Fields:
     return paged(given, "DBClusterBacktracks", filtered(given, found, _FILTERS), "BacktrackIdentifier")
 
 
-async def _go_back(plane: Plane, cluster: pb.Cluster, times_s: list[float]) -> control_pb2.BacktrackReply:
+async def _go_back(
+    plane: ControlClient, cluster: pb.Cluster, times_s: list[float]
+) -> control_pb2.BacktrackReply:
     """Backtrack to the first of these times that lies within the retention window."""
     for time_s in times_s:
         request = control_pb2.BacktrackRequest(cluster=cluster.name, time_us=microseconds(time_s))
@@ -65,7 +67,7 @@ async def _go_back(plane: Plane, cluster: pb.Cluster, times_s: list[float]) -> c
     raise too_early("InvalidParameterValue", cluster)
 
 
-async def _backtracks(plane: Plane, cluster: pb.Cluster) -> list[Fields]:
+async def _backtracks(plane: ControlClient, cluster: pb.Cluster) -> list[Fields]:
     """Return the cluster's backtracks, oldest first."""
     volumes = (await plane.ask(control_pb2.GetClustersRequest(), control_pb2.GetClustersReply)).cluster
     request = control_pb2.GetWritersRequest(cluster=cluster.name)
@@ -75,7 +77,7 @@ async def _backtracks(plane: Plane, cluster: pb.Cluster) -> list[Fields]:
     serves = any(each.served_at_s for each in writers[:1])
     return [
         _fields(cluster, left_s, "completed" if serves or left_s < times_s[-1] else "applying")
-        | records.get(_key(cluster, left_s), Kept("")).fields
+        | records.get(_key(cluster, left_s), ApiRecord("")).fields
         for left_s in times_s
     ]
 

@@ -12,14 +12,14 @@ from typing import Final
 
 from api.arns import arn, name_in
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_fields
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.listing import filtered, paged
 from api.rds.serverless import capacity_change
 from api.rds.tags import with_tags
-from api.records import Fields, Kept
+from api.records import ApiRecord, Fields
 from proto import clusters_pb2 as pb
 from proto import control_pb2
 from volume.errors import Protected
@@ -34,7 +34,7 @@ _OF_THE_CLUSTER: Final = (
 )
 
 
-async def create_branch(plane: Plane, given: Fields) -> Fields:
+async def create_branch(plane: ControlClient, given: Fields) -> Fields:
     estate, name = await look(plane), given["BranchName"]
     root = estate.cluster(given["SourceDBClusterIdentifier"])
     _check_new(estate, root, name)
@@ -51,13 +51,13 @@ async def create_branch(plane: Plane, given: Fields) -> Fields:
         "ScalingConfiguration": given.get("ScalingConfiguration"),
         "TagList": with_tags([], given.get("Tags", [])),
     }
-    request.record.append(Kept(arn("branch", request.name), fields, request.name).saved())
+    request.record.append(ApiRecord(arn("branch", request.name), fields, request.name).saved())
     request.ttl_s, request.with_writer = ttl_s, True
     await plane.ask(request, pb.MakeClusterReply)
     return {"Branch": _find(await look(plane), root.name, name)}
 
 
-async def describe_branches(plane: Plane, given: Fields) -> Fields:
+async def describe_branches(plane: ControlClient, given: Fields) -> Fields:
     """List branches. A missing one yields an empty list, because botocore's waiter `branch_deleted` does not
     know BranchNotFound.
     """
@@ -80,7 +80,7 @@ async def describe_branches(plane: Plane, given: Fields) -> Fields:
     return paged(given, "Branches", filtered(given, found, _FILTERS), "BranchArn")
 
 
-async def delete_branch(plane: Plane, given: Fields) -> Fields:
+async def delete_branch(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     branch = _find(estate, name_in(given["DBClusterIdentifier"]), given["BranchName"])
     if children := [
@@ -97,7 +97,7 @@ async def delete_branch(plane: Plane, given: Fields) -> Fields:
     return {"Branch": branch | {"Status": "deleting"}}
 
 
-def _check_new(estate: Estate, root: pb.Cluster, name: str) -> None:
+def _check_new(estate: Inventory, root: pb.Cluster, name: str) -> None:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", name):
         raise invalid(
             f"invalid branch name {name!r}: use up to 63 letters, digits and hyphens, beginning with a letter"
@@ -113,7 +113,7 @@ def _check_new(estate: Estate, root: pb.Cluster, name: str) -> None:
     estate.check_free(_cluster_name(root.name, name), "BranchAlreadyExists")
 
 
-def _source_and_ttl(estate: Estate, root: pb.Cluster, given: Fields) -> tuple[pb.Cluster, int]:
+def _source_and_ttl(estate: Inventory, root: pb.Cluster, given: Fields) -> tuple[pb.Cluster, int]:
     if "SourceBranchName" not in given:
         if not 1 <= (ttl_s := given.get("TtlSeconds", _TTL_S)) <= _TTL_S_MAX:
             raise invalid(f"TtlSeconds must be from 1 to {_TTL_S_MAX}, which is 90 days")
@@ -127,7 +127,7 @@ def _source_and_ttl(estate: Estate, root: pb.Cluster, given: Fields) -> tuple[pb
     return source, max(1, int(left_s)) if left_s > 0 else _TTL_S
 
 
-def _inherited(estate: Estate, source: pb.Cluster) -> Fields:
+def _inherited(estate: Inventory, source: pb.Cluster) -> Fields:
     """Return the restore parameters that give a clone the settings of its source."""
     found = cluster_fields(estate, source)
     given = {
@@ -147,13 +147,13 @@ def _cluster_name(root: str, branch: str) -> str:
     return f"{name[: _NAME_MAX - 9]}.{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 
 
-def _find(estate: Estate, root: str, identifier: str) -> Fields:
+def _find(estate: Inventory, root: str, identifier: str) -> Fields:
     if not (found := _matching(estate, root, identifier)):
         raise ApiError("BranchNotFound", f"Branch {identifier} not found.")
     return found[0]
 
 
-def _matching(estate: Estate, root: str, identifier: str) -> list[Fields]:
+def _matching(estate: Inventory, root: str, identifier: str) -> list[Fields]:
     """Find branches by name or ARN. An empty `root` matches any. The root need not exist, because a branch
     outlives it.
     """
@@ -165,7 +165,7 @@ def _matching(estate: Estate, root: str, identifier: str) -> list[Fields]:
     ]
 
 
-def _branches(estate: Estate) -> list[Fields]:
+def _branches(estate: Inventory) -> list[Fields]:
     found: dict[str, Fields] = {}
     for each in sorted(estate.clusters.values(), key=lambda it: it.created_s):
         own = estate.record("branch", each.name).fields
@@ -182,7 +182,7 @@ def _branches(estate: Estate) -> list[Fields]:
     return list(found.values())
 
 
-def _fields(estate: Estate, cluster: pb.Cluster, own: Fields) -> Fields:
+def _fields(estate: Inventory, cluster: pb.Cluster, own: Fields) -> Fields:
     described = cluster_fields(estate, cluster)
     has_served = any(each.has_served for each in cluster.instance)
     has_failed = any(each.failure for each in cluster.instance)

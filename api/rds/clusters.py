@@ -4,10 +4,10 @@ from typing import Final
 
 from api.arns import name_in, new_name
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, fetch_programs
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS
 from api.rds.listing import filtered, paged
 from api.rds.master_secret import password_change, secret_of
@@ -17,7 +17,7 @@ from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import with_tags
-from api.records import Fields, Kept, put_records
+from api.records import ApiRecord, Fields, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2
 from volume.protection import check_unprotected
@@ -42,7 +42,7 @@ _NOT_OFFERED: Final = {
 """Parameters that are rejected, because storing them without effect would mislead."""
 
 
-async def create_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def create_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     request = new_cluster(await look(plane), given, None)
     await fetch_programs(plane, engine_named(given["Engine"]))
     await plane.ask(request, pb.MakeClusterReply)
@@ -50,7 +50,7 @@ async def create_db_cluster(plane: Plane, given: Fields) -> Fields:
 
 
 def new_cluster(
-    estate: Estate, given: Fields, source: pb.Cluster | None, name: str = ""
+    estate: Inventory, given: Fields, source: pb.Cluster | None, name: str = ""
 ) -> pb.MakeClusterRequest:
     """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
     master user.
@@ -84,7 +84,7 @@ def new_cluster(
     return request
 
 
-def _inherited(estate: Estate, source: pb.Cluster) -> Fields:
+def _inherited(estate: Inventory, source: pb.Cluster) -> Fields:
     fields = estate.record("cluster-snapshot" if source.is_snapshot else "cluster", source.name).fields
     return {
         name: fields[name] for name in ("EngineVersion", "KmsKeyId", "StorageEncrypted") if name in fields
@@ -102,7 +102,7 @@ def _admin(given: Fields) -> pb.Admin:
     )
 
 
-def _changed(estate: Estate, record: Kept, given: Fields) -> Kept:
+def _changed(estate: Inventory, record: ApiRecord, given: Fields) -> ApiRecord:
     """Validate the request's parameters, and return the cluster's record with them applied."""
     for name, (least, most) in _RANGES.items():
         if not least <= given.get(name, least) <= most:
@@ -123,7 +123,7 @@ def _changed(estate: Estate, record: Kept, given: Fields) -> Kept:
 
 
 def _use_group(
-    estate: Estate, given: Fields, engine: str, request: pb.MakeClusterRequest | pb.ChangeClusterRequest
+    estate: Inventory, given: Fields, engine: str, request: pb.MakeClusterRequest | pb.ChangeClusterRequest
 ) -> dict[str, str]:
     """Returns the group's settings. The request fails if the group changes meanwhile."""
     group = CLUSTER_GROUPS.for_engine(estate, given["DBClusterParameterGroupName"], engine)
@@ -132,14 +132,14 @@ def _use_group(
     return settings_in(group.fields)
 
 
-async def describe_db_clusters(plane: Plane, given: Fields) -> Fields:
+async def describe_db_clusters(plane: ControlClient, given: Fields) -> Fields:
     estate, name = await look(plane), given.get("DBClusterIdentifier")
     clusters = [estate.cluster(name)] if name else estate.clusters.values()
     found = filtered(given, (cluster_fields(estate, each) for each in clusters), _FILTERS)
     return paged(given, "DBClusters", found, "DBClusterIdentifier")
 
 
-async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def modify_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     """Apply every change immediately, because there is no maintenance window."""
     estate = await look(plane)
     cluster = estate.cluster(given["DBClusterIdentifier"])
@@ -169,7 +169,7 @@ async def modify_db_cluster(plane: Plane, given: Fields) -> Fields:
     return await cluster_answer(plane, cluster.name)
 
 
-async def delete_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def delete_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     cluster = estate.cluster(given["DBClusterIdentifier"])
     fields = cluster_fields(estate, cluster)
@@ -189,7 +189,7 @@ async def delete_db_cluster(plane: Plane, given: Fields) -> Fields:
     return {"DBCluster": fields | {"Status": "deleting"}}
 
 
-async def add_role_to_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def add_role_to_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     record, roles = await _roles_of(plane, given)
     if any(each["RoleArn"] == given["RoleArn"] for each in roles):
         raise ApiError("DBClusterRoleAlreadyExists", f"the cluster has the role {given['RoleArn']} already")
@@ -198,7 +198,7 @@ async def add_role_to_db_cluster(plane: Plane, given: Fields) -> Fields:
     return {}
 
 
-async def remove_role_from_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def remove_role_from_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     record, roles = await _roles_of(plane, given)
     left = [each for each in roles if each["RoleArn"] != given["RoleArn"]]
     if left == roles:
@@ -207,7 +207,7 @@ async def remove_role_from_db_cluster(plane: Plane, given: Fields) -> Fields:
     return {}
 
 
-async def _roles_of(plane: Plane, given: Fields) -> tuple[Kept, list[Fields]]:
+async def _roles_of(plane: ControlClient, given: Fields) -> tuple[ApiRecord, list[Fields]]:
     estate = await look(plane)
     record = estate.record("cluster", estate.cluster(given["DBClusterIdentifier"]).name)
     return record, record.fields.get("AssociatedRoles", [])

@@ -9,9 +9,9 @@ from base64 import b32encode
 from typing import Final
 
 from api.arns import arn
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.engines import ENGINES, engine_version, family_of
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.serverless import SCALING, scaling_of
 from api.records import Fields
 from api.waking import is_resuming
@@ -56,17 +56,17 @@ _FROM_CLUSTER: Final = (
 )
 
 
-async def cluster_answer(plane: Plane, name: str) -> Fields:
+async def cluster_answer(plane: ControlClient, name: str) -> Fields:
     estate = await look(plane)
     return {"DBCluster": cluster_fields(estate, estate.cluster(name))}
 
 
-async def instance_answer(plane: Plane, name: str) -> Fields:
+async def instance_answer(plane: ControlClient, name: str) -> Fields:
     estate = await look(plane)
     return {"DBInstance": instance_fields(estate, *estate.instance(name))}
 
 
-def cluster_fields(estate: Estate, cluster: pb.Cluster) -> Fields:
+def cluster_fields(estate: Inventory, cluster: pb.Cluster) -> Fields:
     kept, admin = estate.record("cluster", cluster.name).fields, cluster.options.admin
     host, port = host_and_port(cluster.endpoint) if cluster.endpoint else (None, None)
     days = kept.get("BackupRetentionPeriod") if window_s_of(kept) == cluster.window_s else None
@@ -111,7 +111,7 @@ def encryption_of(cluster: pb.Cluster) -> Fields:
     return {"StorageEncrypted": True} if cluster.encrypted else {}
 
 
-def instance_fields(estate: Estate, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
+def instance_fields(estate: Inventory, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
     kept, of_cluster = estate.record("db", instance.name).fields, cluster_fields(estate, cluster)
     host, port = host_and_port(instance.sql)
     defaults = {
@@ -198,7 +198,7 @@ def _member(instance: pb.Instance) -> Fields:
     }
 
 
-def _clone_group(estate: Estate, cluster: pb.Cluster) -> str:
+def _clone_group(estate: Inventory, cluster: pb.Cluster) -> str:
     """Return an ID that is the same for all clusters that descend from one cluster."""
     volumes = estate.clusters | estate.snapshots
     while (source := volumes.pop(cluster.source, None)) is not None:

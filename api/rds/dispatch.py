@@ -14,14 +14,14 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from api.errors import ApiError
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.model import CODEC
 from api.rds.repeats import Operation, made_before
 from api.records import CALL, Fields
 from runtime import events
-from runtime.aws_signature import Signed
+from runtime.aws_signature import SignatureScope
 from volume.errors import RecordChanged
-from volume.rights import Act
+from volume.rights import Action
 
 log = events.get_logger("api")
 
@@ -43,7 +43,7 @@ def _operations() -> dict[str, Operation]:
 OPERATIONS: Final = _operations()
 
 
-async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) -> Response:
+async def answer(plane: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
     action, given = CODEC.read(body)
     if action not in OPERATIONS:
         raise ApiError(
@@ -58,18 +58,18 @@ async def answer(plane: Plane, request: Request, body: bytes, signed: Signed) ->
     except ApiError as error:
         error.status = CODEC.status_of(error)
         raise
-    if _needed_for(action) is Act.OPERATE:
+    if _needed_for(action) is Action.OPERATE:
         log.info("action.done", action=action)
     return Response(CODEC.write(action, result), media_type="text/xml")
 
 
-def _needed_for(action: str) -> Act:
+def _needed_for(action: str) -> Action:
     if action.startswith("Download"):  # an engine's log may hold statements
-        return Act.USE
-    return Act.LOOK if action.startswith(("Describe", "List")) else Act.OPERATE
+        return Action.USE
+    return Action.LOOK if action.startswith(("Describe", "List")) else Action.OPERATE
 
 
-async def _carry_out(plane: Plane, action: str, given: Fields, call: str) -> Fields:
+async def _carry_out(plane: ControlClient, action: str, given: Fields, call: str) -> Fields:
     may_repeat = call and action.startswith(("Create", "Copy", "Restore"))
     if may_repeat and (made := await made_before(plane, call, OPERATIONS)):
         return made

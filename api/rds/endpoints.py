@@ -5,17 +5,17 @@ from typing import Final
 
 from api.arns import arn, name_in, new_name
 from api.errors import ApiError, invalid
-from api.plane import Plane
-from api.rds.estate import Estate, look
+from api.plane import ControlClient
+from api.rds.estate import Inventory, look
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
-from api.records import Fields, Kept
+from api.records import ApiRecord, Fields
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
-from volume.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, Spread
+from volume.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, BalancingPolicy
 
 _KIND: Final = "cluster-endpoint"
-_SPREADS: Final = {"READER": Spread.READERS, "ANY": Spread.ALL}
+_SPREADS: Final = {"READER": BalancingPolicy.READERS, "ANY": BalancingPolicy.ALL}
 _FILTERS: Final = {
     "db-cluster-endpoint-type": "EndpointType",
     "db-cluster-endpoint-custom-type": "CustomEndpointType",
@@ -24,7 +24,7 @@ _FILTERS: Final = {
 }
 
 
-async def create_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
+async def create_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
     estate, name = await look(plane), new_name(given["DBClusterEndpointIdentifier"])
     cluster = estate.cluster(given["DBClusterIdentifier"])
     if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(estate)):
@@ -34,20 +34,20 @@ async def create_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
             "DBClusterEndpointQuotaExceededFault",
             f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints",
         )
-    record = Kept(arn(_KIND, name), {"TagList": with_tags([], given.get("Tags", []))}, cluster.name)
+    record = ApiRecord(arn(_KIND, name), {"TagList": with_tags([], given.get("Tags", []))}, cluster.name)
     stale = estate.record(_KIND, name).removed()  # the command line removes an endpoint without its record
     return await _put(
         plane, cluster, _changed(estate, cluster, pb.CustomEndpoint(name=name), given), stale, record.saved()
     )
 
 
-async def modify_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
+async def modify_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     cluster, endpoint = _find(estate, given["DBClusterEndpointIdentifier"])
     return await _put(plane, cluster, _changed(estate, cluster, endpoint, given))
 
 
-async def delete_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
+async def delete_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     cluster, endpoint = _find(estate, given["DBClusterEndpointIdentifier"])
     records = [estate.record(_KIND, endpoint.name).removed()]
@@ -57,7 +57,7 @@ async def delete_db_cluster_endpoint(plane: Plane, given: Fields) -> Fields:
     return _fields(cluster, endpoint) | {"Status": "deleting"}
 
 
-async def describe_db_cluster_endpoints(plane: Plane, given: Fields) -> Fields:
+async def describe_db_cluster_endpoints(plane: ControlClient, given: Fields) -> Fields:
     """List endpoints. As in AWS, a name without a match yields an empty list."""
     estate = await look(plane)
     found = [
@@ -70,7 +70,9 @@ async def describe_db_cluster_endpoints(plane: Plane, given: Fields) -> Fields:
     return paged(given, "DBClusterEndpoints", filtered(given, found, _FILTERS), _order)
 
 
-def _changed(estate: Estate, cluster: pb.Cluster, old: pb.CustomEndpoint, given: Fields) -> pb.CustomEndpoint:
+def _changed(
+    estate: Inventory, cluster: pb.Cluster, old: pb.CustomEndpoint, given: Fields
+) -> pb.CustomEndpoint:
     """Apply the request to an endpoint. A member list replaces both old lists, because an endpoint has only
     one of them.
     """
@@ -87,25 +89,27 @@ def _changed(estate: Estate, cluster: pb.Cluster, old: pb.CustomEndpoint, given:
     return new
 
 
-def _members(estate: Estate, cluster: pb.Cluster, identifiers: list[str]) -> Iterator[str]:
+def _members(estate: Inventory, cluster: pb.Cluster, identifiers: list[str]) -> Iterator[str]:
     for owner, instance in map(estate.instance, identifiers):
         if owner.name != cluster.name:
             raise invalid(f"{instance.name} is an instance of {owner.name}, not of {cluster.name}")
         yield instance.name
 
 
-async def _put(plane: Plane, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record) -> Fields:
+async def _put(
+    plane: ControlClient, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record
+) -> Fields:
     await plane.ask(
         pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records), pb.ChangeReply
     )
     return _fields(*_find(await look(plane), endpoint.name))
 
 
-def _custom(estate: Estate) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
+def _custom(estate: Inventory) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
     return [(cluster, each) for cluster in estate.clusters.values() for each in cluster.custom_endpoint]
 
 
-def _find(estate: Estate, identifier: str) -> tuple[pb.Cluster, pb.CustomEndpoint]:
+def _find(estate: Inventory, identifier: str) -> tuple[pb.Cluster, pb.CustomEndpoint]:
     for cluster, each in _custom(estate):
         if each.name.lower() == name_in(identifier):
             return cluster, each
@@ -135,7 +139,7 @@ def _fields(cluster: pb.Cluster, endpoint: pb.CustomEndpoint) -> Fields:
         "DBClusterEndpointIdentifier": endpoint.name,
         "DBClusterEndpointResourceIdentifier": f"cluster-endpoint-{cluster.number}-{endpoint.name}",
         "DBClusterEndpointArn": arn(_KIND, endpoint.name),
-        "CustomEndpointType": "READER" if endpoint.spread == Spread.READERS else "ANY",
+        "CustomEndpointType": "READER" if endpoint.spread == BalancingPolicy.READERS else "ANY",
         "StaticMembers": list(endpoint.only),
         "ExcludedMembers": list(endpoint.besides),
     }

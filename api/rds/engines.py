@@ -5,9 +5,9 @@ import sys
 from typing import Final
 
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from db_instance.engines.programs import PACKAGES
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.installation import module_name
 from volume.database import EngineName
 from volume.options import checked_settings
@@ -35,7 +35,7 @@ def family_of(engine: str) -> str:
     return ENGINES[engine] + engine_version(engine)
 
 
-async def fetch_programs(plane: Plane, engine: EngineName) -> None:
+async def fetch_programs(plane: ControlClient, engine: EngineName) -> None:
     """Download the engine on first use. A slow download continues in the background, and the client is told
     to retry.
     """
@@ -54,7 +54,7 @@ async def fetch_programs(plane: Plane, engine: EngineName) -> None:
         raise invalid(f"{engine.label} is missing: {complaint}")
 
 
-async def check_parameters(plane: Plane, engine: EngineName, parameters: dict[str, str]) -> None:
+async def check_parameters(plane: ControlClient, engine: EngineName, parameters: dict[str, str]) -> None:
     """Raise an error if Sixfold or the engine rejects one of the parameters."""
     words = [f"{name}={value}" for name, value in checked_settings(engine, parameters)]
     await fetch_programs(plane, engine)
@@ -71,9 +71,9 @@ async def check_parameters(plane: Plane, engine: EngineName, parameters: dict[st
         raise invalid(f"{engine.label} rejected a parameter: {complaint.removeprefix('--set: ')}")
 
 
-def _bindir(plane: Plane, engine: EngineName) -> str:
+def _bindir(plane: ControlClient, engine: EngineName) -> str:
     """Return the directory given with `up --postgres` or `up --mysql`, if any."""
-    folder = ClusterFolder(plane.folder.parent)
+    folder = DataDirectory(plane.folder.parent)
     if not folder.exists():
         return ""
     return folder.load().mysql if engine is EngineName.MYSQL else folder.load().postgres

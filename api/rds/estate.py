@@ -6,20 +6,20 @@ from dataclasses import dataclass
 
 from api.arns import arn, name_in
 from api.errors import ApiError
-from api.plane import Plane
-from api.records import Kept, get_records
+from api.plane import ControlClient
+from api.records import ApiRecord, get_records
 from proto import clusters_pb2 as pb
 
 
 @dataclass(frozen=True, slots=True)
-class Estate:
+class Inventory:
     """The inventory as of one read. Methods take a name or an ARN, and raise RDS's error for a missing
     resource.
     """
 
     clusters: dict[str, pb.Cluster]
     snapshots: dict[str, pb.Cluster]
-    records: dict[str, Kept]
+    records: dict[str, ApiRecord]
 
     @property
     def instances(self) -> dict[str, tuple[pb.Cluster, pb.Instance]]:
@@ -40,7 +40,7 @@ class Estate:
             raise ApiError("DBInstanceNotFound", f"DBInstance {name} not found.")
         return self.instances[name]
 
-    def record(self, kind: str, name: str) -> Kept:
+    def record(self, kind: str, name: str) -> ApiRecord:
         """Return the record, or an empty one, because the command line creates none. `kind` is the ARN's
         resource type.
         """
@@ -48,10 +48,10 @@ class Estate:
         if key in self.records:
             return self.records[key]
         if kind == "db" and name in self.instances:
-            return Kept(key, cluster=self.instances[name][0].name, instance=name)
-        return Kept(key, cluster=name if kind in ("cluster", "cluster-snapshot") else "")
+            return ApiRecord(key, cluster=self.instances[name][0].name, instance=name)
+        return ApiRecord(key, cluster=name if kind in ("cluster", "cluster-snapshot") else "")
 
-    def records_of(self, kind: str) -> dict[str, Kept]:
+    def records_of(self, kind: str) -> dict[str, ApiRecord]:
         """Return the records of one resource type, by name."""
         prefix = arn(kind, "")
         return {
@@ -66,9 +66,9 @@ class Estate:
             )
 
 
-async def look(plane: Plane) -> Estate:
+async def look(plane: ControlClient) -> Inventory:
     found = (await plane.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster
-    return Estate(
+    return Inventory(
         {each.name: each for each in found if not each.is_snapshot},
         {each.name: each for each in found if each.is_snapshot},
         await get_records(plane, "arn:aws:rds:"),

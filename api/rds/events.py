@@ -7,7 +7,7 @@ from typing import Final
 
 from api.arns import arn, name_in
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.listing import paged
 from api.records import Fields
 from proto import clusters_pb2 as pb
@@ -21,7 +21,7 @@ _SOURCES: Final = {
 """For each kind of subject: its SourceType, and its ARN's resource type."""
 
 
-async def describe_events(plane: Plane, given: Fields) -> Fields:
+async def describe_events(plane: ControlClient, given: Fields) -> Fields:
     if given.get("SourceIdentifier") and not given.get("SourceType"):
         raise ApiError(
             "InvalidParameterCombination", "SourceIdentifier needs a SourceType, such as db-cluster"

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from api.errors import ApiError
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.descriptions import cluster_answer
 from api.rds.estate import look
 from api.records import Fields
@@ -22,7 +22,7 @@ _STOP_S_MAX: Final = 55.0
 _LOOK_S: Final = 0.1
 
 
-async def failover_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def failover_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     cluster, to = estate.cluster(given["DBClusterIdentifier"]), ""
     check_runs(cluster)
@@ -42,15 +42,15 @@ async def failover_db_cluster(plane: Plane, given: Fields) -> Fields:
     return await cluster_answer(plane, cluster.name)
 
 
-async def stop_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def stop_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     return await _set_stopped(plane, given, stopped=True)
 
 
-async def start_db_cluster(plane: Plane, given: Fields) -> Fields:
+async def start_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     return await _set_stopped(plane, given, stopped=False)
 
 
-async def _set_stopped(plane: Plane, given: Fields, *, stopped: bool) -> Fields:
+async def _set_stopped(plane: ControlClient, given: Fields, *, stopped: bool) -> Fields:
     cluster = (await look(plane)).cluster(given["DBClusterIdentifier"])
     if cluster.stopped == stopped:
         raise ApiError(_STATE, f"{cluster.name} is {'stopped already' if stopped else 'not stopped'}")
@@ -65,7 +65,7 @@ async def _set_stopped(plane: Plane, given: Fields, *, stopped: bool) -> Fields:
     return await cluster_answer(plane, cluster.name)
 
 
-async def _writer_serves(plane: Plane, name: str) -> bool:
+async def _writer_serves(plane: ControlClient, name: str) -> bool:
     return any(each.writes and each.serves for each in (await look(plane)).cluster(name).instance)
 
 
@@ -76,7 +76,7 @@ def check_runs(cluster: pb.Cluster) -> None:
         raise ApiError(_STATE, f"{cluster.name} has no instance; add one with CreateDBInstance")
 
 
-async def wait_for_writer(plane: Plane, cluster: str, term: int) -> None:
+async def wait_for_writer(plane: ControlClient, cluster: str, term: int) -> None:
     """Wait until the writer of this term, or of a later one, serves clients."""
 
     async def has_served() -> bool:

@@ -5,13 +5,13 @@ from typing import Final
 
 from api.arns import ACCOUNT, arn, name_in, new_name
 from api.errors import ApiError
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.descriptions import cluster_fields
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.listing import paged
 from api.rds.regions import fail_over, regions_of, remove_follower, switch_over
 from api.rds.tags import with_tags
-from api.records import Fields, Kept, put_records
+from api.records import ApiRecord, Fields, put_records
 from proto import regions_pb2 as pb
 from runtime.aws_signature import REGION
 from volume.errors import InvalidRequest, VolumeBusy
@@ -37,8 +37,8 @@ _OF_THE_CLUSTER: Final = (
 class _Global:
     """The one global cluster that a region can have."""
 
-    estate: Estate
-    record: Kept
+    estate: Inventory
+    record: ApiRecord
     regions: pb.GlobalStatus
 
     @property
@@ -76,7 +76,7 @@ class _Global:
         )
 
 
-async def create_global_cluster(plane: Plane, given: Fields) -> Fields:
+async def create_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     found, name = await _look(plane), new_name(given["GlobalClusterIdentifier"])
     if found.record.version and found.name == name:
         raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
@@ -88,19 +88,19 @@ async def create_global_cluster(plane: Plane, given: Fields) -> Fields:
             "GlobalClusterQuotaExceededFault", f"there can be one global cluster, and {found.name} exists"
         )
     fields = {key: given[key] for key in ("DeletionProtection", "EngineLifecycleSupport") if key in given}
-    record = Kept(
+    record = ApiRecord(
         arn(_KIND, name), fields | {"HasSource": True, "TagList": with_tags([], given.get("Tags", []))}
     )
     return await _save(plane, found, record)
 
 
-async def describe_global_clusters(plane: Plane, given: Fields) -> Fields:
+async def describe_global_clusters(plane: ControlClient, given: Fields) -> Fields:
     """List the global cluster. As in AWS, filters are ignored: Terraform sends one that AWS does not have."""
     found = await (_named(plane, given) if given.get("GlobalClusterIdentifier") else _look(plane))
     return paged(given, "GlobalClusters", [_fields(found)] if found.exists else [], "GlobalClusterIdentifier")
 
 
-async def modify_global_cluster(plane: Plane, given: Fields) -> Fields:
+async def modify_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     found = await _named(plane, given)
     if given.get("EngineVersion") not in (None, version := _fields(found)["EngineVersion"]):
         raise ApiError(
@@ -109,11 +109,11 @@ async def modify_global_cluster(plane: Plane, given: Fields) -> Fields:
         )
     record = found.record.with_fields({key: given[key] for key in ("DeletionProtection",) if key in given})
     if (name := new_name(given.get("NewGlobalClusterIdentifier", found.name))) != found.name:
-        record = Kept(arn(_KIND, name), record.fields)
+        record = ApiRecord(arn(_KIND, name), record.fields)
     return await _save(plane, found, record)
 
 
-async def delete_global_cluster(plane: Plane, given: Fields) -> Fields:
+async def delete_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     found = await _named(plane, given)
     if found.record.fields.get("DeletionProtection"):
         raise ApiError(
@@ -125,7 +125,7 @@ async def delete_global_cluster(plane: Plane, given: Fields) -> Fields:
     return {"GlobalCluster": _fields(found) | {"Status": "deleting"}}
 
 
-async def remove_from_global_cluster(plane: Plane, given: Fields) -> Fields:
+async def remove_from_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     found = await _named(plane, given)
     member = found.member(given["DbClusterIdentifier"])
     if member.role == "primary" and found.regions.members:
@@ -141,11 +141,11 @@ async def remove_from_global_cluster(plane: Plane, given: Fields) -> Fields:
     return await _save(plane, found, found.record.with_fields({"HasSource": stays}))
 
 
-async def switchover_global_cluster(plane: Plane, given: Fields) -> Fields:
+async def switchover_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     return await failover_global_cluster(plane, given)
 
 
-async def failover_global_cluster(plane: Plane, given: Fields) -> Fields:
+async def failover_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     """Make the target the primary. If it already is, nothing changes, so a client may retry."""
     if given.get("AllowDataLoss") and given.get("Switchover"):
         raise ApiError("InvalidParameterCombination", "give either AllowDataLoss or Switchover")
@@ -161,14 +161,14 @@ async def failover_global_cluster(plane: Plane, given: Fields) -> Fields:
     return {"GlobalCluster": _fields(await _look(plane))}
 
 
-async def _look(plane: Plane) -> _Global:
+async def _look(plane: ControlClient) -> _Global:
     """Read the global cluster. If only the command line has set up its regions, it is named `main`."""
     estate = await look(plane)
-    unnamed = Kept(arn(_KIND, MAIN_VOLUME), {"HasSource": True})
+    unnamed = ApiRecord(arn(_KIND, MAIN_VOLUME), {"HasSource": True})
     return _Global(estate, next(iter(estate.records_of(_KIND).values()), unnamed), await regions_of(plane))
 
 
-async def _named(plane: Plane, given: Fields) -> _Global:
+async def _named(plane: ControlClient, given: Fields) -> _Global:
     found, name = await _look(plane), name_in(given["GlobalClusterIdentifier"])
     if not found.exists or found.name != name:
         here = f" This region calls its global cluster {found.name}." if found.exists else ""
@@ -176,7 +176,7 @@ async def _named(plane: Plane, given: Fields) -> _Global:
     return found
 
 
-async def _save(plane: Plane, old: _Global, record: Kept) -> Fields:
+async def _save(plane: ControlClient, old: _Global, record: ApiRecord) -> Fields:
     """Store the record atomically with that of `main`, so that two requests cannot create two global
     clusters.
     """

@@ -2,20 +2,20 @@
 
 from api.arns import arn, kind_and_name
 from api.errors import ApiError
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.estate import look
 from api.records import Fields, put_records
 
 
-async def enable_http_endpoint(plane: Plane, given: Fields) -> Fields:
+async def enable_http_endpoint(plane: ControlClient, given: Fields) -> Fields:
     return await _switch(plane, given["ResourceArn"], True)
 
 
-async def disable_http_endpoint(plane: Plane, given: Fields) -> Fields:
+async def disable_http_endpoint(plane: ControlClient, given: Fields) -> Fields:
     return await _switch(plane, given["ResourceArn"], False)
 
 
-async def _switch(plane: Plane, resource: str, enabled: bool) -> Fields:
+async def _switch(plane: ControlClient, resource: str, enabled: bool) -> Fields:
     kind, name = kind_and_name(resource)
     estate = await look(plane)
     if kind != "cluster" or name not in estate.clusters:

@@ -7,15 +7,15 @@ from typing import Final
 
 from api.arns import name_in, new_name
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.descriptions import ZONES, instance_answer, instance_fields
 from api.rds.engines import ENGINES, engine_named
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.listing import filtered, paged
 from api.rds.model import to_remember
 from api.rds.parameter_groups import INSTANCE_GROUPS
 from api.rds.tags import with_tags
-from api.records import Fields, Kept
+from api.records import ApiRecord, Fields
 from proto import clusters_pb2 as pb
 from volume.limits import TIER_LAST
 
@@ -38,7 +38,7 @@ _OF_THE_CLUSTER: Final = (
 )
 
 
-async def create_db_instance(plane: Plane, given: Fields) -> Fields:
+async def create_db_instance(plane: ControlClient, given: Fields) -> Fields:
     """Create an instance. The first instance of a cluster becomes its writer."""
     estate, name = await look(plane), new_name(given["DBInstanceIdentifier"])
     if not given.get("DBClusterIdentifier"):
@@ -77,7 +77,7 @@ def _zone(name: str) -> str:
     return ZONES[(ord(found[1]) - ord("a")) % len(ZONES)] if found else name
 
 
-def _changed(estate: Estate, record: Kept, given: Fields, engine: str) -> Kept:
+def _changed(estate: Inventory, record: ApiRecord, given: Fields, engine: str) -> ApiRecord:
     """Validate the request's parameters, and return the instance's record with them applied."""
     for name in _OF_THE_CLUSTER:
         if given.get(name):
@@ -95,14 +95,14 @@ def _changed(estate: Estate, record: Kept, given: Fields, engine: str) -> Kept:
     return record.with_fields(fields)
 
 
-async def describe_db_instances(plane: Plane, given: Fields) -> Fields:
+async def describe_db_instances(plane: ControlClient, given: Fields) -> Fields:
     estate, name = await look(plane), given.get("DBInstanceIdentifier")
     instances = [estate.instance(name)] if name else estate.instances.values()
     found = filtered(given, (instance_fields(estate, *each) for each in instances), _FILTERS)
     return paged(given, "DBInstances", found, "DBInstanceIdentifier")
 
 
-async def modify_db_instance(plane: Plane, given: Fields) -> Fields:
+async def modify_db_instance(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     cluster, instance = estate.instance(given["DBInstanceIdentifier"])
     if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
@@ -117,7 +117,7 @@ async def modify_db_instance(plane: Plane, given: Fields) -> Fields:
     return await instance_answer(plane, instance.name)
 
 
-async def reboot_db_instance(plane: Plane, given: Fields) -> Fields:
+async def reboot_db_instance(plane: ControlClient, given: Fields) -> Fields:
     cluster, instance = (await look(plane)).instance(given["DBInstanceIdentifier"])
     if given.get("ForceFailover"):
         raise ApiError(
@@ -129,7 +129,7 @@ async def reboot_db_instance(plane: Plane, given: Fields) -> Fields:
     return await instance_answer(plane, instance.name)
 
 
-async def delete_db_instance(plane: Plane, given: Fields) -> Fields:
+async def delete_db_instance(plane: ControlClient, given: Fields) -> Fields:
     """Delete an instance.
 
     If it is the writer, another instance takes over first. The cluster keeps the data.

@@ -6,7 +6,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.estate import look
 from api.rds.listing import paged
 from api.records import Fields
@@ -18,7 +18,7 @@ from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable
 _LINES: Final = 10_000
 
 
-async def describe_db_log_files(plane: Plane, given: Fields) -> Fields:
+async def describe_db_log_files(plane: ControlClient, given: Fields) -> Fields:
     found = [
         {"LogFileName": each.name, "Size": each.size_bytes, "LastWritten": round(1000 * each.written_s)}
         for each in (await _ask(plane, given, pb.ListLogsRequest(), pb.ListLogsReply)).file
@@ -29,7 +29,7 @@ async def describe_db_log_files(plane: Plane, given: Fields) -> Fields:
     return paged(given, "DescribeDBLogFiles", found, "LogFileName")
 
 
-async def download_db_log_file_portion(plane: Plane, given: Fields) -> Fields:
+async def download_db_log_file_portion(plane: ControlClient, given: Fields) -> Fields:
     marker, lines = given.get("Marker", ""), given.get("NumberOfLines") or _LINES
     if not re.fullmatch(r"[0-9]{0,18}", marker):
         raise invalid("Marker must be 0, or the Marker of the previous answer")
@@ -49,7 +49,7 @@ async def download_db_log_file_portion(plane: Plane, given: Fields) -> Fields:
     }
 
 
-async def _ask(plane: Plane, given: Fields, request: Message, reply: type[Reply]) -> Reply:
+async def _ask(plane: ControlClient, given: Fields, request: Message, reply: type[Reply]) -> Reply:
     _, instance = (await look(plane)).instance(given["DBInstanceIdentifier"])
     try:
         return await INSTANCE.ask(plane.transport, instance.address, request, reply)

@@ -9,8 +9,8 @@ import uuid
 from typing import Final, NamedTuple
 
 from api.errors import ApiError
-from api.plane import Plane
-from api.records import Fields, Kept
+from api.plane import ControlClient
+from api.records import ApiRecord, Fields
 from api.secrets import find_secret, new_secret
 from proto import clusters_pb2 as pb
 
@@ -28,12 +28,12 @@ class PasswordChange(NamedTuple):
     """The cluster's record, and the secret's if that changes."""
 
 
-async def secret_of(plane: Plane, cluster: Kept) -> Kept | None:
+async def secret_of(plane: ControlClient, cluster: ApiRecord) -> ApiRecord | None:
     managed = cluster.fields.get(_FIELD)
     return await find_secret(plane, managed["SecretArn"]) if managed else None
 
 
-def password_change(cluster: Kept, secret: Kept | None, user: str, given: Fields) -> PasswordChange:
+def password_change(cluster: ApiRecord, secret: ApiRecord | None, user: str, given: Fields) -> PasswordChange:
     """Plan the change. `cluster` is the record with the request's other changes, and `secret` the current
     managed secret.
     """
@@ -54,7 +54,9 @@ def password_change(cluster: Kept, secret: Kept | None, user: str, given: Fields
     return _with_new_password(cluster, secret, user, given.get("MasterUserSecretKmsKeyId"))
 
 
-def _with_new_password(cluster: Kept, secret: Kept | None, user: str, key_id: str | None) -> PasswordChange:
+def _with_new_password(
+    cluster: ApiRecord, secret: ApiRecord | None, user: str, key_id: str | None
+) -> PasswordChange:
     password = secrets.token_urlsafe(21)
     if not secret:
         secret = new_secret(f"rds!cluster-{uuid.uuid4()}", {"OwningService": "rds"}, cluster.cluster)

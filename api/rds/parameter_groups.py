@@ -6,13 +6,13 @@ from typing import Final
 
 from api.arns import arn, name_in
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.descriptions import default_group
 from api.rds.engines import ENGINES, check_parameters, engine_named
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.listing import paged
 from api.rds.tags import with_tags
-from api.records import Fields, Kept, put_records
+from api.records import ApiRecord, Fields, put_records
 from proto import clusters_pb2 as pb
 
 
@@ -30,7 +30,7 @@ class _Groups:
     user_field: str
     """The field in which a cluster's or an instance's record names its group."""
 
-    def find(self, estate: Estate, identifier: str) -> Kept:
+    def find(self, estate: Inventory, identifier: str) -> ApiRecord:
         """Return the group's record. Each family has a default group, with no parameters and no stored
         record.
         """
@@ -43,7 +43,7 @@ class _Groups:
             raise ApiError("DBParameterGroupNotFound", f"{self.shape} {name} not found.")
         return record
 
-    def for_engine(self, estate: Estate, identifier: str, engine: str) -> Kept:
+    def for_engine(self, estate: Inventory, identifier: str, engine: str) -> ApiRecord:
         group = self.find(estate, identifier)
         if engine_named(group.fields["DBParameterGroupFamily"]) != engine:
             raise ApiError(
@@ -51,7 +51,7 @@ class _Groups:
             )
         return group
 
-    async def create(self, plane: Plane, given: Fields, parameters: Fields | None = None) -> Fields:
+    async def create(self, plane: ControlClient, given: Fields, parameters: Fields | None = None) -> Fields:
         name, family = given[f"{self.shape}Name"].lower(), given["DBParameterGroupFamily"]
         if not re.fullmatch(r"(?!default\.)[a-z][a-z0-9.-]{0,254}", name):
             raise invalid(
@@ -66,7 +66,7 @@ class _Groups:
         await put_records(plane, record.saved())
         return {self.shape: record.fields}
 
-    async def copy(self, plane: Plane, given: Fields) -> Fields:
+    async def copy(self, plane: ControlClient, given: Fields) -> Fields:
         source = self.find(await look(plane), given[f"Source{self.shape}Identifier"]).fields
         wanted = {
             f"{self.shape}Name": given[f"Target{self.shape}Identifier"],
@@ -75,20 +75,20 @@ class _Groups:
         }
         return await self.create(plane, given | wanted, source.get("Parameters"))
 
-    async def describe(self, plane: Plane, given: Fields) -> Fields:
+    async def describe(self, plane: ControlClient, given: Fields) -> Fields:
         estate, name = await look(plane), given.get(f"{self.shape}Name")
         names = [name] if name else [*map(default_group, ENGINES), *estate.records_of(self.kind)]
         return paged(
             given, f"{self.shape}s", (self.find(estate, each).fields for each in names), f"{self.shape}Name"
         )
 
-    async def parameters(self, plane: Plane, given: Fields) -> Fields:
+    async def parameters(self, plane: ControlClient, given: Fields) -> Fields:
         """List only the parameters that a user has set. The engine shows the others in SQL."""
         group = self.find(await look(plane), given[f"{self.shape}Name"])
         found = group.fields.get("Parameters", {}).values() if given.get("Source", "user") == "user" else ()
         return paged(given, "Parameters", found, "ParameterName")
 
-    async def modify(self, plane: Plane, given: Fields) -> Fields:
+    async def modify(self, plane: ControlClient, given: Fields) -> Fields:
         changes = {each["ParameterName"]: each for each in map(_parameter, given["Parameters"])}
         estate = await look(plane)
         group = self._own(estate, given)
@@ -98,7 +98,7 @@ class _Groups:
             await check_parameters(plane, engine, settings_in(group.fields))
         return await self._save(plane, await look(plane), group)
 
-    async def reset(self, plane: Plane, given: Fields) -> Fields:
+    async def reset(self, plane: ControlClient, given: Fields) -> Fields:
         names = {each.get("ParameterName", "").lower() for each in given.get("Parameters", [])}
         if bool(names) == bool(given.get("ResetAllParameters")):
             raise ApiError("InvalidParameterCombination", "give either Parameters or ResetAllParameters")
@@ -109,7 +109,7 @@ class _Groups:
         }
         return await self._save(plane, estate, group.with_fields({"Parameters": left}))
 
-    async def delete(self, plane: Plane, given: Fields) -> Fields:
+    async def delete(self, plane: ControlClient, given: Fields) -> Fields:
         estate = await look(plane)
         group = self._own(estate, given)
         if users := self._users(estate, group):
@@ -117,7 +117,7 @@ class _Groups:
         await put_records(plane, group.removed())
         return {}
 
-    async def _save(self, plane: Plane, estate: Estate, group: Kept) -> Fields:
+    async def _save(self, plane: ControlClient, estate: Inventory, group: ApiRecord) -> Fields:
         """Apply the group, then store its record. If the request is interrupted, the group looks unchanged
         and clients retry.
         """
@@ -127,13 +127,13 @@ class _Groups:
         await put_records(plane, group.saved())
         return group.fields
 
-    def _own(self, estate: Estate, given: Fields) -> Kept:
+    def _own(self, estate: Inventory, given: Fields) -> ApiRecord:
         group = self.find(estate, given[f"{self.shape}Name"])
         if not group.version:
             raise invalid("a default parameter group cannot be modified: create your own")
         return group
 
-    def _users(self, estate: Estate, group: Kept) -> list[str]:
+    def _users(self, estate: Inventory, group: ApiRecord) -> list[str]:
         records, own_name = estate.records_of(self.user_kind), group.fields[f"{self.shape}Name"]
         return [name for name, each in records.items() if each.fields.get(self.user_field) == own_name]
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from api.plane import Plane
+from api.plane import ControlClient
 from proto import control_pb2
 from proto import regions_pb2 as pb
 from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeBusy
@@ -18,17 +18,17 @@ _REACH_S: Final = 3.0
 _LOOK_S: Final = 0.2
 
 
-async def regions_of(plane: Plane) -> pb.GlobalStatus:
+async def regions_of(plane: ControlClient) -> pb.GlobalStatus:
     """Return the global status, which is empty if there are no other regions."""
     return (await plane.ask(control_pb2.StatusRequest(), control_pb2.StatusReply)).status.regions
 
 
-async def switch_over(plane: Plane, target: pb.RegionStatus) -> None:
+async def switch_over(plane: ControlClient, target: pb.RegionStatus) -> None:
     standing = await plane.ask(pb.SwitchoverRequest(to=target.name), pb.Standing, _CHANGE_S_MAX)
     await _wait_until_begun(plane, standing)
 
 
-async def fail_over(plane: Plane, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
+async def fail_over(plane: ControlClient, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
     """Promote the target, even if the primary is reachable."""
     there = await _plane_of(plane, regions, target)
     if there is None:
@@ -37,7 +37,7 @@ async def fail_over(plane: Plane, regions: pb.GlobalStatus, target: pb.RegionSta
     await _wait_until_begun(plane, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX))
 
 
-async def remove_follower(plane: Plane, regions: pb.GlobalStatus, follower: pb.RegionStatus) -> None:
+async def remove_follower(plane: ControlClient, regions: pb.GlobalStatus, follower: pb.RegionStatus) -> None:
     """Detach a secondary region as a standalone cluster.
 
     If it is unreachable, only the primary forgets it.
@@ -47,13 +47,15 @@ async def remove_follower(plane: Plane, regions: pb.GlobalStatus, follower: pb.R
     await (there or plane).ask(pb.LeaveRequest(region=follower.name), pb.Standing, _CHANGE_S_MAX)
 
 
-async def _note_if_abroad(plane: Plane, there: Plane, what: str) -> None:
+async def _note_if_abroad(plane: ControlClient, there: ControlClient, what: str) -> None:
     """Audit a call to another region locally, because that region's audit log cannot name the user."""
     if there is not plane:
         await plane.note(what)
 
 
-async def _plane_of(plane: Plane, regions: pb.GlobalStatus, region: pb.RegionStatus) -> Plane | None:
+async def _plane_of(
+    plane: ControlClient, regions: pb.GlobalStatus, region: pb.RegionStatus
+) -> ControlClient | None:
     """Return a client for a region's control plane, or None if it is unreachable or another deployment has
     its address.
     """
@@ -71,7 +73,7 @@ async def _plane_of(plane: Plane, regions: pb.GlobalStatus, region: pb.RegionSta
     return there if found.own == region.name and shared_reigns else None
 
 
-async def _wait_until_begun(plane: Plane, standing: pb.Standing) -> None:
+async def _wait_until_begun(plane: ControlClient, standing: pb.Standing) -> None:
     """Wait until this region learns that the new primary serves clients. Time out silently."""
     id = standing.charter.reigns[-1].id
     with suppress(TimeoutError):

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from api.arns import kind_and_name
-from api.plane import Plane
+from api.plane import ControlClient
 from api.records import MADE_BY, Fields, get_records
 
-Operation = Callable[[Plane, Fields], Awaitable[Fields]]
+Operation = Callable[[ControlClient, Fields], Awaitable[Fields]]
 
 _SHAPES: Final = {
     "cluster": ("DBCluster", "Identifier"),
@@ -26,7 +26,7 @@ _SHAPES: Final = {
 """For each resource type: its shape, and the suffix of the parameter that names it."""
 
 
-async def made_before(plane: Plane, call: str, operations: Mapping[str, Operation]) -> Fields:
+async def made_before(plane: ControlClient, call: str, operations: Mapping[str, Operation]) -> Fields:
     """Return the descriptions of what an earlier attempt of this call created, if anything."""
     answer: Fields = {}
     for key, record in (await get_records(plane, "arn:aws:rds:")).items():

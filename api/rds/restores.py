@@ -3,17 +3,17 @@
 import time
 
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_answer, cluster_fields
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.moments import in_words, microseconds, too_early
 from api.records import Fields
 from proto import clusters_pb2 as pb
 from volume.errors import LsnCollected
 
 
-async def restore_db_cluster_from_snapshot(plane: Plane, given: Fields) -> Fields:
+async def restore_db_cluster_from_snapshot(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     snapshot = estate.snapshot(given["SnapshotIdentifier"])
     if not snapshot.ready:
@@ -25,7 +25,7 @@ async def restore_db_cluster_from_snapshot(plane: Plane, given: Fields) -> Field
     return await cluster_answer(plane, request.name)
 
 
-async def restore_db_cluster_to_point_in_time(plane: Plane, given: Fields) -> Fields:
+async def restore_db_cluster_to_point_in_time(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     source, time_s = _source(estate, given), _time_s(given)
     request = new_cluster(estate, given, source)
@@ -38,7 +38,7 @@ async def restore_db_cluster_to_point_in_time(plane: Plane, given: Fields) -> Fi
     return await cluster_answer(plane, request.name)
 
 
-def _source(estate: Estate, given: Fields) -> pb.Cluster:
+def _source(estate: Inventory, given: Fields) -> pb.Cluster:
     if ("SourceDBClusterIdentifier" in given) == ("SourceDbClusterResourceId" in given):
         raise ApiError(
             "InvalidParameterCombination",

@@ -4,13 +4,13 @@ from typing import Final
 
 from api.arns import arn, name_in, new_name
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.descriptions import cluster_fields, encryption_of
 from api.rds.engines import ENGINES, engine_version
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
-from api.records import Fields, Kept, put_records
+from api.records import ApiRecord, Fields, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2
 
@@ -33,7 +33,7 @@ _FILTERS: Final = {
 }
 
 
-async def create_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
+async def create_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     cluster = estate.cluster(given["DBClusterIdentifier"])
     name = new_name(given["DBClusterSnapshotIdentifier"])
@@ -42,7 +42,9 @@ async def create_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
     return await _answer(plane, name)
 
 
-async def make_final_snapshot(plane: Plane, estate: Estate, cluster: pb.Cluster, identifier: str) -> None:
+async def make_final_snapshot(
+    plane: ControlClient, estate: Inventory, cluster: pb.Cluster, identifier: str
+) -> None:
     """Create the final snapshot. One left by an interrupted deletion is recreated, because the cluster may
     have changed since.
     """
@@ -54,7 +56,7 @@ async def make_final_snapshot(plane: Plane, estate: Estate, cluster: pb.Cluster,
     await _make(plane, name, cluster, _remembered(estate, cluster, []) | {"FinalOf": cluster.number})
 
 
-async def copy_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
+async def copy_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     source = estate.snapshot(given["SourceDBClusterSnapshotIdentifier"])
     name = new_name(given["TargetDBClusterSnapshotIdentifier"])
@@ -70,7 +72,7 @@ async def copy_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
     return await _answer(plane, name)
 
 
-async def describe_db_cluster_snapshots(plane: Plane, given: Fields) -> Fields:
+async def describe_db_cluster_snapshots(plane: ControlClient, given: Fields) -> Fields:
     estate, name = await look(plane), given.get("DBClusterSnapshotIdentifier")
     if given.get("SnapshotType", "manual") not in _TYPES:
         raise invalid(f"SnapshotType must be one of: {', '.join(_TYPES)}")
@@ -83,19 +85,19 @@ async def describe_db_cluster_snapshots(plane: Plane, given: Fields) -> Fields:
     return paged(given, "DBClusterSnapshots", filtered(given, found, _FILTERS), "DBClusterSnapshotIdentifier")
 
 
-async def delete_db_cluster_snapshot(plane: Plane, given: Fields) -> Fields:
+async def delete_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     snapshot = estate.snapshot(given["DBClusterSnapshotIdentifier"])
     await _delete(plane, snapshot.name)
     return {"DBClusterSnapshot": _fields(estate, snapshot) | {"Status": "deleted"}}
 
 
-async def describe_db_cluster_snapshot_attributes(plane: Plane, given: Fields) -> Fields:
+async def describe_db_cluster_snapshot_attributes(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     return _attributes(estate.record(_KIND, estate.snapshot(given["DBClusterSnapshotIdentifier"]).name))
 
 
-async def modify_db_cluster_snapshot_attribute(plane: Plane, given: Fields) -> Fields:
+async def modify_db_cluster_snapshot_attribute(plane: ControlClient, given: Fields) -> Fields:
     """Only store the list of accounts, because there are no other accounts."""
     estate = await look(plane)
     record = estate.record(_KIND, estate.snapshot(given["DBClusterSnapshotIdentifier"]).name)
@@ -107,7 +109,7 @@ async def modify_db_cluster_snapshot_attribute(plane: Plane, given: Fields) -> F
     return _attributes(record)
 
 
-def _remembered(estate: Estate, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
+def _remembered(estate: Inventory, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
     found = cluster_fields(estate, cluster)
     inherited = found.get("TagList", []) if found.get("CopyTagsToSnapshot") else []
     return {key: found[key] for key in _OF_THE_CLUSTER if found.get(key) is not None} | {
@@ -115,26 +117,26 @@ def _remembered(estate: Estate, cluster: pb.Cluster, tags: list[Fields]) -> Fiel
     }
 
 
-async def _make(plane: Plane, name: str, source: pb.Cluster, fields: Fields) -> None:
+async def _make(plane: ControlClient, name: str, source: pb.Cluster, fields: Fields) -> None:
     if not source.ready:
         code = "InvalidDBClusterSnapshotStateFault" if source.is_snapshot else "InvalidDBClusterStateFault"
         raise ApiError(code, f"{source.name} is still being created; try again")
-    record = Kept(arn(_KIND, name), fields, cluster=name).saved()
+    record = ApiRecord(arn(_KIND, name), fields, cluster=name).saved()
     await plane.ask(
         pb.MakeSnapshotRequest(name=name, source=source.name, record=[record]), pb.MakeClusterReply
     )
 
 
-async def _delete(plane: Plane, name: str) -> None:
+async def _delete(plane: ControlClient, name: str) -> None:
     await plane.ask(control_pb2.DeleteClusterRequest(name=name), control_pb2.DeleteClusterReply)
 
 
-async def _answer(plane: Plane, name: str) -> Fields:
+async def _answer(plane: ControlClient, name: str) -> Fields:
     estate = await look(plane)
     return {"DBClusterSnapshot": _fields(estate, estate.snapshot(name))}
 
 
-def _fields(estate: Estate, snapshot: pb.Cluster) -> Fields:
+def _fields(estate: Inventory, snapshot: pb.Cluster) -> Fields:
     source = estate.clusters.get(snapshot.source)
     usual = {
         "DBClusterIdentifier": snapshot.source,
@@ -160,7 +162,7 @@ def _fields(estate: Estate, snapshot: pb.Cluster) -> Fields:
     )
 
 
-def _attributes(record: Kept) -> Fields:
+def _attributes(record: ApiRecord) -> Fields:
     restore = {"AttributeName": "restore", "AttributeValues": record.fields.get("SharedWith", [])}
     return {
         "DBClusterSnapshotAttributesResult": {

@@ -5,18 +5,18 @@ from typing import Final
 
 from api.arns import arn, name_in
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.descriptions import ZONES
-from api.rds.estate import Estate, look
+from api.rds.estate import Inventory, look
 from api.rds.listing import paged
 from api.rds.tags import with_tags
-from api.records import Fields, Kept, put_records
+from api.records import ApiRecord, Fields, put_records
 
 _KIND: Final = "subgrp"
 _DEFAULT: Final = "default"
 
 
-def subnet_group(estate: Estate, identifier: str) -> Fields:
+def subnet_group(estate: Inventory, identifier: str) -> Fields:
     """Describe a subnet group. Raises ApiError if it does not exist."""
     name = name_in(identifier)
     if name != _DEFAULT and not estate.record(_KIND, name).version:
@@ -24,7 +24,7 @@ def subnet_group(estate: Estate, identifier: str) -> Fields:
     return _fields(name, estate.record(_KIND, name))
 
 
-def _fields(name: str, record: Kept) -> Fields:
+def _fields(name: str, record: ApiRecord) -> Fields:
     return {
         "DBSubnetGroupName": name,
         "DBSubnetGroupArn": arn(_KIND, name),
@@ -36,7 +36,7 @@ def _fields(name: str, record: Kept) -> Fields:
     } | record.fields
 
 
-async def create_db_subnet_group(plane: Plane, given: Fields) -> Fields:
+async def create_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
     name = given["DBSubnetGroupName"].lower()
     if not re.fullmatch(r"[a-z0-9_. -]{1,255}", name):
         raise invalid(
@@ -50,13 +50,13 @@ async def create_db_subnet_group(plane: Plane, given: Fields) -> Fields:
     )
 
 
-async def modify_db_subnet_group(plane: Plane, given: Fields) -> Fields:
+async def modify_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     name = _own(estate, given)
     return await _save(plane, name, estate.record(_KIND, name), given)
 
 
-async def _save(plane: Plane, name: str, record: Kept, given: Fields) -> Fields:
+async def _save(plane: ControlClient, name: str, record: ApiRecord, given: Fields) -> Fields:
     subnets = [
         {
             "SubnetIdentifier": id,
@@ -71,13 +71,13 @@ async def _save(plane: Plane, name: str, record: Kept, given: Fields) -> Fields:
     return {"DBSubnetGroup": _fields(name, record)}
 
 
-async def describe_db_subnet_groups(plane: Plane, given: Fields) -> Fields:
+async def describe_db_subnet_groups(plane: ControlClient, given: Fields) -> Fields:
     estate, name = await look(plane), given.get("DBSubnetGroupName")
     names = [name] if name else [_DEFAULT, *estate.records_of(_KIND)]
     return paged(given, "DBSubnetGroups", (subnet_group(estate, each) for each in names), "DBSubnetGroupName")
 
 
-async def delete_db_subnet_group(plane: Plane, given: Fields) -> Fields:
+async def delete_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
     estate = await look(plane)
     name = _own(estate, given)
     for cluster, record in estate.records_of("cluster").items():
@@ -87,7 +87,7 @@ async def delete_db_subnet_group(plane: Plane, given: Fields) -> Fields:
     return {}
 
 
-def _own(estate: Estate, given: Fields) -> str:
+def _own(estate: Inventory, given: Fields) -> str:
     """Return the name of a user-created group, and reject the default group."""
     name: str = subnet_group(estate, given["DBSubnetGroupName"])["DBSubnetGroupName"]
     if name == _DEFAULT:

@@ -4,9 +4,9 @@ from typing import Final
 
 from api.arns import kind_and_name
 from api.errors import ApiError, invalid
-from api.plane import Plane
+from api.plane import ControlClient
 from api.rds.estate import look
-from api.records import Fields, Kept, put_records
+from api.records import ApiRecord, Fields, put_records
 
 TAGS_MAX: Final = 50
 _KEY_LENGTH_MAX: Final = 128
@@ -32,17 +32,17 @@ def with_tags(before: list[Fields], added: list[Fields]) -> list[Fields]:
     return [{"Key": key, "Value": value} for key, value in tags.items()]
 
 
-async def list_tags_for_resource(plane: Plane, given: Fields) -> Fields:
+async def list_tags_for_resource(plane: ControlClient, given: Fields) -> Fields:
     return {"TagList": (await _record(plane, given)).fields.get("TagList", [])}
 
 
-async def add_tags_to_resource(plane: Plane, given: Fields) -> Fields:
+async def add_tags_to_resource(plane: ControlClient, given: Fields) -> Fields:
     record = await _record(plane, given)
     await _save(plane, record, with_tags(record.fields.get("TagList", []), given["Tags"]))
     return {}
 
 
-async def remove_tags_from_resource(plane: Plane, given: Fields) -> Fields:
+async def remove_tags_from_resource(plane: ControlClient, given: Fields) -> Fields:
     record = await _record(plane, given)
     await _save(
         plane,
@@ -52,13 +52,13 @@ async def remove_tags_from_resource(plane: Plane, given: Fields) -> Fields:
     return {}
 
 
-async def _save(plane: Plane, record: Kept, tags: list[Fields]) -> None:
+async def _save(plane: ControlClient, record: ApiRecord, tags: list[Fields]) -> None:
     if not record.version and not record.cluster:
         raise invalid("a default group cannot have tags")
     await put_records(plane, record.with_fields({"TagList": tags}).saved())
 
 
-async def _record(plane: Plane, given: Fields) -> Kept:
+async def _record(plane: ControlClient, given: Fields) -> ApiRecord:
     """Return the resource's record. Resources from the command line have no stored one yet, and default
     groups never do.
     """

@@ -7,26 +7,26 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from archive.contents import Facts
+from archive.contents import ClusterProperties
 from archive.sealing import stored_key
-from archive.store import Archive
-from control_plane.agents import Agents
-from control_plane.backup.keeper import Keeper
-from control_plane.backup.log_chain import BackupParts
-from control_plane.backup.marks import Marks
+from archive.store import BackupStore
+from control_plane.agents import RpcClients
+from control_plane.backup.keeper import Pruner
+from control_plane.backup.log_chain import BackupContext
+from control_plane.backup.marks import LogPositions
 from control_plane.backup.nodes import BackupNodes
-from control_plane.backup.sealing import BackupSealing
+from control_plane.backup.sealing import BackupEncryption
 from control_plane.backup.uploader import Uploader
-from control_plane.decisions.backups import Pace, backup_of, check_place, put_backup
+from control_plane.decisions.backups import BackupSchedule, backup_of, check_place, put_backup
 from control_plane.decisions.model import Backup
 from control_plane.deployment_clock import DeploymentClock
 from control_plane.metadata.metadata import Metadata
-from control_plane.points import Points
+from control_plane.points import RestorePointFinder
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
 from runtime.keyring import Keyring
-from runtime.object_access import Access
-from runtime.object_store import Objects
+from runtime.object_access import ObjectStoreAccess
+from runtime.object_store import ObjectStore
 from runtime.transport import Transport
 from volume.errors import ArchiveDamaged, InvalidRequest, StoreUnavailable, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
@@ -35,33 +35,33 @@ events = get_logger("control.backup")
 
 _CLAIM_S: Final = 20.0
 _LAST_LOG_S: Final = 5.0
-_USUAL_PACE: Final = Pace()
+_USUAL_PACE: Final = BackupSchedule()
 
 
-class Backups:
+class BackupController:
     """The controller of all clusters' backups."""
 
     def __init__(
         self,
         metadata: Metadata,
-        agents: Agents,
+        agents: RpcClients,
         transport: Transport,
         keyring: Keyring,
         clock: Clock,
         dice: random.Random,
-        pace: Pace = _USUAL_PACE,
-        configured: Callable[[], Facts] = lambda: Facts(0),
+        pace: BackupSchedule = _USUAL_PACE,
+        configured: Callable[[], ClusterProperties] = lambda: ClusterProperties(0),
     ) -> None:
         """`configured` returns the properties that the metadata lacks, such as the engine's settings."""
-        marks = Marks(metadata, Points(metadata, agents))
+        marks = LogPositions(metadata, RestorePointFinder(metadata, agents))
         history = (clock if isinstance(clock, DeploymentClock) else DeploymentClock(clock, metadata)).history
-        self.parts: Final = BackupParts(
+        self.parts: Final = BackupContext(
             metadata, BackupNodes(metadata, transport), marks, clock, pace, configured, history
         )
         self.uploaders: Final[dict[str, Uploader]] = {}
         self.unopened: Final[dict[str, str]] = {}
         """By cluster: why it has no uploader."""
-        self.sealing: Final = BackupSealing(metadata.key) if metadata.key else None
+        self.sealing: Final = BackupEncryption(metadata.key) if metadata.key else None
         self._metadata = metadata
         self._keyring = keyring
         self._dice = dice
@@ -78,7 +78,9 @@ class Backups:
         finally:
             await asyncio.gather(*map(self._end, list(self._tasks)))
 
-    async def turn_on(self, cluster: str, access: Access, bytes_per_s: int = 0, keep_s: int = 0) -> None:
+    async def turn_on(
+        self, cluster: str, access: ObjectStoreAccess, bytes_per_s: int = 0, keep_s: int = 0
+    ) -> None:
         """Start or resume a backup, or replace its access key.
 
         If the location is rejected, the current backup continues.
@@ -102,12 +104,12 @@ class Backups:
             await self._follow()
         events.info("backup.on", cluster=cluster, url=access.url)
 
-    async def _claim(self, objects: Objects, identity: str, cluster: str) -> None:
+    async def _claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
         if self.sealing:
             await self.sealing.claim(objects, identity, cluster)
             return
         try:
-            await Archive(objects).claim(identity, cluster)
+            await BackupStore(objects).claim(identity, cluster)
         except ArchiveDamaged as error:
             if await stored_key(objects) is None:
                 raise
@@ -158,15 +160,15 @@ class Backups:
             except VolumeError as error:
                 self.unopened[cluster] = str(error)
                 continue
-            archive = self.sealing.archive(objects) if self.sealing else Archive(objects)
+            archive = self.sealing.archive(objects) if self.sealing else BackupStore(objects)
             self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.parts)
             self._tasks[cluster] = asyncio.create_task(self._run(self.uploaders[cluster], objects))
 
-    async def _run(self, uploader: Uploader, objects: Objects) -> None:
+    async def _run(self, uploader: Uploader, objects: ObjectStore) -> None:
         async with asyncio.TaskGroup() as tasks:
             if self.sealing:
                 tasks.create_task(self.sealing.keep_current(objects, uploader, self.parts.clock))
-            tasks.create_task(Keeper(uploader, self.parts).run())
+            tasks.create_task(Pruner(uploader, self.parts).run())
             await uploader.run()
 
     async def _end(self, cluster: str) -> None:

@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from archive.contents import PART_BYTES, ArchivedLayer, ArchiveIndex, Base, BaseEntry, Mark
+from archive.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackup, BaseBackupEntry, LogPosition
 from archive.envelope import wrap
-from archive.store import Archive
-from control_plane.backup.nodes import BackupNodes, Supplier, chunks_of
+from archive.store import BackupStore
+from control_plane.backup.nodes import BackupNodes, SourceSegment, chunks_of
 from runtime.clock import Clock
 from volume.errors import CorruptPage, LsnCollected, ObjectExists, StoreUnavailable, VolumeError
 from volume.ids import GroupId, VolumeId
@@ -23,7 +23,7 @@ class BaseProgress:
 
 
 @dataclass(slots=True)
-class _Stock:
+class _ReusableLayers:
     """The uploaded layers that a new base backup may reuse.
 
     These are the layers of base backups in the index, and those of the current generation. Pruning may delete
@@ -31,15 +31,15 @@ class _Stock:
     """
 
     generation: int
-    named: dict[str, ArchivedLayer] = field(default_factory=dict)
+    named: dict[str, BackupLayer] = field(default_factory=dict)
     parts: set[str] = field(default_factory=set)
 
-    def add(self, base: Base) -> None:
+    def add(self, base: BaseBackup) -> None:
         for layer in (each for layers in base.layers for each in layers):
             self.named.setdefault(layer.identity, layer)
             self.parts.update(layer.parts)
 
-    def placed(self, layer: ArchivedLayer) -> ArchivedLayer:
+    def placed(self, layer: BackupLayer) -> BackupLayer:
         known = self.named.get(layer.identity)
         return replace(layer, generation=known.generation if known else self.generation)
 
@@ -47,7 +47,7 @@ class _Stock:
 class BaseCopier:
     """The uploader of the base backups of one backup location."""
 
-    def __init__(self, archive: Archive, nodes: BackupNodes, clock: Clock, bytes_per_s: int) -> None:
+    def __init__(self, archive: BackupStore, nodes: BackupNodes, clock: Clock, bytes_per_s: int) -> None:
         self._archive = archive
         self._nodes = nodes
         self._clock = clock
@@ -57,12 +57,12 @@ class BaseCopier:
         self.progress = BaseProgress()
         self.written_bytes = 0
 
-    async def copy(self, volume: VolumeId, mark: Mark, index: ArchiveIndex) -> BaseEntry:
+    async def copy(self, volume: VolumeId, mark: LogPosition, index: BackupIndex) -> BaseBackupEntry:
         """Upload the volume as of a commit. The caller adds the result to the index. Raises LsnCollected."""
         span = next((each for each in reversed(index.spans) if each.bases), None)
-        last = await self._archive.base(span.bases[-1]) if span else Base(mark, ())
+        last = await self._archive.base(span.bases[-1]) if span else BaseBackup(mark, ())
         continues = span is not None and span.volume == volume and span == index.spans[-1]
-        there = _Stock(index.generation)
+        there = _ReusableLayers(index.generation)
         there.add(last)
         if not continues:  # a fork has the layers of its source at that time
             for entry in sorted(index.bases, key=lambda each: abs(each.time_us - mark.time_us))[:2]:
@@ -72,7 +72,7 @@ class BaseCopier:
         suppliers = await self._nodes.suppliers(volume)
         groups = [GroupId(group) for group in range(len(mark.ends))]
         chosen = {group: (node, last.layers[group]) for group, node in zip(groups, last.nodes, strict=False)}
-        sizes: dict[GroupId, tuple[Supplier, int]] = {}
+        sizes: dict[GroupId, tuple[SourceSegment, int]] = {}
         for group in groups:
             node, _ = chosen.setdefault(group, ("", ()))
             if not mark.end_of(group):
@@ -83,24 +83,26 @@ class BaseCopier:
         for group, (supplier, _) in sizes.items():
             chosen[group] = supplier.node, await self._copy_group(supplier, mark, there)
         nodes, layers = zip(*(chosen[group] for group in groups), strict=True)
-        return await self._finish(volume, Base(mark, layers, nodes), index.generation)
+        return await self._finish(volume, BaseBackup(mark, layers, nodes), index.generation)
 
-    async def _finish(self, volume: VolumeId, base: Base, generation: int) -> BaseEntry:
+    async def _finish(self, volume: VolumeId, base: BaseBackup, generation: int) -> BaseBackupEntry:
         data = wrap(base)
         name = f"bases/{generation}/{volume}-{base.mark.lsn:016x}-{checksum(data):08x}"
         with suppress(ObjectExists):
             await self._put(name, data)
         self.progress = BaseProgress()
         self._failures.clear()
-        return BaseEntry(name, base.mark.lsn, base.mark.time_us)
+        return BaseBackupEntry(name, base.mark.lsn, base.mark.time_us)
 
-    async def _choose(self, suppliers: list[Supplier], usual: str, mark: Mark) -> tuple[Supplier, int]:
+    async def _choose(
+        self, suppliers: list[SourceSegment], usual: str, mark: LogPosition
+    ) -> tuple[SourceSegment, int]:
         """Choose a source node, and return it with the size of its layers.
 
         Each node has different layers, so a change of node copies the whole group again.
         """
 
-        def rank(each: Supplier) -> tuple[int, bool]:
+        def rank(each: SourceSegment) -> tuple[int, bool]:
             return self._failures.get((each.group, each.node), 0) // 3, each.node != usual
 
         errors: list[VolumeError] = []
@@ -115,11 +117,13 @@ class BaseCopier:
                 raise
         raise errors[0]
 
-    def _note_failure(self, supplier: Supplier) -> None:
+    def _note_failure(self, supplier: SourceSegment) -> None:
         key = supplier.group, supplier.node
         self._failures[key] = self._failures.get(key, 0) + 1
 
-    async def _copy_group(self, supplier: Supplier, mark: Mark, there: _Stock) -> tuple[ArchivedLayer, ...]:
+    async def _copy_group(
+        self, supplier: SourceSegment, mark: LogPosition, there: _ReusableLayers
+    ) -> tuple[BackupLayer, ...]:
         stream = self._nodes.open_files(supplier)
         try:
             # The layers are listed again, because a node keeps listed files only for minutes.
@@ -138,7 +142,7 @@ class BaseCopier:
             stream.cancel()
         return tuple(files.values())
 
-    async def _copy_layer(self, layer: ArchivedLayer, chunks: AsyncIterator[bytes]) -> None:
+    async def _copy_layer(self, layer: BackupLayer, chunks: AsyncIterator[bytes]) -> None:
         """Upload a layer.
 
         The last part is written only if the file's checksum matches, so a complete layer is intact.

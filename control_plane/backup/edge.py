@@ -6,12 +6,12 @@ from typing import Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from archive.recipes import earliest_us
-from control_plane.backup.backups import Backups
+from control_plane.backup.backups import BackupController
 from control_plane.backup.uploader import Uploader
 from control_plane.decisions.backups import backup_of
-from control_plane.decisions.model import Appointment
+from control_plane.decisions.model import WriterTerm
 from proto import archive_pb2 as pb
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from runtime.uninterrupted import uninterrupted
 from volume.commit_stamps import JUMP_S, wall_us
 from volume.errors import InvalidRequest, no_such_cluster
@@ -19,11 +19,11 @@ from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
 
-class BackupEdge:
+class BackupHandlers:
     """The RPC handler and metrics collector for backups."""
 
     def __init__(
-        self, backups: Backups, absence_of: Callable[[str], Appointment | None] = lambda _: None
+        self, backups: BackupController, absence_of: Callable[[str], WriterTerm | None] = lambda _: None
     ) -> None:
         """`absence_of` is `Clusters.absence_of`."""
         self._absence_of = absence_of
@@ -38,7 +38,7 @@ class BackupEdge:
         if request.off:
             await uninterrupted(self.backups.turn_off(cluster))
         else:
-            access = Access(request.access.url, dict(request.access.keys))
+            access = ObjectStoreAccess(request.access.url, dict(request.access.keys))
             await uninterrupted(self.backups.turn_on(cluster, access, request.bytes_per_s, request.keep_s))
 
     async def status_of(self, cluster: str) -> pb.BackupStatus | None:

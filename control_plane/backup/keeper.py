@@ -3,11 +3,11 @@
 from functools import partial
 from typing import Final
 
-from archive.contents import ArchiveIndex, BaseEntry, KeptSnapshot
+from archive.contents import BackupIndex, BackupSnapshot, BaseBackupEntry
 from archive.retention import trimmed
 from archive.snapshots import with_snapshot
 from archive.tidying import confirm_stored, delete_unused, join_old_pieces
-from control_plane.backup.log_chain import BackupParts
+from control_plane.backup.log_chain import BackupContext
 from control_plane.backup.uploader import Uploader
 from control_plane.decisions.backups import snapshots_to_archive
 from control_plane.decisions.model import PlacedVolume
@@ -20,10 +20,10 @@ _RETRY_SHARE: Final = 0.1
 """After a failure, pruning waits for this fraction of its usual interval."""
 
 
-class Keeper:
+class Pruner:
     """The controller of one backup's snapshots and retention."""
 
-    def __init__(self, uploader: Uploader, parts: BackupParts) -> None:
+    def __init__(self, uploader: Uploader, parts: BackupContext) -> None:
         self._uploader = uploader
         self._parts = parts
         self._tidy_at_s = 0.0
@@ -49,8 +49,10 @@ class Keeper:
             await self._copy(waiting[self._attempts % len(waiting)])
 
     async def _copy(self, snapshot: PlacedVolume) -> None:
-        def enter(index: ArchiveIndex, base: BaseEntry) -> ArchiveIndex:
-            return with_snapshot(index, snapshot.id, KeptSnapshot(snapshot.name, base, index.spans[-1].facts))
+        def enter(index: BackupIndex, base: BaseBackupEntry) -> BackupIndex:
+            return with_snapshot(
+                index, snapshot.id, BackupSnapshot(snapshot.name, base, index.spans[-1].facts)
+            )
 
         mark = await self._parts.marks.origin(snapshot.id, int(1e6 * self._parts.clock.now()))
         await self._uploader.store_base(snapshot.id, mark, enter)

@@ -8,14 +8,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from archive.contents import ArchiveIndex, Facts, Mark, Span
-from archive.pieces import Piece, decode_piece
+from archive.contents import BackupIndex, ClusterProperties, LogPosition, Span
+from archive.pieces import LogChunk, decode_piece
 from archive.recipes import pieces_from
-from archive.store import Archive
+from archive.store import BackupStore
 from control_plane.backup.log_fetching import fetch_piece, is_collected, known_end
-from control_plane.backup.marks import Marks
+from control_plane.backup.marks import LogPositions
 from control_plane.backup.nodes import BackupNodes
-from control_plane.decisions.backups import Pace, facts_of, used_since_us, volumes_to_archive
+from control_plane.decisions.backups import BackupSchedule, facts_of, used_since_us, volumes_to_archive
 from control_plane.decisions.clock_history import ClockHistory
 from control_plane.decisions.model import Backup
 from control_plane.metadata.metadata import Metadata
@@ -36,15 +36,15 @@ _INDEX_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class BackupParts:
+class BackupContext:
     """The dependencies that all uploaders share."""
 
     metadata: Metadata
     nodes: BackupNodes
-    marks: Marks
+    marks: LogPositions
     clock: Clock
-    pace: Pace
-    configured: Callable[[], Facts]
+    pace: BackupSchedule
+    configured: Callable[[], ClusterProperties]
     clock_history: Callable[[], ClockHistory]
 
 
@@ -53,14 +53,14 @@ class ChainEnd:
     """The current end of a backup's log."""
 
     span: int
-    mark: Mark
-    commit: Mark
+    mark: LogPosition
+    commit: LogPosition
     """The last end of a log chunk that is also the end of a commit. A base backup can be taken there."""
     log_bytes: int = 0
     pieces: int = 0
     """These two count from the last base backup."""
 
-    def add(self, piece: Piece) -> None:
+    def add(self, piece: LogChunk) -> None:
         self.mark = piece.head.end
         if piece.head.commit_lsn == self.mark.lsn:
             self.commit = self.mark
@@ -71,11 +71,11 @@ class ChainEnd:
 class LogChain:
     """The writer of one backup's log, with its copy of the index."""
 
-    def __init__(self, backup: Backup, archive: Archive, parts: BackupParts) -> None:
+    def __init__(self, backup: Backup, archive: BackupStore, parts: BackupContext) -> None:
         self._backup = backup
         self._archive = archive
         self._parts = parts
-        self.index = ArchiveIndex(backup.identity, backup.cluster, 0)
+        self.index = BackupIndex(backup.identity, backup.cluster, 0)
         self.end: ChainEnd | None = None
         self.written_bytes = 0
         self.is_gone = False
@@ -83,7 +83,7 @@ class LogChain:
         self._index_s = 0.0
         self._misses = 0
 
-    async def change(self, rule: Callable[[ArchiveIndex], ArchiveIndex]) -> ArchiveIndex:
+    async def change(self, rule: Callable[[BackupIndex], BackupIndex]) -> BackupIndex:
         try:
             changed = await self._archive.change(self._backup.identity, rule)
         except NotRestorable as error:
@@ -201,12 +201,12 @@ class LogChain:
         await self._begin(last, volume, max(wall_us(start.time_us) - 1, used_us), start, whole=False)
 
     async def _begin(
-        self, last: Span | None, volume: VolumeId, since_us: int, start: Mark, *, whole: bool
+        self, last: Span | None, volume: VolumeId, since_us: int, start: LogPosition, *, whole: bool
     ) -> None:
         facts = facts_of(await self._parts.metadata.state(), volume, self._parts.configured())
         span = Span(last.number + 1 if last else 1, volume, since_us, start, facts)
 
-        def add(index: ArchiveIndex) -> ArchiveIndex:
+        def add(index: BackupIndex) -> BackupIndex:
             if not index.spans:
                 return index.with_span(span)
             if index.spans[-1].number >= span.number:  # another uploader has won the race

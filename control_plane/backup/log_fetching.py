@@ -1,22 +1,22 @@
 """Fetches the log for one log chunk from the storage nodes."""
 
-from archive.contents import Mark
-from archive.drafts import PieceDraft
-from control_plane.backup.nodes import BackupNodes, Supplier
+from archive.contents import LogPosition
+from archive.drafts import ChunkBuilder
+from control_plane.backup.nodes import BackupNodes, SourceSegment
 from volume.errors import CorruptRecord, LsnCollected, NotYetComplete, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 from volume.limits import GOSSIP_REPLY_BYTES_MAX
 from volume.timeline import Timeline
 
 
-async def known_end(nodes: BackupNodes, volume: VolumeId, start: Mark) -> tuple[Lsn, Timeline]:
+async def known_end(nodes: BackupNodes, volume: VolumeId, start: LogPosition) -> tuple[Lsn, Timeline]:
     """The highest VDL that a segment knows, and the newest timeline. Log above the VDL may still be annulled."""
     found = [each for group in await nodes.suppliers(volume) for each in group]
     timeline = max([start.timeline, *(each.timeline for each in found)], key=lambda each: each.epoch)
     return max((each.known_vdl for each in found), default=LSN_ZERO), timeline
 
 
-async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: Mark) -> bool:
+async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: LogPosition) -> bool:
     """Has a node deleted log above the mark? Then a search for its commit may find an older one that a pin has kept."""
     try:
         for group, suppliers in enumerate(await nodes.suppliers(volume)):
@@ -27,7 +27,7 @@ async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: Mark) -> bool
 
 
 async def fetch_piece(
-    nodes: BackupNodes, volume: VolumeId, start: Mark, vdl: Lsn, timeline: Timeline, piece_bytes: int
+    nodes: BackupNodes, volume: VolumeId, start: LogPosition, vdl: Lsn, timeline: Timeline, piece_bytes: int
 ) -> bytes:
     """Build the log chunk from `start` to the VDL, or about `piece_bytes` of it.
 
@@ -41,7 +41,7 @@ async def fetch_piece(
         for group in await nodes.suppliers(volume)
     ]
     goals = [min(vdl, max((each.scl for each in group), default=LSN_ZERO)) for group in groups]
-    draft = PieceDraft(start, timeline)
+    draft = ChunkBuilder(start, timeline)
     while lacking := [group for group, goal in enumerate(goals) if draft.reached(group) < goal]:
         last = min(lacking, key=draft.reached)
         ahead_bytes = (len(lacking) - 1) * min(piece_bytes, GOSSIP_REPLY_BYTES_MAX)
@@ -51,7 +51,9 @@ async def fetch_piece(
     return draft.seal(vdl, len(groups))
 
 
-async def _fetch_more(nodes: BackupNodes, draft: PieceDraft, group: int, suppliers: list[Supplier]) -> None:
+async def _fetch_more(
+    nodes: BackupNodes, draft: ChunkBuilder, group: int, suppliers: list[SourceSegment]
+) -> None:
     """Fetch more of a group's log. A node that fails is removed from `suppliers`.
 
     Nodes that still have the log in memory are preferred, because the others must decode a layer.

@@ -2,23 +2,23 @@
 
 from contextlib import suppress
 
-from archive.contents import Mark
+from archive.contents import LogPosition
 from control_plane.decisions.fork_points import ANY_TIME, Bound
 from control_plane.decisions.model import PlacedVolume
 from control_plane.metadata.metadata import Metadata
-from control_plane.points import Points
+from control_plane.points import RestorePointFinder
 from volume.errors import LsnCollected, VolumeBusy
 from volume.ids import LSN_ZERO, VolumeId
 
 
-class Marks:
+class LogPositions:
     """The lookup of durable log positions at a volume's segments."""
 
-    def __init__(self, metadata: Metadata, points: Points) -> None:
+    def __init__(self, metadata: Metadata, points: RestorePointFinder) -> None:
         self._metadata = metadata
         self._points = points
 
-    async def newest(self, id: VolumeId) -> Mark:
+    async def newest(self, id: VolumeId) -> LogPosition:
         """Return the position after all acknowledged log, even if no segment knows yet that it is durable.
 
         Raises VolumeBusy or QuorumLost.
@@ -28,9 +28,9 @@ class Marks:
         if not landing.point.lsn or len((await self._volume(id)).groups) != len(volume.groups):
             raise VolumeBusy(f"{volume.name} is still empty, or has just grown")
         ends = tuple(landing.point.group_ends[group.id] for group in volume.groups)
-        return Mark(landing.point.lsn, landing.commit_us, end.timeline, ends)
+        return LogPosition(landing.point.lsn, landing.commit_us, end.timeline, ends)
 
-    async def origin(self, id: VolumeId, time_us: int) -> Mark:
+    async def origin(self, id: VolumeId, time_us: int) -> LogPosition:
         """Return the position at which a fork starts.
 
         `time_us` is used if the segments cannot tell its time.
@@ -40,9 +40,9 @@ class Marks:
         with suppress(LsnCollected, VolumeBusy):
             time_us = (await self._points.find(volume, Bound(volume.origin.lsn, ANY_TIME)))[0].commit_us
         ends = tuple(group.inherited_end or LSN_ZERO for group in volume.groups)
-        return Mark(volume.origin.lsn, time_us, volume.origin.timeline, ends)
+        return LogPosition(volume.origin.lsn, time_us, volume.origin.timeline, ends)
 
-    async def contradicts(self, id: VolumeId, mark: Mark) -> bool:
+    async def contradicts(self, id: VolumeId, mark: LogPosition) -> bool:
         """Does the volume have a different commit there?
 
         A copied data directory reuses LSNs for other log.

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Final
 
-from archive.contents import ArchivedLayer, Mark
+from archive.contents import BackupLayer, LogPosition
 from clients.storage import StorageClient
 from control_plane.asking import answers_of
 from control_plane.metadata.metadata import Metadata
@@ -34,7 +34,7 @@ _ANY: Final = 2**32 - 1
 
 
 @dataclass(frozen=True, slots=True)
-class Supplier:
+class SourceSegment:
     """A voting segment that a backup can read from, with its progress."""
 
     volume: VolumeId
@@ -54,7 +54,7 @@ class BackupNodes:
         self._metadata = metadata
         self._transport = transport
 
-    async def suppliers(self, volume: VolumeId) -> list[list[Supplier]]:
+    async def suppliers(self, volume: VolumeId) -> list[list[SourceSegment]]:
         """Return the reachable segments of each group. Raises QuorumLost."""
         state = await self._metadata.state()
         groups = state.live_record(volume).volume.groups
@@ -63,7 +63,7 @@ class BackupNodes:
             for node in state.nodes
             if (ids := [group.id for group in groups if any(each.node == node.id for each in group.voters)])
         }
-        found: list[list[Supplier]] = [[] for _ in groups]
+        found: list[list[SourceSegment]] = [[] for _ in groups]
         for answer in await answers_of(
             self._ask(volume, ids, node.id, node.address) for node, ids in held.items()
         ):
@@ -76,14 +76,16 @@ class BackupNodes:
                 )
         return found
 
-    async def _ask(self, volume: VolumeId, groups: list[GroupId], node: str, address: str) -> list[Supplier]:
+    async def _ask(
+        self, volume: VolumeId, groups: list[GroupId], node: str, address: str
+    ) -> list[SourceSegment]:
         asks = [
             pb.GossipAsk(volume=volume, group=group, membership_epoch=_ANY, no_frames=True, for_backup=True)
             for group in groups
         ]
         reply = await StorageClient(self._transport, address).ask(pb.GossipRequest(ask=asks), pb.GossipReply)
         return [
-            Supplier(
+            SourceSegment(
                 volume,
                 GroupId(each.group),
                 node,
@@ -97,7 +99,7 @@ class BackupNodes:
             if each.group in groups
         ]
 
-    async def frames_after(self, supplier: Supplier, lsn: Lsn) -> bytes:
+    async def frames_after(self, supplier: SourceSegment, lsn: Lsn) -> bytes:
         """Fetch about a megabyte of log. Raises LsnCollected."""
         ask = pb.GossipAsk(volume=supplier.volume, group=supplier.group, scl=lsn, membership_epoch=_ANY)
         client = StorageClient(self._transport, supplier.address)
@@ -106,7 +108,7 @@ class BackupNodes:
             raise LsnCollected(f"the nodes no longer have the log of pg{supplier.group} after {lsn}")
         return b"".join(each.frames for each in reply.answer)
 
-    async def layers_at(self, supplier: Supplier, mark: Mark) -> dict[str, ArchivedLayer]:
+    async def layers_at(self, supplier: SourceSegment, mark: LogPosition) -> dict[str, BackupLayer]:
         """By file: the layers that a read at the mark searches, newest first. Raises LsnCollected, NotYetComplete."""
         end, doing = mark.end_of(supplier.group), f"copy pg{supplier.group} from {supplier.node}"
         request = pb.ListLayersRequest(
@@ -123,12 +125,12 @@ class BackupNodes:
             raise UnknownFormat(f"{doing}: it runs an older release; upgrade it")
         return {each.name: _layer_of(each) for each in listed.layer}
 
-    def open_files(self, supplier: Supplier) -> Stream:
+    def open_files(self, supplier: SourceSegment) -> Stream:
         """Open a stream for `chunks_of`. The node keeps its layers until the stream is cancelled."""
         return StorageClient(self._transport, supplier.address).open_stream(pb.CopyLayerRequest)
 
 
-async def chunks_of(stream: Stream, supplier: Supplier, file: str, size: int) -> AsyncIterator[bytes]:
+async def chunks_of(stream: Stream, supplier: SourceSegment, file: str, size: int) -> AsyncIterator[bytes]:
     await stream.send(
         pb.CopyLayerRequest(volume=supplier.volume, group=supplier.group, name=file).SerializeToString()
     )
@@ -144,8 +146,8 @@ async def chunks_of(stream: Stream, supplier: Supplier, file: str, size: int) ->
         yield chunk
 
 
-def _layer_of(told: pb.Layer) -> ArchivedLayer:
+def _layer_of(told: pb.Layer) -> BackupLayer:
     lsns, commit = (Lsn(told.lsn_from), Lsn(told.lsn_to)), (Lsn(told.commit_lsn), told.commit_us)
-    return ArchivedLayer(
+    return BackupLayer(
         told.kind, *lsns, told.page_count, told.size, told.crc, *commit, told.emptied, told.head, told.tail
     )

@@ -4,30 +4,30 @@ from contextlib import suppress
 from typing import Final
 
 from archive.sealing import archive_key, store_key, stored_key
-from archive.store import Archive
+from archive.store import BackupStore
 from control_plane.backup.uploader import Uploader
 from runtime.clock import Clock, until_tick
-from runtime.master_key import ClusterKey, WrappedKey
-from runtime.object_store import Objects
-from runtime.sealed_objects import SealedObjects
+from runtime.master_key import DataKey, WrappedKey
+from runtime.object_store import ObjectStore
+from runtime.sealed_objects import EncryptedObjectStore
 from volume.errors import ArchiveDamaged, InvalidRequest, VolumeError
 
 _LOOK_S: Final = 2.0
 
 
-class BackupSealing:
+class BackupEncryption:
     """The encryption of a deployment's backups."""
 
-    def __init__(self, key: ClusterKey) -> None:
+    def __init__(self, key: DataKey) -> None:
         self._key = key
         self.master_ids: Final[dict[str, str]] = {}
         """By URL: the id of the master key that opens the backup."""
 
-    def archive(self, objects: Objects) -> Archive:
-        return Archive(SealedObjects(objects, archive_key(self._key)))
+    def archive(self, objects: ObjectStore) -> BackupStore:
+        return BackupStore(EncryptedObjectStore(objects, archive_key(self._key)))
 
-    async def claim(self, objects: Objects, identity: str, cluster: str) -> None:
-        """Like `Archive.claim`. The key is stored only once the location is ours."""
+    async def claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
+        """Like `BackupStore.claim`. The key is stored only once the location is ours."""
         try:
             await self.archive(objects).claim(identity, cluster)
         except ArchiveDamaged as error:
@@ -39,7 +39,7 @@ class BackupSealing:
             ) from error
         await self._renew(objects, self._key.wrapped())
 
-    async def keep_current(self, objects: Objects, uploader: Uploader, clock: Clock) -> None:
+    async def keep_current(self, objects: ObjectStore, uploader: Uploader, clock: Clock) -> None:
         """Keep the backup's wrapped key current, until cancelled.
 
         The object store is accessed only at the start, and after a rotation of the master key.
@@ -56,7 +56,7 @@ class BackupSealing:
                 uploader.troubles["key"] = str(error)
             await clock.sleep(until_tick(_LOOK_S))
 
-    async def _renew(self, objects: Objects, own: WrappedKey) -> None:
+    async def _renew(self, objects: ObjectStore, own: WrappedKey) -> None:
         """Store our wrapped key, unless another machine has rotated its master key and stored a newer one."""
         found = None
         with suppress(InvalidRequest):  # a corrupt key is replaced

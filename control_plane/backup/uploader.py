@@ -10,10 +10,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from archive.contents import ArchiveIndex, BaseEntry, Mark, Span
-from archive.store import Archive
+from archive.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
+from archive.store import BackupStore
 from control_plane.backup.base_copying import BaseCopier
-from control_plane.backup.log_chain import BackupParts, LogChain
+from control_plane.backup.log_chain import BackupContext, LogChain
 from control_plane.decisions.backups import note_archived, volumes_to_archive
 from control_plane.decisions.model import Backup
 from runtime.clock import until_tick
@@ -29,7 +29,7 @@ _STEPS_MAX: Final = 8
 class Uploader:
     """The uploader of one cluster's log and base backups."""
 
-    def __init__(self, backup: Backup, archive: Archive, parts: BackupParts) -> None:
+    def __init__(self, backup: Backup, archive: BackupStore, parts: BackupContext) -> None:
         self.backup: Final = backup
         self.archive: Final = archive
         self.log: Final = LogChain(backup, archive, parts)
@@ -50,7 +50,7 @@ class Uploader:
         self._found_bytes: int | None = None
 
     @property
-    def index(self) -> ArchiveIndex:
+    def index(self) -> BackupIndex:
         return self.log.index
 
     @property
@@ -124,7 +124,7 @@ class Uploader:
         if self._found_bytes is None:
             await self.measure()
 
-    async def _make_base(self, span: Span, mark: Mark) -> None:
+    async def _make_base(self, span: Span, mark: LogPosition) -> None:
         self._base_at, before = (span.volume, mark.lsn), self.bases.written_bytes
         try:
             await self.store_base(span.volume, mark, partial(_with_base, span.number))
@@ -136,11 +136,14 @@ class Uploader:
         )
 
     async def store_base(
-        self, volume: VolumeId, mark: Mark, enter: Callable[[ArchiveIndex, BaseEntry], ArchiveIndex]
+        self,
+        volume: VolumeId,
+        mark: LogPosition,
+        enter: Callable[[BackupIndex, BaseBackupEntry], BackupIndex],
     ) -> None:
         """Upload a base backup, and add it to the index with `enter`."""
 
-        def rule(index: ArchiveIndex) -> ArchiveIndex:
+        def rule(index: BackupIndex) -> BackupIndex:
             if index.generation != began.generation:  # its layers may be deleted
                 raise VolumeBusy("another process pruned the backup, so the base backup restarts")
             return enter(index, entry)
@@ -163,7 +166,7 @@ class Uploader:
                 events.info("backup.goes_on", cluster=self.backup.cluster, task=task)
 
 
-def _with_base(number: int, index: ArchiveIndex, entry: BaseEntry) -> ArchiveIndex:
+def _with_base(number: int, index: BackupIndex, entry: BaseBackupEntry) -> BackupIndex:
     span = index.span(number)
     if span is None or (span.bases and span.bases[-1].lsn >= entry.lsn):
         return index

@@ -14,7 +14,7 @@ from typing import Final
 TEXT_LENGTH_MAX: Final = 200
 
 
-class Room(StrEnum):
+class AuditCategory(StrEnum):
     """A category of audit log entries. Each category has its own quota."""
 
     CHANGES = "changes"
@@ -22,15 +22,15 @@ class Room(StrEnum):
     STRANGERS = "strangers"
 
 
-LINES_MAX: Final = {Room.CHANGES: 2000, Room.REFUSALS: 500, Room.STRANGERS: 500}
+LINES_MAX: Final = {AuditCategory.CHANGES: 2000, AuditCategory.REFUSALS: 500, AuditCategory.STRANGERS: 500}
 
 
 @dataclass(frozen=True, slots=True)
-class AuditLine:
+class AuditEntry:
     """One entry of the audit log."""
 
     time_s: float
-    room: Room
+    room: AuditCategory
     who: str
     token: str
     address: str
@@ -48,7 +48,7 @@ def printable(text: str) -> str:
     return clean + "..." * (len(text) > TEXT_LENGTH_MAX)
 
 
-def with_lines(log: Mapping[int, AuditLine], lines: Mapping[int, AuditLine]) -> dict[int, AuditLine]:
+def with_lines(log: Mapping[int, AuditEntry], lines: Mapping[int, AuditEntry]) -> dict[int, AuditEntry]:
     """Add or replace entries by number, and evict those above the quota."""
     kept = dict(sorted({**log, **lines}.items()))
     for room in {each.room for each in lines.values()}:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, replace
 
-from archive.contents import ArchiveIndex, Facts
+from archive.contents import BackupIndex, ClusterProperties
 from control_plane.decisions.kept_history import is_unmade_fork
 from control_plane.decisions.model import UNFINISHED, Backup, PlacedVolume
 from control_plane.decisions.rules import cluster_of
@@ -13,7 +13,7 @@ from volume.limits import MIB
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class BackupSchedule:
     """The intervals and size thresholds of a backup.
 
     Each object costs a request, and each byte of log after the last base backup delays a restore.
@@ -69,7 +69,7 @@ def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
     return [id for name in names if (id := state.volume(name).id) >= backup.needs_from]
 
 
-def snapshots_to_archive(state: State, cluster: str, index: ArchiveIndex) -> list[PlacedVolume]:
+def snapshots_to_archive(state: State, cluster: str, index: BackupIndex) -> list[PlacedVolume]:
     """Return the snapshots of the cluster's current and earlier volumes that were never backed up."""
     present = state.volume_names(cluster)
     names = {*present, *(each.volume for each in state.past() if each.cluster in present)}
@@ -103,14 +103,16 @@ def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
     return round(1e6 * max((each.until_s for each in past), default=0))
 
 
-def facts_of(state: State, volume: VolumeId, configured: Facts) -> Facts:
+def facts_of(state: State, volume: VolumeId, configured: ClusterProperties) -> ClusterProperties:
     """Return the volume's properties for its backup.
 
     `configured` supplies those that the metadata lacks. It applies only to volumes of the same engine.
     """
     record = state.live_record(volume)
     return replace(
-        configured if configured.engine is record.volume.engine else Facts(0, engine=record.volume.engine),
+        configured
+        if configured.engine is record.volume.engine
+        else ClusterProperties(0, engine=record.volume.engine),
         segment_size=record.volume.segment_size,
         window_s=record.volume.window_s,
         owner=record.owner,

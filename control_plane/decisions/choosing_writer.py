@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from control_plane.decisions.model import Appointment
+from control_plane.decisions.model import WriterTerm
 from volume.limits import TIER_USUAL
 
 STEADY_S: Final = 10.0
@@ -28,7 +28,7 @@ FAILURES_WITHOUT_PAUSE: Final = 3
 PAUSE_S_MAX: Final = 60.0
 
 
-class Sight(Enum):
+class Liveness(Enum):
     """The liveness of an instance, as the control plane observes it."""
 
     WELL = auto()
@@ -44,7 +44,7 @@ class Candidate:
     """The properties of an instance that matter for choosing a writer."""
 
     id: str
-    sight: Sight = Sight.WELL
+    sight: Liveness = Liveness.WELL
     tier: int = TIER_USUAL
     cpus: int = 1
     lag_bytes: int = 0
@@ -57,7 +57,7 @@ class Candidate:
 
 
 @dataclass(frozen=True, slots=True)
-class Appoint:
+class Promote:
     """The decision to promote an instance to writer."""
 
     writer: str
@@ -75,7 +75,7 @@ class AddInstance:
 
 
 @dataclass(frozen=True, slots=True)
-class Stay:
+class NoChange:
     """The decision to do nothing now. `why` names the problem for `sixfold status`, or is empty."""
 
     why: str = ""
@@ -83,45 +83,47 @@ class Stay:
 
 def promotion_order(candidates: Iterable[Candidate]) -> list[Candidate]:
     """Return the healthy candidates, best first: by lowest tier, most CPUs, least replica lag, then name."""
-    able = [each for each in candidates if each.sight is Sight.WELL]
+    able = [each for each in candidates if each.sight is Liveness.WELL]
     return sorted(able, key=lambda each: (each.tier, -each.cpus, each.lag_bytes, each.id))
 
 
 def decide(
-    history: Sequence[Appointment], instances: Sequence[Candidate], now_s: float
-) -> Appoint | AddInstance | Stay:
+    history: Sequence[WriterTerm], instances: Sequence[Candidate], now_s: float
+) -> Promote | AddInstance | NoChange:
     """Decide who writes. `history` lists the writer terms, newest first; `now_s` is Unix time."""
     if not instances:
-        return Stay("there is no instance")
+        return NoChange("there is no instance")
     if not history:
         # All instances are starting, and which one responds first is random, so the choice does not wait for
         # responses.
-        return Appoint(min(instances, key=lambda each: (each.tier, each.id)).id, "the first writer")
+        return Promote(min(instances, key=lambda each: (each.tier, each.id)).id, "the first writer")
     newest = history[0]
     writer = next((each for each in instances if each.id == newest.writer), None)
     if writer is None:
         # Without a writer no instance gets an assignment, so possibly none has responded.
         best = (promotion_order(instances) or sorted(instances, key=lambda each: (each.tier, each.id)))[0]
-        return Appoint(best.id, f"{newest.writer}: it was removed")
-    if writer.sight is not Sight.LOST:
-        return Stay()
+        return Promote(best.id, f"{newest.writer}: it was removed")
+    if writer.sight is not Liveness.LOST:
+        return NoChange()
     why = f"{writer.id}: {writer.why}"
     failures = failures_in_a_row(history, now_s - writer.lost_s)
     if (left_s := pause_s(failures) - writer.lost_s) > 0:
-        return Stay(f"{failures} writers failed in a row, most recently {why}; retrying in {left_s:.0f} s")
+        return NoChange(
+            f"{failures} writers failed in a row, most recently {why}; retrying in {left_s:.0f} s"
+        )
     others = [each for each in instances if each.id != writer.id]
     if able := promotion_order(others):
-        return Appoint(able[0].id, why, writer.lost_s)
-    if any(each.sight is Sight.UNKNOWN for each in others):
-        return Stay(f"{why}; the others have not answered yet")
+        return Promote(able[0].id, why, writer.lost_s)
+    if any(each.sight is Liveness.UNKNOWN for each in others):
+        return NoChange(f"{why}; the others have not answered yet")
     if not any(each.returns for each in instances):
         return AddInstance(why)
     if newest.served_at_s is not None:
-        return Appoint(writer.id, why, writer.lost_s)
-    return Stay(f"no instance can be promoted to writer; {why}")
+        return Promote(writer.id, why, writer.lost_s)
+    return NoChange(f"no instance can be promoted to writer; {why}")
 
 
-def failures_in_a_row(history: Sequence[Appointment], lost_at_s: float) -> int:
+def failures_in_a_row(history: Sequence[WriterTerm], lost_at_s: float) -> int:
     """Count the consecutive writers that served for less than STEADY_S. The last was lost at `lost_at_s`."""
     count = 0
     for appointment in history:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Final, cast
 
-from control_plane.decisions.model import Memo, Profile
+from control_plane.decisions.model import ApiRecord, ClusterSpec
 from control_plane.decisions.state import State
 from volume.commit_stamps import JUMP_S
 from volume.typed_json import MALFORMED, as_json, typed
@@ -62,7 +62,7 @@ class ClockHistory:
         """What must be added to a retention period, so that nothing younger than that period is deleted."""
         return sum(each.to_s - each.from_s for each in self.forward if self.run_s - each.run_s < keep_s)
 
-    def delays_end(self, profile: Profile) -> bool:
+    def delays_end(self, profile: ClusterSpec) -> bool:
         """Has the cluster's TTL expired only because of a jump that is not trusted yet?"""
         return any(
             profile.created_s < each.to_s
@@ -100,4 +100,4 @@ def stored_history(state: State) -> ClockHistory:
 
 
 def with_history(state: State, history: ClockHistory) -> State:
-    return replace(state, memos={**state.memos, _KEY: Memo(_KEY, as_json(history).decode(), 1)})
+    return replace(state, memos={**state.memos, _KEY: ApiRecord(_KEY, as_json(history).decode(), 1)})

@@ -9,7 +9,7 @@ sees the difference, and completes or reverts the change.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from control_plane.decisions.council_model import ETCD_PEER_PORT, SEATS, Seat
+from control_plane.decisions.council_model import ETCD_PEER_PORT, SEATS, EtcdMemberRecord
 from control_plane.decisions.machine_model import CONTROL_PORT, Machine
 from control_plane.decisions.state import State
 
@@ -56,7 +56,7 @@ def is_due(state: State) -> bool:
 
 def founded(state: State, authority: str, key: str) -> State:
     machine = next(each for each in state.machines if each.runs_control)
-    seat = Seat(machine.name, peer_url(machine), votes=True)
+    seat = EtcdMemberRecord(machine.name, peer_url(machine), votes=True)
     return replace(
         state, council=replace(state.council, seats=(seat,), authority=authority, authority_key=key)
     )
@@ -69,7 +69,9 @@ def moved(state: State) -> State:
 
 
 def with_seat(state: State, machine: Machine, number: int) -> State:
-    return _with_seats(state, [*state.council.seats, Seat(machine.name, peer_url(machine), number)])
+    return _with_seats(
+        state, [*state.council.seats, EtcdMemberRecord(machine.name, peer_url(machine), number)]
+    )
 
 
 def as_in_etcd(state: State, members: Sequence[EtcdMember]) -> State:
@@ -80,7 +82,7 @@ def as_in_etcd(state: State, members: Sequence[EtcdMember]) -> State:
     )
 
 
-def _with_seats(state: State, seats: Sequence[Seat]) -> State:
+def _with_seats(state: State, seats: Sequence[EtcdMemberRecord]) -> State:
     voters = {each.machine for each in seats if each.votes}
     machines = tuple(replace(it, runs_control=it.name in voters and not it.removed) for it in state.machines)
     changed = replace(state, machines=machines, council=replace(state.council, seats=tuple(seats)))

@@ -10,7 +10,7 @@ ETCD_PEER_PORT: Final = 19
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
+class EtcdMemberRecord:
     """A member of the etcd cluster, as the metadata records it."""
 
     machine: str
@@ -23,10 +23,10 @@ class Seat:
 
 
 @dataclass(frozen=True, slots=True)
-class Council:
+class EtcdCluster:
     """The stored state of the etcd cluster: its members, its CA, and what the next leader needs."""
 
-    seats: tuple[Seat, ...] = ()
+    seats: tuple[EtcdMemberRecord, ...] = ()
     authority: str = ""
     authority_key: str = field(default="", repr=False)
     """etcd has its own CA, so a machine's ordinary certificate gives no access to it."""
@@ -37,5 +37,5 @@ class Council:
     files: tuple[tuple[str, bytes], ...] = field(default=(), repr=False)
     """The names and contents of the files that the next leader needs in its directory."""
 
-    def seat_of(self, machine: str) -> Seat | None:
+    def seat_of(self, machine: str) -> EtcdMemberRecord | None:
         return next((each for each in self.seats if each.machine == machine), None)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
-from control_plane.decisions.model import NodeId, NodeReport, Origin, PlacedVolume, Restored
+from control_plane.decisions.model import NodeId, NodeReport, Origin, PlacedVolume, RestoreState
 from control_plane.decisions.restoring import first_ancestor, unfinished
 from control_plane.decisions.state import State, VolumeRecord
 from volume.ids import LSN_ZERO, Epoch, GroupId, VolumeId
@@ -96,7 +96,7 @@ def _needed_records(state: State) -> Iterator[VolumeRecord]:
 
 def _failed_restores(state: State) -> list[VolumeId]:
     """The newest failed restores that no later attempt under the same name has followed."""
-    last: dict[str, tuple[VolumeId, Restored]] = {
+    last: dict[str, tuple[VolumeId, RestoreState]] = {
         restored.wish.name: (id, restored)
         for id, each in state.records.items()
         if (restored := each.volume.restored)

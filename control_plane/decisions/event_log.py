@@ -16,7 +16,7 @@ from volume.ids import MAIN_VOLUME
 EVENTS_KEPT: Final = 1000
 _CHANGE: Final = "configuration change"
 
-_Told = Iterator[tuple[str, str]]
+_EventText = Iterator[tuple[str, str]]
 """Categories and messages."""
 
 
@@ -71,16 +71,16 @@ def _of_machine(old: Machine | None, new: Machine) -> str:
     return "begins to leave" if new.leaving != old.leaving else ""
 
 
-def _of_creation(kind: str, source: str) -> _Told:
+def _of_creation(kind: str, source: str) -> _EventText:
     yield "creation", f"The {kind} was created from {source}" if source else f"The {kind} was created"
 
 
-def _of_deletion(kind: str, record: VolumeRecord, now_s: float) -> _Told:
+def _of_deletion(kind: str, record: VolumeRecord, now_s: float) -> _EventText:
     why = ": its time to live was over" if 0 < record.profile.expires_s <= now_s else ""
     yield "deletion", f"The {kind} was deleted{why}"
 
 
-def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _Told:
+def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
     yield from _of_writer(old, new)
     was, now = old.profile, new.profile
     if was.stopped != now.stopped:
@@ -106,7 +106,7 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _Told:
             yield _CHANGE, f"The {what} changed"
 
 
-def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _Told:
+def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _EventText:
     if not (old.appointments and new.appointments) or new.appointments[0].term == 1:
         return
     was, now = old.appointments[0], new.appointments[0]
@@ -119,7 +119,7 @@ def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _Told:
         yield "failover", f"Completed the failover to {now.writer} in {now.served_at_s - now.lost_at_s:.1f} s"
 
 
-def _of_instance(old: Instance | None, new: Instance | None) -> _Told:
+def _of_instance(old: Instance | None, new: Instance | None) -> _EventText:
     if old and new:
         if old.is_new and not new.is_new:
             yield "availability", "The instance answers clients"

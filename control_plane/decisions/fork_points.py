@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from control_plane.decisions.model import Group, Origin, Past, PlacedVolume, SlotHolder
+from control_plane.decisions.model import EarlierVolume, Group, Origin, PlacedVolume, SlotHolder
 from volume.commit_stamps import Neighbors, wall_us
 from volume.errors import InvalidRequest, QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
@@ -40,7 +40,7 @@ class Bound(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class CommitLookup:
     """One segment's response to a commit search, with the segment's own state."""
 
     slot: int
@@ -62,7 +62,7 @@ class Found:
 
 
 @dataclass(frozen=True, slots=True)
-class Landing:
+class RestorePoint:
     """A restore point: the commit that a time or an LSN resolves to."""
 
     point: ReadPoint
@@ -88,7 +88,7 @@ class LogEnd:
     """No segment has reported log above this."""
 
 
-def volume_at(cluster: str, time_s: float, past: Iterable[Past]) -> str:
+def volume_at(cluster: str, time_s: float, past: Iterable[EarlierVolume]) -> str:
     """Return the volume that the cluster used at that time.
 
     That is the first one that it has left since, or else its current one. So a time always means what clients
@@ -115,7 +115,7 @@ def end_of_log(tails: Sequence[SegmentTail], groups: Sequence[GroupId]) -> LogEn
     return LogEnd(found.vdl, newest, above, written)
 
 
-def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[Found]]) -> ReadPoint | None:
+def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[CommitLookup]]) -> ReadPoint | None:
     """Return the log's end as a read point that no writer can annul, or None if it is not durable yet.
 
     `found` holds what the segments have up to the end; they must be queried after the end is known. A group's
@@ -136,12 +136,12 @@ def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[Found]]) -> Read
     return ReadPoint(end.lsn, end.timeline.epoch, ends)
 
 
-def complete(answers: Iterable[Found], end: Lsn, epoch: Epoch) -> list[Found]:
+def complete(answers: Iterable[CommitLookup], end: Lsn, epoch: Epoch) -> list[CommitLookup]:
     """Return the responses of segments that are complete up to `end` and have promised no newer epoch."""
     return [each for each in answers if each.scl >= end and each.timeline_epoch == each.promised == epoch]
 
 
-def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> Commit:
+def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]]) -> Commit:
     """The newest commit known to segments that are complete up to the point."""
     return max(
         (
@@ -153,7 +153,7 @@ def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> C
     )
 
 
-def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> Neighbors:
+def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]]) -> Neighbors:
     """Return the commits on both sides of the requested stamp. Raises QuorumLost or InvalidRequest."""
     later: list[int] = []
     for group, answers in found.items():
@@ -168,7 +168,7 @@ def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[Found]]) -> Nei
     return Neighbors(last_commit(point, found).time_us, min(later, default=0))
 
 
-def is_retained(found: Mapping[GroupId, Sequence[Found]]) -> bool:
+def is_retained(found: Mapping[GroupId, Sequence[CommitLookup]]) -> bool:
     """Can the point in time be read at four of six segments of every group?"""
     return all(sum(each.retained for each in answers) >= WRITE_QUORUM for answers in found.values())
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 from typing import Any
 
 from control_plane.decisions import rules
-from control_plane.decisions.model import Appointment, GroupMember, WriterGroup
+from control_plane.decisions.model import GroupMember, WriterGroup, WriterTerm
 from control_plane.decisions.state import State
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
-from volume.regions import Standing
-from volume.writer_group import Founding
+from volume.regions import RegionState
+from volume.writer_group import GroupBootstrap
 
 
 def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> State:
@@ -39,7 +39,7 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         replace(known.get(id) or GroupMember(id, f"{MAIN_VOLUME}@{id}"), address=address)
         for id, address in addresses.items()
     )
-    standing = Standing(serial=state.standing.serial)  # the deployment may have had other regions before
+    standing = RegionState(serial=state.standing.serial)  # the deployment may have had other regions before
     return replace(state, standing=standing, writer_group=replace(group, members=tuple(members)))
 
 
@@ -47,7 +47,7 @@ def next_generation(state: State) -> State:
     return _changed(state, generation=group_in(state).generation + 1, founding=None)
 
 
-def note_founding(state: State, founding: Founding) -> State:
+def note_founding(state: State, founding: GroupBootstrap) -> State:
     assert group_in(state).founding is None
     return _changed(state, founding=founding)
 
@@ -78,10 +78,10 @@ def go_back(state: State, forks: Iterable[tuple[GroupMember, str]], reason: str,
 
 def note_absence(state: State, member: GroupMember, reason: str, since_s: float) -> State:
     term = 1 + max((each.term for each in appointments(state)), default=0)
-    return rules.add_appointment(state, member.volume, Appointment(term, member.id, reason, since_s))
+    return rules.add_appointment(state, member.volume, WriterTerm(term, member.id, reason, since_s))
 
 
-def appointments(state: State) -> list[Appointment]:
+def appointments(state: State) -> list[WriterTerm]:
     """Return the writer terms of all members, newest first."""
     found = (each for member in state.seated() for each in state.appointments(member.volume))
     return sorted(found, key=lambda each: -each.term)

@@ -13,7 +13,7 @@ from control_plane.decisions.model import Instance, segments_by_node
 from control_plane.decisions.profiles import change_instance
 from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from volume.quorum import COPIES_PER_ZONE
 
 
@@ -54,7 +54,7 @@ def _without_idle_holds(state: State) -> State:
     holds = (
         each
         for each in state.holds
-        if each.process in (moving if each.wanted is Wanted.STOPPED else known)
+        if each.process in (moving if each.wanted is DesiredState.STOPPED else known)
         or each.process.partition("@")[2] in machines
     )
     return replace(state, holds=tuple(holds))

@@ -28,7 +28,7 @@ from enum import StrEnum
 from statistics import median
 from typing import Final
 
-from control_plane.decisions.membership import Patience
+from control_plane.decisions.membership import RepairTimeouts
 from control_plane.decisions.model import (
     InstanceReport,
     Node,
@@ -37,7 +37,7 @@ from control_plane.decisions.model import (
     PlacedVolume,
     segments_by_node,
 )
-from launcher.plan import ProcessFacts, Wanted
+from launcher.plan import DesiredState, ProcessStatus
 from volume.segment_state import SegmentState
 
 SUSPECT_AFTER_S: Final = 3.0
@@ -52,10 +52,10 @@ def answers(answered_ago_s: float | None) -> bool:
     return answered_ago_s is not None and answered_ago_s <= SUSPECT_AFTER_S
 
 
-def process_state(facts: ProcessFacts, answered_ago_s: float | None) -> str:
+def process_state(facts: ProcessStatus, answered_ago_s: float | None) -> str:
     if facts.pid is None:
-        if facts.wanted is not Wanted.RUNNING:
-            return "stopped" if facts.wanted is Wanted.STOPPED else "killed"
+        if facts.wanted is not DesiredState.RUNNING:
+            return "stopped" if facts.wanted is DesiredState.STOPPED else "killed"
         return "crashed" if facts.crashes else "starting"
     if facts.paused:
         return "paused"
@@ -68,9 +68,9 @@ def process_state(facts: ProcessFacts, answered_ago_s: float | None) -> str:
     return "unresponsive"
 
 
-def process_detail(facts: ProcessFacts, own_state: str) -> str:
+def process_detail(facts: ProcessStatus, own_state: str) -> str:
     """Why the process is in its state, for a human."""
-    if facts.pid is None and facts.wanted is Wanted.RUNNING and facts.crashes:
+    if facts.pid is None and facts.wanted is DesiredState.RUNNING and facts.crashes:
         return f"{facts.last_exit}, restarting in {facts.restart_in_s:.1f} s"
     return own_state
 
@@ -91,7 +91,7 @@ class Health(StrEnum):
     OK = "ok"
 
 
-GONE_AFTER_S: Final = Patience().unreachable_s
+GONE_AFTER_S: Final = RepairTimeouts().unreachable_s
 SLOW_FACTOR: Final = 5
 SLOW_US_MIN: Final = 20_000
 """A node with a lower latency is never slow, even if the others are much faster: busy machines add
@@ -100,7 +100,7 @@ delay too.
 
 
 @dataclass(frozen=True, slots=True)
-class NodeFacts:
+class NodeObservations:
     """The observations that determine a storage node's health."""
 
     silent_s: float
@@ -133,7 +133,7 @@ def node_facts(
     reports: Mapping[NodeId, NodeReport],
     silent_s: Mapping[NodeId, float],
     writers: Iterable[InstanceReport],
-) -> dict[NodeId, NodeFacts]:
+) -> dict[NodeId, NodeObservations]:
     """Collect each node's observations.
 
     `reports` are the nodes' last responses, which may be stale. `writers` are the reports of reachable
@@ -146,7 +146,7 @@ def node_facts(
     facts = {}
     for node in nodes:
         report = reports.get(node.id)
-        facts[node.id] = NodeFacts(
+        facts[node.id] = NodeObservations(
             silent_s.get(node.id, 0.0),
             report is not None,
             node.draining,
@@ -164,7 +164,7 @@ def _disk_failure(report: NodeReport) -> str:
     return next(told, report.failed)
 
 
-def node_health(facts: Mapping[NodeId, NodeFacts], gone_after_s: float) -> dict[NodeId, NodeHealth]:
+def node_health(facts: Mapping[NodeId, NodeObservations], gone_after_s: float) -> dict[NodeId, NodeHealth]:
     answering = {
         node: each for node, each in facts.items() if each.answered and each.silent_s <= SUSPECT_AFTER_S
     }
@@ -174,7 +174,7 @@ def node_health(facts: Mapping[NodeId, NodeFacts], gone_after_s: float) -> dict[
     }
 
 
-def _silence_of(facts: NodeFacts, gone_after_s: float) -> NodeHealth:
+def _silence_of(facts: NodeObservations, gone_after_s: float) -> NodeHealth:
     why = f"no response for {facts.silent_s:.0f} s"
     if facts.silent_s >= gone_after_s:
         return NodeHealth(Health.GONE, why)
@@ -183,7 +183,7 @@ def _silence_of(facts: NodeFacts, gone_after_s: float) -> NodeHealth:
     return NodeHealth(Health.UNKNOWN)
 
 
-def _health_of(node: NodeId, answering: Mapping[NodeId, NodeFacts]) -> NodeHealth:
+def _health_of(node: NodeId, answering: Mapping[NodeId, NodeObservations]) -> NodeHealth:
     facts = answering[node]
     if facts.disk_failure:
         return NodeHealth(Health.FAILED_DISK, facts.disk_failure)

@@ -23,14 +23,14 @@ _NOTE_EVERY_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class VdlSample:
     """A sample of a volume's VDL, with its Unix time by the control plane's clock."""
 
     time_s: float
     lsn: Lsn
 
 
-def is_due(moments: Sequence[Moment], window_s: int, now_s: float, vdl: Lsn) -> bool:
+def is_due(moments: Sequence[VdlSample], window_s: int, now_s: float, vdl: Lsn) -> bool:
     """Is a new sample due? An idle volume gets no new samples."""
     if not moments:
         return True
@@ -40,7 +40,7 @@ def is_due(moments: Sequence[Moment], window_s: int, now_s: float, vdl: Lsn) -> 
 
 
 def window_from(
-    volume: PlacedVolume, moments: Iterable[Moment], now_s: float, forks: Iterable[PlacedVolume]
+    volume: PlacedVolume, moments: Iterable[VdlSample], now_s: float, forks: Iterable[PlacedVolume]
 ) -> Lsn:
     """Return the LSN from which history must be kept, for the window and for forks that are being created."""
     begins = NO_HISTORY
@@ -82,6 +82,6 @@ def is_cut_short(volume: PlacedVolume, begins: Lsn, readable_from: Lsn) -> bool:
     return max(begins, made) < readable_from < NO_HISTORY
 
 
-def time_of(lsn: Lsn, moments: Iterable[Moment]) -> float | None:
+def time_of(lsn: Lsn, moments: Iterable[VdlSample]) -> float | None:
     """Return the time of the first sample at which the volume had reached this LSN, or None."""
     return min((moment.time_s for moment in moments if moment.lsn >= lsn), default=None)

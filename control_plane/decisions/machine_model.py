@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from volume.database import EngineName
 
 ZONE_NAMES: Final = ("az1", "az2", "az3")
@@ -60,11 +60,11 @@ class JoinToken:
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class ProcessOverride:
     """An override of a process's desired state: killed or frozen by an operator, or stopped for a move."""
 
     process: str
-    wanted: Wanted
+    wanted: DesiredState
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,11 +5,11 @@ from dataclasses import replace
 from typing import Final
 
 from control_plane.decisions.council_model import ETCD_PORT
-from control_plane.decisions.machine_model import CONTROL_PORT, Hold
+from control_plane.decisions.machine_model import CONTROL_PORT, ProcessOverride
 from control_plane.decisions.machine_places import metrics_of
 from control_plane.decisions.state import State
 from launcher.local_cluster import ProcessSpec
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from volume.errors import InvalidRequest
 
 _READER_PORT: Final = 1
@@ -41,9 +41,9 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
             *(each.id, "instance", each.az, each.address, metrics_of(machine, each.address), each.sql),
             cluster=each.cluster,
             engine=each.engine,
-            wanted=Wanted.RUNNING
+            wanted=DesiredState.RUNNING
             if state.profile(each.cluster).runs and not each.leaving
-            else Wanted.STOPPED,
+            else DesiredState.STOPPED,
         )
         for each in state.instances
         if each.machine == name
@@ -51,7 +51,7 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
     holds = {each.process: each.wanted for each in state.holds}
     return [
         replace(each, wanted=holds.get(full_name(each, name), each.wanted))
-        if each.wanted is Wanted.RUNNING
+        if each.wanted is DesiredState.RUNNING
         else each
         for each in found
     ]
@@ -68,7 +68,7 @@ def targets_of(state: State, target: str) -> dict[str, str]:
     for machine in state.present_machines():
         for each in processes_of(state, machine.name):
             id = full_name(each, machine.name)
-            if each.wanted is Wanted.STOPPED:
+            if each.wanted is DesiredState.STOPPED:
                 if id == target:
                     raise InvalidRequest(
                         f"{id} is stopped: it is being moved or removed, or its cluster is stopped"
@@ -81,13 +81,17 @@ def targets_of(state: State, target: str) -> dict[str, str]:
     return found
 
 
-def hold(state: State, ids: Collection[str], wanted: Wanted) -> State:
+def hold(state: State, ids: Collection[str], wanted: DesiredState) -> State:
     kept = [each for each in state.holds if each.process not in ids]
-    added = [Hold(id, wanted) for id in sorted(ids) if wanted is not Wanted.RUNNING]
+    added = [ProcessOverride(id, wanted) for id in sorted(ids) if wanted is not DesiredState.RUNNING]
     return replace(state, holds=(*kept, *added))
 
 
 def release(state: State, machine: str) -> State:
     """Clear the overrides of the processes that operators have killed or frozen on this machine."""
-    faulty = (each for each in processes_of(state, machine) if each.wanted in (Wanted.KILLED, Wanted.PAUSED))
-    return hold(state, {full_name(each, machine) for each in faulty}, Wanted.RUNNING)
+    faulty = (
+        each
+        for each in processes_of(state, machine)
+        if each.wanted in (DesiredState.KILLED, DesiredState.PAUSED)
+    )
+    return hold(state, {full_name(each, machine) for each in faulty}, DesiredState.RUNNING)

@@ -9,13 +9,16 @@ from control_plane.decisions.machine_model import CONTROL_PORT, Machine
 from control_plane.decisions.machine_places import front_of, port_of
 from control_plane.decisions.model import NodeId, NodeReport, segments_by_node
 from control_plane.decisions.state import State
-from control_plane.decisions.status import Seen
+from control_plane.decisions.status import AgedReport
 from proto import status_pb2 as pb
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
 
 
 def add_machines(
-    status: pb.ClusterStatus, state: State, heard: Collection[str], reports: Mapping[NodeId, Seen[NodeReport]]
+    status: pb.ClusterStatus,
+    state: State,
+    heard: Collection[str],
+    reports: Mapping[NodeId, AgedReport[NodeReport]],
 ) -> None:
     """Add the machines to the status. `heard` names those that are reporting."""
     held, to_move = segments_by_node(state.volumes()), _segments_to_move(state)
@@ -82,7 +85,7 @@ def _segments_to_move(state: State) -> Counter[str]:
     return found
 
 
-def _copies_without(state: State, reports: Mapping[NodeId, Seen[NodeReport]]) -> dict[str, int]:
+def _copies_without(state: State, reports: Mapping[NodeId, AgedReport[NodeReport]]) -> dict[str, int]:
     """Return, for each machine, the fewest healthy copies that any group has on the other machines."""
     good = {
         (node, segment.volume, segment.id.group)

@@ -43,7 +43,7 @@ Key = tuple[VolumeId, GroupId, NodeId]
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class RepairTimeouts:
     """The timeouts after which a segment is replaced."""
 
     unreachable_s: float = 30.0
@@ -53,7 +53,7 @@ class Patience:
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class MembershipAck:
     """A segment's state at the time when it learned a membership epoch."""
 
     scl: Lsn
@@ -76,7 +76,7 @@ class Fence:
 
 
 @dataclass(frozen=True, slots=True)
-class RepairFacts:
+class RepairInputs:
     """The observed state from which membership changes are planned."""
 
     now_s: float
@@ -161,7 +161,9 @@ Step = Begin | Tell | Finish | Revert | Drop | EndLoss
 _ANSWERING_S: Final = 3.0
 
 
-def plan_membership(volumes: Iterable[PlacedVolume], facts: RepairFacts, patience: Patience) -> list[Step]:
+def plan_membership(
+    volumes: Iterable[PlacedVolume], facts: RepairInputs, patience: RepairTimeouts
+) -> list[Step]:
     """The next steps for all groups, with at most one new membership epoch for each."""
     volumes = list(volumes)
     planner = _Planner(volumes, facts, patience)
@@ -176,7 +178,7 @@ def will_be_made(group: Group, member: SlotHolder, refusing: Collection[NodeId])
 
 def fence_of(
     group: Group,
-    told: Mapping[NodeId, Joined],
+    told: Mapping[NodeId, MembershipAck],
     before: Fence | None,
     now_s: float,
     awaited: Collection[NodeId] = (),
@@ -205,7 +207,9 @@ def fence_of(
 class _Planner:
     """One planning pass. It tracks the nodes' load and the number of moves as it plans each group."""
 
-    def __init__(self, volumes: Sequence[PlacedVolume], facts: RepairFacts, patience: Patience) -> None:
+    def __init__(
+        self, volumes: Sequence[PlacedVolume], facts: RepairInputs, patience: RepairTimeouts
+    ) -> None:
         self._facts = facts
         self._patience = patience
         self._nodes = {node.id: node for node in facts.nodes}

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from control_plane.decisions.model import Memo
+from control_plane.decisions.model import ApiRecord
 from control_plane.decisions.state import State
 from volume.errors import InvalidRequest, RecordChanged
 from volume.ids import MAIN_VOLUME
@@ -16,7 +16,7 @@ TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
 """The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
 
 
-def put_memos(state: State, wishes: Iterable[Memo]) -> State:
+def put_memos(state: State, wishes: Iterable[ApiRecord]) -> State:
     """Write records by compare-and-swap on their versions. Empty JSON deletes a record.
 
     Raises RecordChanged or InvalidRequest.
@@ -39,11 +39,11 @@ def put_memos(state: State, wishes: Iterable[Memo]) -> State:
     return replace(state, memos=memos)
 
 
-def _length(memos: Iterable[Memo]) -> int:
+def _length(memos: Iterable[ApiRecord]) -> int:
     return sum(len(each.key) + len(each.json) for each in memos)
 
 
-def _check(state: State, memo: Memo) -> None:
+def _check(state: State, memo: ApiRecord) -> None:
     if not 0 < len(memo.key) <= KEY_LENGTH_MAX or len(memo.json) > JSON_LENGTH_MAX:
         raise InvalidRequest(
             f"a record has a key of 1 to {KEY_LENGTH_MAX} characters, and at most {JSON_LENGTH_MAX} of JSON"

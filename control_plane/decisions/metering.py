@@ -8,18 +8,18 @@ from typing import Final, NamedTuple
 
 from control_plane.decisions.usage import (
     DAY_S,
-    Counted,
+    CounterCheckpoint,
     InstanceTime,
     MeterState,
-    SnapshotStock,
-    Stock,
+    SnapshotUsage,
+    StorageUsage,
     Usage,
     VolumeDay,
     backup_bytes,
     by_month,
     month_of,
 )
-from volume.counts import Counts
+from volume.counts import UsageCounts
 from volume.typed_json import as_object
 
 MINIMUM_S: Final = 600.0
@@ -50,7 +50,7 @@ class Reading(NamedTuple):
     instance: str
     cluster: str
     size: str
-    counts: Counts
+    counts: UsageCounts
     pages_per_read: int
     """Pages of the volume in one page of the engine."""
     is_elastic: bool = False
@@ -105,7 +105,7 @@ class Metering:
         """Set the existing clusters. Each maps to its known storage fields; the others keep their values."""
         today, stocks = int(self.at_s // DAY_S), {}
         for name, known in clusters.items():
-            stock = replace(self.stocks.get(name) or Stock(name), **known)  # type: ignore[arg-type]
+            stock = replace(self.stocks.get(name) or StorageUsage(name), **known)  # type: ignore[arg-type]
             first = today + 1 - min(max(math.ceil(stock.keep_s / DAY_S), 1), _DAYS_MAX)
             days = [each for each in stock.days if each.number >= first]
             log_bytes = days.pop().log_bytes if days and days[-1].number == today else 0
@@ -117,12 +117,12 @@ class Metering:
         known = self.snapshots
         self.snapshots = {id: known.get(id) or self._snapshot(id, *of) for id, of in sources.items()}
 
-    def _snapshot(self, id: int, source: int, name: str) -> SnapshotStock:
+    def _snapshot(self, id: int, source: int, name: str) -> SnapshotUsage:
         if source in self.snapshots:
             return replace(self.snapshots[source], volume=id)
-        return SnapshotStock(id, name, self.stocks.get(name, Stock(name)).size_bytes, self.at_s)
+        return SnapshotUsage(id, name, self.stocks.get(name, StorageUsage(name)).size_bytes, self.at_s)
 
-    def count(self, reading: Reading) -> Counts:
+    def count(self, reading: Reading) -> UsageCounts:
         """Add a reading to the usage, and return the part that was not counted before."""
         id, cluster, size, counts, pages_per_read, is_elastic = reading
         before = self.counted.get(id)
@@ -130,8 +130,8 @@ class Metering:
         if not new.age_s:
             return new
         if id in self._stopped:
-            self.counted[id] = Counted(id, cluster, size, counts, self.at_s, 0.0, removed=True)
-            return Counts()
+            self.counted[id] = CounterCheckpoint(id, cluster, size, counts, self.at_s, 0.0, removed=True)
+            return UsageCounts()
         prepaid_s = MINIMUM_S
         if is_elastic:
             prepaid_s = 0.0
@@ -145,13 +145,13 @@ class Metering:
             prepaid_s = max(0.0, prepaid_s - seconds)
             reads, writes = share * new.pages_read / pages_per_read, share * new.writes
             self._add(Usage(month, cluster, 0, 0, 0, 0, reads, writes, share * new.region_bytes, (time,)))
-        self.counted[id] = Counted(id, cluster, size, counts, self.at_s, prepaid_s)
+        self.counted[id] = CounterCheckpoint(id, cluster, size, counts, self.at_s, prepaid_s)
         if new.log_bytes and (stock := self.stocks.get(cluster)) and stock.days:
             today = replace(stock.days[-1], log_bytes=stock.days[-1].log_bytes + new.log_bytes)
             self.stocks[cluster] = replace(stock, days=(*stock.days[:-1], today))
         return new
 
-    def _starts(self, before: Counted, now: Reading) -> bool:
+    def _starts(self, before: CounterCheckpoint, now: Reading) -> bool:
         if before.removed or (before.cluster, before.size) != (now.cluster, now.size):
             return True
         is_new_process = before.counts.started_s != now.counts.started_s
@@ -169,7 +169,7 @@ class Metering:
             elif not runs.get(id):
                 self.counted[id] = replace(counted, removed=True)
 
-    def running(self) -> dict[str, Counted]:
+    def running(self) -> dict[str, CounterCheckpoint]:
         lately_s = self.at_s - RESTART_S
         return {id: each for id, each in self.counted.items() if not each.removed and each.seen_s > lately_s}
 
@@ -193,7 +193,7 @@ class Metering:
 
 
 def _members(
-    counted: Iterable[Counted], stocks: Iterable[Stock], snapshots: Iterable[SnapshotStock]
+    counted: Iterable[CounterCheckpoint], stocks: Iterable[StorageUsage], snapshots: Iterable[SnapshotUsage]
 ) -> set[object]:
     return {
         *((each.instance, each.size, each.counts.started_s) for each in counted if not each.removed),

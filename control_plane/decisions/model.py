@@ -15,11 +15,11 @@ from volume.capacity import NO_CAPACITY, Capacity, Scaling
 from volume.database import Database, EngineName
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import MIB, TIER_USUAL
-from volume.options import NO_OPTIONS, Options, Sibling
+from volume.options import NO_OPTIONS, ClusterParameters, Sibling
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
-from volume.writer_group import Founding, GroupOrders
+from volume.writer_group import GroupAssignment, GroupBootstrap
 
 NodeId = NewType("NodeId", str)
 """The name of a storage node, as in `s1`."""
@@ -77,7 +77,7 @@ class Instance:
 
 
 @dataclass(frozen=True, slots=True)
-class Profile:
+class ClusterSpec:
     """The spec of a cluster or snapshot: its state besides the volume. It survives a backtrack."""
 
     is_cluster: bool = False
@@ -91,7 +91,7 @@ class Profile:
     """When it expires and is deleted; 0 for never."""
     port: int = 0
     """0 means the port of `main`."""
-    options: Options = NO_OPTIONS
+    options: ClusterParameters = NO_OPTIONS
     stopped: bool = False
     halting: bool = False
     """Its processes must stop, and may still be running."""
@@ -116,11 +116,11 @@ class Profile:
         return self.deleting or 0 < self.expires_s <= now_s
 
 
-NO_PROFILE: Final = Profile()
+NO_PROFILE: Final = ClusterSpec()
 
 
 @dataclass(frozen=True, slots=True)
-class Memo:
+class ApiRecord:
     """An API record: `Record` of proto/clusters.proto, which explains the fields."""
 
     key: str
@@ -225,7 +225,7 @@ class Origin:
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreWish:
+class RestoreSpec:
     """A request to restore a cluster from a backup: to a time, to a snapshot, or else to its end."""
 
     name: str
@@ -235,10 +235,10 @@ class RestoreWish:
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoreState:
     """The restore point of a volume that comes from a backup, and the restore's progress (restoring.py)."""
 
-    wish: RestoreWish
+    wish: RestoreSpec
     holder: str
     """The name of the retention lock that keeps the backup's objects."""
     lsn: Lsn
@@ -266,7 +266,7 @@ class PlacedVolume:
     """The retention window. It applies as far as disk space allows."""
     first_opened_us: int = 0
     """When a writer first opened it. Local caches use this to tell apart volumes that have the same id."""
-    restored: Restored | None = None
+    restored: RestoreState | None = None
     engine: EngineName = EngineName.POSTGRES
 
     @property
@@ -280,7 +280,7 @@ def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:
 
 
 @dataclass(frozen=True, slots=True)
-class Past:
+class EarlierVolume:
     """A volume that a cluster used until it was backtracked."""
 
     volume: str
@@ -305,7 +305,7 @@ class Backup:
 
 
 @dataclass(frozen=True, slots=True)
-class Appointment:
+class WriterTerm:
     """A writer term: the promotion of one instance. Only a volume's newest term is in effect."""
 
     term: int
@@ -344,21 +344,21 @@ class WriterGroup:
     begun_s: float
     """When the group was created, or last backtracked."""
     generation: int
-    founding: Founding | None = None
+    founding: GroupBootstrap | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Setup:
+class EngineConfig:
     """The configuration that all instances of a cluster apply to their engine."""
 
-    options: Options = NO_OPTIONS
+    options: ClusterParameters = NO_OPTIONS
     siblings: tuple[Sibling, ...] = ()
     reached_at: tuple[str, ...] = ()
     capacity: Capacity = NO_CAPACITY
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterOrders:
+class ClusterAssignment:
     """The assignment that every instance of a cluster receives. It names the writer."""
 
     term: int
@@ -369,8 +369,8 @@ class ClusterOrders:
     """The reader whose turn it is to restart on a new read snapshot."""
     database: Database
     writer_serves: bool = False
-    group: GroupOrders | None = None
-    setup: Setup = Setup()
+    group: GroupAssignment | None = None
+    setup: EngineConfig = EngineConfig()
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,14 +7,14 @@ import re
 from dataclasses import replace
 from typing import Any, Final
 
-from control_plane.decisions.model import Instance, Setup
+from control_plane.decisions.model import EngineConfig, Instance
 from control_plane.decisions.rules import change_profile, put_endpoints, put_nodes
 from control_plane.decisions.state import State
 from volume.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_LAST
-from volume.options import Options, Sibling
+from volume.options import ClusterParameters, Sibling
 
 TTL_S_MAX: Final = 10 * 365 * 24 * 3600
 PORTS: Final = range(1024, 65535)
@@ -93,7 +93,7 @@ def _end_at(state: State, name: str, end_s: float) -> State:
     return state
 
 
-def set_options(state: State, name: str, options: Options) -> State:
+def set_options(state: State, name: str, options: ClusterParameters) -> State:
     """Set the cluster's parameters, and increase their version if they have changed."""
     old = state.profile(name).options
     if replace(options, version=old.version) == old:
@@ -173,7 +173,7 @@ def as_configured(state: State, configured: Instance) -> Instance:
     return replace(configured, **{name: getattr(known, name) for name in kept})
 
 
-def setup_of(state: State, name: str) -> Setup:
+def setup_of(state: State, name: str) -> EngineConfig:
     instances = state.instances_of(name)
     endpoints = [each.address for each in state.endpoints if each.cluster == name]
     if state.machines:  # every machine listens on the endpoints' ports, also on loopback
@@ -185,7 +185,7 @@ def setup_of(state: State, name: str) -> Setup:
         (host, each) for each in instances if name == MAIN_VOLUME for host in ("cluster", "reader", each.id)
     ]
     named = sorted({f"{host}.sixfold:{each.sql.rpartition(':')[2]}" for host, each in hosts})
-    return Setup(
+    return EngineConfig(
         state.profile(name).options,
         tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
         (*endpoints, *(each.sql for each in instances), *named),

@@ -14,7 +14,7 @@ REFUSED_S: Final = 300.0
 """A node that lacks disk space gets no placements for this long."""
 
 
-class Refusals:
+class NodesOutOfSpace:
     """The nodes that are excluded from placement because they lack disk space."""
 
     def __init__(self) -> None:

@@ -15,14 +15,14 @@ from typing import Any, Final
 from control_plane.decisions.state import State
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
-from volume.regions import Charter, Progress, Region, Reign, Standing
+from volume.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
 
 REIGNS_KEPT: Final = 64
 MAX_LAG_S: Final = (1.0, 86_400.0)
 """The range of the replica lag limit."""
 
 
-def with_standing(state: State, standing: Standing) -> State:
+def with_standing(state: State, standing: RegionState) -> State:
     """Store the region state.
 
     A secondary that becomes writable continues the primary's database, although its volume started as a copy.
@@ -36,18 +36,20 @@ def with_standing(state: State, standing: Standing) -> State:
     return replace(state, standing=replace(standing, serial=state.standing.serial + 1))
 
 
-def charter_of(standing: Standing) -> Charter:
+def charter_of(standing: RegionState) -> GlobalTopology:
     if standing.charter is None or not standing.others:
         raise InvalidRequest("this cluster has no other regions; create one with `sixfold follow`")
     return standing.charter
 
 
-def founded(own: Region, user: str, id: str, now_s: float) -> Standing:
+def founded(own: Region, user: str, id: str, now_s: float) -> RegionState:
     """Return the state of a new global database with one region."""
-    return Standing(own.name, Charter(id, (own,), (Reign(1, id, own.name, now_s, begun=True),), user))
+    return RegionState(
+        own.name, GlobalTopology(id, (own,), (PrimaryTerm(1, id, own.name, now_s, begun=True),), user)
+    )
 
 
-def revised(standing: Standing, **changes: Any) -> Standing:
+def revised(standing: RegionState, **changes: Any) -> RegionState:
     charter = standing.charter
     assert charter is not None
     if standing.follows:
@@ -57,7 +59,7 @@ def revised(standing: Standing, **changes: Any) -> Standing:
     return replace(standing, charter=replace(charter, revision=charter.revision + 1, **changes))
 
 
-def joined(standing: Standing, new: Region, primary: Region) -> Standing:
+def joined(standing: RegionState, new: Region, primary: Region) -> RegionState:
     """Append a region. It replaces a secondary with the same address."""
     assert standing.charter is not None
     known = standing.charter.regions if standing.others else (replace(primary, name=standing.own),)
@@ -73,7 +75,7 @@ def joined(standing: Standing, new: Region, primary: Region) -> Standing:
     return revised(standing, regions=(*kept, replace(new, name=name)))
 
 
-def follower(standing: Standing, name: str) -> Region:
+def follower(standing: RegionState, name: str) -> Region:
     """Return the secondary region with this name or, without a name, the only secondary."""
     charter_of(standing)
     found = [each for each in standing.others if name in ("", each.name)]
@@ -83,39 +85,39 @@ def follower(standing: Standing, name: str) -> Region:
     return found[0]
 
 
-def without(standing: Standing, name: str) -> Standing:
+def without(standing: RegionState, name: str) -> RegionState:
     charter, gone = charter_of(standing), follower(standing, name or standing.own)
     left = tuple(each for each in charter.regions if each != gone)
     return revised(standing, regions=left, max_lag_s=charter.max_lag_s if len(left) > 1 else 0.0)
 
 
-def limited(standing: Standing, max_lag_s: float) -> Standing:
+def limited(standing: RegionState, max_lag_s: float) -> RegionState:
     charter_of(standing)
     if max_lag_s and not MAX_LAG_S[0] <= max_lag_s <= MAX_LAG_S[1]:
         raise InvalidRequest("the lag limit must be between 1 second and 1 day, or off")
     return revised(standing, max_lag_s=max_lag_s)
 
 
-def paused(standing: Standing) -> Standing:
+def paused(standing: RegionState) -> RegionState:
     if standing.follows or standing.pause or not charter_of(standing).reign.begun:
         raise InvalidRequest("a change of primary is already in progress: see `sixfold regions`")
     return replace(standing, pause=standing.serial + 1)
 
 
-def resumed(standing: Standing) -> Standing:
+def resumed(standing: RegionState) -> RegionState:
     return replace(standing, pause=0)
 
 
-def handed_over(standing: Standing, pause: int, to: str, id: str, now_s: float) -> Standing:
+def handed_over(standing: RegionState, pause: int, to: str, id: str, now_s: float) -> RegionState:
     """Commit a switchover. `pause` identifies the write pause in which the secondary had the whole log."""
     charter = charter_of(standing)
     if standing.pause != pause:
         raise InvalidRequest(f"{charter.reign.primary} became the primary in the meantime")
-    reign = Reign(charter.reign.term + 1, id, follower(standing, to).name, now_s)
+    reign = PrimaryTerm(charter.reign.term + 1, id, follower(standing, to).name, now_s)
     return resumed(revised(standing, reigns=(*charter.reigns, reign)[-REIGNS_KEPT:]))
 
 
-def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standing:
+def promoted(standing: RegionState, own: Progress, id: str, now_s: float) -> RegionState:
     """Promote this region.
 
     With two regions, the lag limit is removed: no secondary is left, so every commit would wait.
@@ -133,12 +135,12 @@ def promoted(standing: Standing, own: Progress, id: str, now_s: float) -> Standi
         before, cut_s = charter.reigns, own.complete_s
     else:
         raise InvalidRequest(f"{standing.own} cannot become the primary now: {own.problem}")
-    reigns = (*before, Reign(charter.reign.term + 1, id, standing.own, now_s, cut_s))[-REIGNS_KEPT:]
+    reigns = (*before, PrimaryTerm(charter.reign.term + 1, id, standing.own, now_s, cut_s))[-REIGNS_KEPT:]
     max_lag_s = charter.max_lag_s if len(standing.others) > 1 else 0.0
     return replace(standing, charter=replace(charter, reigns=reigns, max_lag_s=max_lag_s))
 
 
-def served(standing: Standing, mark: str, parting: str, user: str) -> Standing:
+def served(standing: RegionState, mark: str, parting: str, user: str) -> RegionState:
     """Record that the primary's writer serves clients under this mark."""
     charter = standing.charter
     if charter is None or charter.mark != mark or (charter.reign.begun and charter.user == user):
@@ -147,7 +149,7 @@ def served(standing: Standing, mark: str, parting: str, user: str) -> Standing:
     return revised(standing, reigns=(*charter.reigns[:-1], reign), user=user)
 
 
-def heard(standing: Standing, told: Charter) -> Standing:
+def heard(standing: RegionState, told: GlobalTopology) -> RegionState:
     """Adopt another region's topology if it is newer. Of two promotions in one term, the later one wins."""
     own = standing.charter
     if own is None or own.id != told.id:
@@ -163,11 +165,11 @@ def heard(standing: Standing, told: Charter) -> Standing:
     return replace(standing, charter=told, pause=0, back_to_s=min(cuts, default=standing.back_to_s))
 
 
-def _rank(charter: Charter) -> tuple[int, float, str, int]:
+def _rank(charter: GlobalTopology) -> tuple[int, float, str, int]:
     return charter.reign.term, charter.reign.since_s, charter.reign.id, charter.revision
 
 
-def way_back_s(standing: Standing, tries: int) -> float:
+def way_back_s(standing: RegionState, tries: int) -> float:
     """Return the time to which a diverged region rewinds its volume for failback.
 
     Clocks may differ. A time that is too early is safe, and one that is too late is detected.
@@ -175,7 +177,7 @@ def way_back_s(standing: Standing, tries: int) -> float:
     return standing.back_to_s - 0.25 * 4.0**tries
 
 
-def refuse_backtrack(standing: Standing, cluster: str) -> None:
+def refuse_backtrack(standing: RegionState, cluster: str) -> None:
     if cluster == MAIN_VOLUME and standing.others:
         raise InvalidRequest(
             f"cannot backtrack {cluster}: its secondary regions cannot be rewound. Get the old data with"

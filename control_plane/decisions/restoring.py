@@ -10,16 +10,16 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
-from archive.recipes import Recipe
+from archive.recipes import RestorePlan
 from control_plane.decisions.model import (
     RESTORING,
+    ClusterSpec,
     Group,
     NodeId,
     NodeReport,
     PlacedVolume,
-    Profile,
-    Restored,
-    RestoreWish,
+    RestoreSpec,
+    RestoreState,
     segments_by_node,
 )
 from control_plane.decisions.placement import place
@@ -31,7 +31,7 @@ from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 
 
 def begin_restore(
-    state: State, wish: RestoreWish, holder: str, recipe: Recipe, fit: Collection[NodeId], now_us: int
+    state: State, wish: RestoreSpec, holder: str, recipe: RestorePlan, fit: Collection[NodeId], now_us: int
 ) -> State:
     """Place the volume. An earlier attempt is deleted, so that the new one has an id that no node knows."""
     if state.has_volume(wish.name):
@@ -49,7 +49,7 @@ def begin_restore(
         groups.append(Group(group, Epoch(1), place(state.nodes, load, fit)))
         load.update(member.node for member in groups[-1].members)
     id = VolumeId(state.highest_volume_id + 1)
-    restored = Restored(wish, holder, recipe.mark.lsn, wall_us(recipe.mark.time_us))
+    restored = RestoreState(wish, holder, recipe.mark.lsn, wall_us(recipe.mark.time_us))
     volume = PlacedVolume(
         id,
         name,
@@ -64,7 +64,7 @@ def begin_restore(
     # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
     # the old password again.
     is_region = wish.name == MAIN_VOLUME and state.standing.follows
-    profile = Profile() if is_region else Profile(options=facts.options)
+    profile = ClusterSpec() if is_region else ClusterSpec(options=facts.options)
     # The volume's id cannot serve as its owner, because the source may have had the same id.
     record = VolumeRecord(
         volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD, profile=profile
@@ -72,7 +72,7 @@ def begin_restore(
     return replace(state, records={**state.records, id: record})
 
 
-def is_begun(state: State, wish: RestoreWish) -> bool:
+def is_begun(state: State, wish: RestoreSpec) -> bool:
     """Is this restore already in progress? Raises InvalidRequest if another one is preparing that cluster."""
     for volume in state.volumes():
         if (
@@ -131,13 +131,13 @@ def _changed(state: State, id: VolumeId, **fields: Any) -> State:
     )
 
 
-def unfinished(state: State) -> dict[VolumeId, Restored]:
+def unfinished(state: State) -> dict[VolumeId, RestoreState]:
     """Return the incomplete restores, also of deleted volumes, whose forks may still need the backup."""
     found = {id: record.volume.restored for id, record in state.records.items()}
     return {id: each for id, each in found.items() if each is not None and not each.complete}
 
 
-def restore_of(state: State, volume: PlacedVolume) -> Restored | None:
+def restore_of(state: State, volume: PlacedVolume) -> RestoreState | None:
     """The restore that the volume comes from, directly or through forks."""
     return first_ancestor(state, volume).restored
 
@@ -152,7 +152,7 @@ def first_ancestor(state: State, volume: PlacedVolume) -> PlacedVolume:
     return volume
 
 
-def is_complete(state: State, restored: Restored, reports: Mapping[NodeId, NodeReport]) -> bool:
+def is_complete(state: State, restored: RestoreState, reports: Mapping[NodeId, NodeReport]) -> bool:
     """Has every member of the volume and of its forks reported that it has all layers?"""
     whole = {
         (each.volume, each.id.group, node)

@@ -7,19 +7,19 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from control_plane.decisions.kept_history import Moment, is_pending
+from control_plane.decisions.kept_history import VdlSample, is_pending
 from control_plane.decisions.model import (
     WINDOW_S,
-    Appointment,
+    ClusterSpec,
     Group,
     Instance,
     Node,
     NodeId,
     Origin,
     PlacedVolume,
-    Profile,
     Reason,
     SlotHolder,
+    WriterTerm,
     segments_by_node,
 )
 from control_plane.decisions.state import NAME, State, VolumeRecord
@@ -152,7 +152,9 @@ def create_fork(
         engine=source.engine,
     )
     inherited = state.profile(cluster_of(state.live_record(source.id))).options
-    return _with(state, VolumeRecord(fork, owner=id, profile=Profile(moment_s=moment_s, options=inherited)))
+    return _with(
+        state, VolumeRecord(fork, owner=id, profile=ClusterSpec(moment_s=moment_s, options=inherited))
+    )
 
 
 def cluster_of(record: VolumeRecord) -> str:
@@ -188,7 +190,7 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
     new = replace(new, appointments=old.appointments, owner=old.owner, before=old.volume.id)
     new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNHEARD)
     new = replace(new, profile=replace(old.profile, number=old.number, created_s=old.created_s))
-    left = replace(old, appointments=(), left=(name, until_s), profile=Profile(number=old.number))
+    left = replace(old, appointments=(), left=(name, until_s), profile=ClusterSpec(number=old.number))
     return _with(state, new, left)
 
 
@@ -204,7 +206,9 @@ def delete_volume(state: State, name: str) -> State:
     groups = tuple(_next_membership(group, ()) for group in old.volume.groups)
     gone = replace(old.volume, name=f"~{old.volume.id}", groups=groups)  # no user can choose such a name
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
-    state = _with(state, *later, VolumeRecord(gone, deleted=True, profile=Profile(number=old.profile.number)))
+    state = _with(
+        state, *later, VolumeRecord(gone, deleted=True, profile=ClusterSpec(number=old.profile.number))
+    )
     state = replace(state, memos={it.key: it for it in state.memos.values() if it.cluster != name})
     state = replace(state, backups=tuple(each for each in state.backups if each.cluster != name))
     return replace(state, endpoints=tuple(each for each in state.endpoints if each.cluster != name))
@@ -216,7 +220,7 @@ def set_window(state: State, name: str, window_s: int) -> State:
     return state
 
 
-def note_moment(state: State, name: str, moment: Moment, needed_since_s: float) -> State:
+def note_moment(state: State, name: str, moment: VdlSample, needed_since_s: float) -> State:
     """Add a VDL sample, and remove those that are older than the last one before `needed_since_s`."""
     record = state.record(name)
     moments = sorted((*record.moments, moment), key=lambda each: each.lsn)
@@ -255,7 +259,7 @@ def grant_epoch(state: State, name: str, writer: str, now_us: int = 0) -> State:
     return _with_volume(state, replace(volume, epoch=Epoch(volume.epoch + 1), writer=writer))
 
 
-def appoint(state: State, name: str, appointment: Appointment) -> State:
+def appoint(state: State, name: str, appointment: WriterTerm) -> State:
     """Promote an instance to writer. Raises StaleEpoch unless the term is the next one."""
     record, term = state.record(name), appointment.term
     newest = record.appointments[0].term if record.appointments else 0
@@ -267,7 +271,7 @@ def appoint(state: State, name: str, appointment: Appointment) -> State:
     return add_appointment(state, name, appointment)
 
 
-def add_appointment(state: State, name: str, appointment: Appointment) -> State:
+def add_appointment(state: State, name: str, appointment: WriterTerm) -> State:
     record = state.record(name)
     return _with(state, replace(record, appointments=(appointment, *record.appointments)[:APPOINTMENTS_KEPT]))
 

@@ -28,7 +28,7 @@ _LOW_S: Final = 900
 _LOW: Final = 0.9
 
 
-class Measured(NamedTuple):
+class InstanceLoad(NamedTuple):
     """An instance's load and state, as input for autoscaling."""
 
     id: str
@@ -50,7 +50,7 @@ class Add:
 
 
 @dataclass(frozen=True, slots=True)
-class Dismiss:
+class Drain:
     """The step that starts to drain a reader's connections."""
 
     id: str
@@ -58,7 +58,7 @@ class Dismiss:
 
 
 @dataclass(frozen=True, slots=True)
-class Recall:
+class Undrain:
     """The step that puts a draining reader back into service."""
 
     id: str
@@ -66,17 +66,17 @@ class Recall:
 
 
 @dataclass(frozen=True, slots=True)
-class Retire:
+class Remove:
     """The step that removes a draining reader."""
 
     id: str
     why: str
 
 
-Step = Add | Dismiss | Recall | Retire
+Step = Add | Drain | Undrain | Remove
 
 
-class Tracker:
+class ScalingPolicy:
     """The autoscaler of one cluster. It tracks since when the load has been too high or too low."""
 
     def __init__(self, scaling: Scaling | None) -> None:
@@ -84,24 +84,26 @@ class Tracker:
         self._high_since_s = self._low_since_s = math.inf
 
     def decide(
-        self, writer: Measured, readers: Sequence[Measured], scaled_s: float, now_s: float
+        self, writer: InstanceLoad, readers: Sequence[InstanceLoad], scaled_s: float, now_s: float
     ) -> Step | None:
         """Return the next step, if any. `scaled_s` is the time of the last step."""
         leaving = [each for each in readers if each.dismissed_s]
         staying = [each for each in readers if not each.dismissed_s]
         if writer.dismissed_s:
-            return Recall(writer.id, "it has become the writer")
+            return Undrain(writer.id, "it has become the writer")
         if (scaling := self.scaling) is None:
-            return Recall(leaving[0].id, "scaling is off") if leaving else None
+            return Undrain(leaving[0].id, "scaling is off") if leaving else None
         self._observe(scaling, writer, staying, now_s)
         rested_s = abs(now_s - scaled_s)  # the clock may have been set back
         if more := self._more(scaling, writer, staying, rested_s, now_s):
-            return Recall(leaving[0].id, more.why) if leaving else more
+            return Undrain(leaving[0].id, more.why) if leaving else more
         if leaving:
             return next(filter(None, (_end_of(each, now_s) for each in leaving)), None)
         return self._fewer(scaling, writer, staying, rested_s, now_s)
 
-    def _observe(self, scaling: Scaling, writer: Measured, readers: Sequence[Measured], now_s: float) -> None:
+    def _observe(
+        self, scaling: Scaling, writer: InstanceLoad, readers: Sequence[InstanceLoad], now_s: float
+    ) -> None:
         loads = _loads(writer, readers)
         is_high = bool(loads) and sum(loads) / len(loads) > scaling.target
         # The remaining readers must be able to take the load. After the last reader, the writer must.
@@ -115,7 +117,12 @@ class Tracker:
         self._low_since_s = min(self._low_since_s, now_s) if is_low else math.inf
 
     def _more(
-        self, scaling: Scaling, writer: Measured, readers: Sequence[Measured], rested_s: float, now_s: float
+        self,
+        scaling: Scaling,
+        writer: InstanceLoad,
+        readers: Sequence[InstanceLoad],
+        rested_s: float,
+        now_s: float,
     ) -> Add | None:
         if len(readers) < scaling.min_readers:
             return Add(scaling.min_readers - len(readers), f"the minimum is {scaling.min_readers}")
@@ -129,30 +136,35 @@ class Tracker:
         return Add(count, _in_words(scaling, loads)) if count > 0 else None
 
     def _fewer(
-        self, scaling: Scaling, writer: Measured, readers: Sequence[Measured], rested_s: float, now_s: float
-    ) -> Dismiss | None:
+        self,
+        scaling: Scaling,
+        writer: InstanceLoad,
+        readers: Sequence[InstanceLoad],
+        rested_s: float,
+        now_s: float,
+    ) -> Drain | None:
         own = [each for each in readers if each.scaled]
         if not own or len(readers) <= scaling.min_readers:
             return None
         idlest = min(reversed(own), key=lambda each: -1 if each.sessions is None else each.sessions)
         if len(readers) > scaling.max_readers:
-            return Dismiss(idlest.id, f"the maximum is {scaling.max_readers}")
+            return Drain(idlest.id, f"the maximum is {scaling.max_readers}")
         is_due = now_s - self._low_since_s >= min(_LOW_S, 3 * scaling.in_cooldown_s)
         if is_due and rested_s >= scaling.in_cooldown_s:
-            return Dismiss(idlest.id, _in_words(scaling, _loads(writer, readers)))
+            return Drain(idlest.id, _in_words(scaling, _loads(writer, readers)))
         return None
 
 
-def _loads(writer: Measured, readers: Sequence[Measured]) -> list[float]:
+def _loads(writer: InstanceLoad, readers: Sequence[InstanceLoad]) -> list[float]:
     """Return the readers' loads. Without readers, the reader endpoint routes to the writer."""
     return [each.load for each in readers or [writer] if each.load is not None]
 
 
-def _end_of(reader: Measured, now_s: float) -> Retire | None:
+def _end_of(reader: InstanceLoad, now_s: float) -> Remove | None:
     waited_s = abs(now_s - reader.dismissed_s)
     if reader.sessions == 0 and waited_s >= _LEAVE_S_MIN:
-        return Retire(reader.id, "its sessions have left")
-    return Retire(reader.id, f"its {LEAVE_S_MAX // 60} minutes are over") if waited_s >= LEAVE_S_MAX else None
+        return Remove(reader.id, "its sessions have left")
+    return Remove(reader.id, f"its {LEAVE_S_MAX // 60} minutes are over") if waited_s >= LEAVE_S_MAX else None
 
 
 def _in_words(scaling: Scaling, loads: Sequence[float]) -> str:
@@ -166,11 +178,11 @@ def after(state: State, name: str, step: Step, now_s: float) -> State:
     """Record a step, except for the added instances. Raises InvalidRequest if a failover has intervened."""
     if isinstance(step, Add):
         told = f"Scaling adds {'a reader' if step.count == 1 else f'{step.count} readers'}"
-    elif isinstance(step, Recall):
+    elif isinstance(step, Undrain):
         state, told = change_instance(state, step.id, dismissed_s=0.0), f"Scaling keeps {step.id}"
     elif any(each.writer == step.id for each in state.appointments(name)[:1]):
         raise InvalidRequest(f"{step.id} has become the writer")
-    elif isinstance(step, Dismiss):
+    elif isinstance(step, Drain):
         state, told = change_instance(state, step.id, dismissed_s=now_s), f"Scaling lets {step.id} leave"
     else:
         state, told = change_instance(state, step.id, leaving=True), f"Scaling removes {step.id}"

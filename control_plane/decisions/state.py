@@ -5,32 +5,38 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from control_plane.decisions.audit_lines import AuditLine
-from control_plane.decisions.council_model import Council
-from control_plane.decisions.kept_history import Moment
-from control_plane.decisions.machine_model import CONTROL_PORT, Hold, JoinToken, Machine, SharedSettings
+from control_plane.decisions.audit_lines import AuditEntry
+from control_plane.decisions.council_model import EtcdCluster
+from control_plane.decisions.kept_history import VdlSample
+from control_plane.decisions.machine_model import (
+    CONTROL_PORT,
+    JoinToken,
+    Machine,
+    ProcessOverride,
+    SharedSettings,
+)
 from control_plane.decisions.model import (
     NO_PROFILE,
-    Appointment,
+    ApiRecord,
     Backup,
+    ClusterSpec,
+    EarlierVolume,
     Event,
     GroupMember,
     Instance,
-    Memo,
     Node,
-    Past,
     PlacedVolume,
-    Profile,
     WriterGroup,
+    WriterTerm,
 )
-from control_plane.decisions.tokens import PersonToken
-from control_plane.decisions.trust import RegionToken, Trust
+from control_plane.decisions.tokens import AccessToken
+from control_plane.decisions.trust import Pki, RegionToken
 from control_plane.decisions.usage import MeterState
 from volume.database import Database, EngineName
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
-from volume.regions import NO_STANDING, Standing
+from volume.regions import NO_STANDING, RegionState
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 """A valid name of a cluster or snapshot. The names of all other volumes do not match."""
@@ -42,9 +48,9 @@ class VolumeRecord:
 
     volume: PlacedVolume
     deleted: bool = False
-    moments: tuple[Moment, ...] = ()
+    moments: tuple[VdlSample, ...] = ()
     """The VDL samples, sorted by LSN."""
-    appointments: tuple[Appointment, ...] = ()
+    appointments: tuple[WriterTerm, ...] = ()
     """The writer terms, newest first."""
     owner: int = 0
     histories_used: int = 0
@@ -55,7 +61,7 @@ class VolumeRecord:
     """The cluster's previous volume, as long as its writer may still serve clients."""
     left: tuple[str, float] | None = None
     """The cluster that has left the volume in a backtrack, and when."""
-    profile: Profile = NO_PROFILE
+    profile: ClusterSpec = NO_PROFILE
 
     @property
     def number(self) -> int:
@@ -77,23 +83,23 @@ class State:
     records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
     backups: tuple[Backup, ...] = ()
     meter: MeterState = field(default_factory=MeterState)
-    standing: Standing = NO_STANDING
+    standing: RegionState = NO_STANDING
     """The region state of `main` in a global database."""
     writer_group: WriterGroup | None = None
     """Set if `main` is a multi-writer cluster."""
-    memos: Mapping[str, Memo] = field(default_factory=dict)
+    memos: Mapping[str, ApiRecord] = field(default_factory=dict)
     events: Mapping[int, Event] = field(default_factory=dict)
     """By sequence number."""
-    tokens: tuple[PersonToken, ...] = ()
-    audit: Mapping[int, AuditLine] = field(default_factory=dict)
-    trust: Trust | None = None
+    tokens: tuple[AccessToken, ...] = ()
+    audit: Mapping[int, AuditEntry] = field(default_factory=dict)
+    trust: Pki | None = None
     """The PKI; None as long as no process has a certificate."""
     region_tokens: tuple[RegionToken, ...] = ()
     machines: tuple[Machine, ...] = ()
     """In the order in which they joined, with the removed ones. Empty on loopback."""
     join_tokens: tuple[JoinToken, ...] = ()
-    holds: tuple[Hold, ...] = ()
-    council: Council = field(default_factory=Council)
+    holds: tuple[ProcessOverride, ...] = ()
+    council: EtcdCluster = field(default_factory=EtcdCluster)
     shared: SharedSettings = field(default_factory=SharedSettings)
 
     def machine(self, name: str) -> Machine:
@@ -130,7 +136,7 @@ class State:
         """The clusters and snapshots."""
         return {it.volume.name: it for it in self.records.values() if NAME.fullmatch(it.volume.name)}
 
-    def profile(self, name: str) -> Profile:
+    def profile(self, name: str) -> ClusterSpec:
         return next((it.profile for it in self.records.values() if it.volume.name == name), NO_PROFILE)
 
     @property
@@ -192,15 +198,15 @@ class State:
             raise InvalidRequest(f"volume {id} was deleted")
         return found
 
-    def moments(self, name: str) -> tuple[Moment, ...]:
+    def moments(self, name: str) -> tuple[VdlSample, ...]:
         return self.record(name).moments
 
-    def appointments(self, name: str) -> tuple[Appointment, ...]:
+    def appointments(self, name: str) -> tuple[WriterTerm, ...]:
         return self.record(name).appointments
 
-    def past(self) -> tuple[Past, ...]:
+    def past(self) -> tuple[EarlierVolume, ...]:
         """The volumes that clusters used before they were backtracked, by time."""
-        found = (Past(each.volume.name, *each.left) for each in self.records.values() if each.left)
+        found = (EarlierVolume(each.volume.name, *each.left) for each in self.records.values() if each.left)
         return tuple(sorted(found, key=lambda each: each.until_s))
 
     def database(self, name: str) -> Database:

@@ -28,7 +28,7 @@ from control_plane.decisions.model import (
     segments_by_node,
 )
 from control_plane.decisions.placement import replacement_for
-from launcher.plan import ProcessFacts, Wanted
+from launcher.plan import DesiredState, ProcessStatus
 from proto import status_pb2 as pb
 from volume.database import Login
 from volume.ids import MAIN_VOLUME, GroupId, Lsn, VolumeId
@@ -38,7 +38,7 @@ Report = TypeVar("Report")
 
 
 @dataclass(frozen=True, slots=True)
-class Seen(Generic[Report]):
+class AgedReport(Generic[Report]):
     """The last response of a process, with its age."""
 
     report: Report
@@ -53,10 +53,10 @@ class StatusSources:
     volumes: Sequence[PlacedVolume]
     nodes: Sequence[Node]
     instances: Sequence[Instance]
-    processes: Sequence[ProcessFacts]
+    processes: Sequence[ProcessStatus]
     """The control plane itself and the local processes. Others are known only from their responses."""
-    node_reports: Mapping[NodeId, Seen[NodeReport]] = field(default_factory=dict)
-    instance_reports: Mapping[str, Seen[InstanceReport]] = field(default_factory=dict)
+    node_reports: Mapping[NodeId, AgedReport[NodeReport]] = field(default_factory=dict)
+    instance_reports: Mapping[str, AgedReport[InstanceReport]] = field(default_factory=dict)
     silent_s: Mapping[NodeId, float] = field(default_factory=dict)
     """By storage node: the time since its last response, or since it was first polled."""
     gone_after_s: float = GONE_AFTER_S
@@ -150,12 +150,12 @@ def _processes(view: StatusSources) -> list[pb.Process]:
     known = [("storage", each) for each in view.nodes] + [("instance", each) for each in view.instances]
     for role, each in known:
         if each.id not in local:
-            facts = ProcessFacts(each.id, role, each.az, each.address, Wanted.RUNNING)
+            facts = ProcessStatus(each.id, role, each.az, each.address, DesiredState.RUNNING)
             rows.append(_process(view, facts, "running" if _is_reachable(view, each.id) else "down"))
     return rows
 
 
-def _process(view: StatusSources, facts: ProcessFacts, state: str) -> pb.Process:
+def _process(view: StatusSources, facts: ProcessStatus, state: str) -> pb.Process:
     return pb.Process(
         id=facts.id,
         role=facts.role,

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from volume.errors import InvalidRequest
-from volume.rights import TOKEN, Right, Who, aws_secret_of, digest_of, key_id_of
+from volume.rights import TOKEN, AccessRole, Principal, aws_secret_of, digest_of, key_id_of
 
 TOKENS_MAX: Final = 500
 LIFETIME_S_MAX: Final = 366 * 24 * 3600
@@ -15,12 +15,12 @@ _ASK: Final = "ask an administrator for a new one (`sixfold token make`)"
 
 
 @dataclass(frozen=True, slots=True)
-class PersonToken:
+class AccessToken:
     """The stored form of a user's access token."""
 
     id: str
     name: str
-    right: Right
+    right: AccessRole
     made_s: float
     ends_s: float
     digest: str = field(repr=False)
@@ -32,10 +32,10 @@ class PersonToken:
         return "revoked" if self.revoked else "valid" if now_s < self.ends_s else "ended"
 
 
-PersonTokens = tuple[PersonToken, ...]
+AccessTokens = tuple[AccessToken, ...]
 
 
-def new_token(secret: str, name: str, right: Right, lifetime_s: int, now_s: float) -> PersonToken:
+def new_token(secret: str, name: str, right: AccessRole, lifetime_s: int, now_s: float) -> AccessToken:
     if not _NAME.fullmatch(name) or TOKEN.search(name):
         raise InvalidRequest(
             "a token's name must have 1 to 64 letters, digits and _.@+-, such as jane@example.com"
@@ -43,10 +43,10 @@ def new_token(secret: str, name: str, right: Right, lifetime_s: int, now_s: floa
     if not 0 < lifetime_s <= LIFETIME_S_MAX:
         raise InvalidRequest("a token's lifetime must be between one second and one year")
     hashes = digest_of(secret), aws_secret_of(secret)
-    return PersonToken(key_id_of(secret), name, right, now_s, now_s + lifetime_s, *hashes)
+    return AccessToken(key_id_of(secret), name, right, now_s, now_s + lifetime_s, *hashes)
 
 
-def with_token(tokens: PersonTokens, new: PersonToken) -> PersonTokens:
+def with_token(tokens: AccessTokens, new: AccessToken) -> AccessTokens:
     """Add a token. Expired and revoked ones are kept until the limit, so that errors can name them."""
     if len(tokens) < TOKENS_MAX:
         return (*tokens, new)
@@ -56,22 +56,22 @@ def with_token(tokens: PersonTokens, new: PersonToken) -> PersonTokens:
     return (*(each for each in tokens if each is not over), new)
 
 
-def tokens_called(tokens: PersonTokens, name_or_id: str) -> PersonTokens:
+def tokens_called(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
     return tuple(each for each in tokens if name_or_id in (each.name, each.id))
 
 
-def with_revoked(tokens: PersonTokens, name_or_id: str) -> PersonTokens:
+def with_revoked(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
     if not (found := tokens_called(tokens, name_or_id)):
         raise InvalidRequest("no token has that name or ID: `sixfold token list` shows them")
     return tuple(replace(each, revoked=True) if each in found else each for each in tokens)
 
 
-def holder_of(tokens: PersonTokens, token: str, now_s: float) -> Who:
+def holder_of(tokens: AccessTokens, token: str, now_s: float) -> Principal:
     digest = digest_of(token)
     return _holder(next((it for it in tokens if hmac.compare_digest(it.digest, digest)), None), now_s)
 
 
-def holder_of_key(tokens: PersonTokens, key_id: str, now_s: float) -> Who:
+def holder_of_key(tokens: AccessTokens, key_id: str, now_s: float) -> Principal:
     """Look up a user by key id.
 
     The id is no secret, so call this only for a process that verifies the signature.
@@ -79,10 +79,10 @@ def holder_of_key(tokens: PersonTokens, key_id: str, now_s: float) -> Who:
     return _holder(next((each for each in tokens if each.id == key_id), None), now_s)
 
 
-def _holder(token: PersonToken | None, now_s: float) -> Who:
+def _holder(token: AccessToken | None, now_s: float) -> Principal:
     if token is None:
-        return Who("", problem=f"the token does not belong to this deployment: {_ASK}")
+        return Principal("", problem=f"the token does not belong to this deployment: {_ASK}")
     if (state := token.state(now_s)) != "valid":
         fate = "was revoked" if state == "revoked" else "has expired"
-        return Who(token.name, key_id=token.id, problem=f"the token of {token.name} {fate}: {_ASK}")
-    return Who(token.name, token.right, key_id=token.id)
+        return Principal(token.name, key_id=token.id, problem=f"the token of {token.name} {fate}: {_ASK}")
+    return Principal(token.name, token.right, key_id=token.id)

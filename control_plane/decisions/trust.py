@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
-class Trust:
+class Pki:
     """The deployment's PKI: its CA, and the names of issued and revoked certificates."""
 
     authority: str

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from volume.counts import Counts
+from volume.counts import UsageCounts
 
 DAY_S: Final = 86400
 
@@ -45,13 +45,13 @@ class Usage:
 
 
 @dataclass(frozen=True, slots=True)
-class Counted:
+class CounterCheckpoint:
     """The part of an instance's counters that the usage already includes."""
 
     instance: str
     cluster: str
     size: str
-    counts: Counts
+    counts: UsageCounts
     seen_s: float
     prepaid_s: float
     """What is left of the minimum time that was billed for its start."""
@@ -70,7 +70,7 @@ class VolumeDay:
 
 
 @dataclass(frozen=True, slots=True)
-class Stock:
+class StorageUsage:
     """The storage that a cluster uses now."""
 
     cluster: str
@@ -86,7 +86,7 @@ class Stock:
 
 
 @dataclass(frozen=True, slots=True)
-class SnapshotStock:
+class SnapshotUsage:
     """The storage that a snapshot uses."""
 
     volume: int
@@ -101,9 +101,9 @@ class MeterState:
 
     at_s: float = 0.0
     usage: tuple[Usage, ...] = ()
-    counted: tuple[Counted, ...] = ()
-    stocks: tuple[Stock, ...] = ()
-    snapshots: tuple[SnapshotStock, ...] = ()
+    counted: tuple[CounterCheckpoint, ...] = ()
+    stocks: tuple[StorageUsage, ...] = ()
+    snapshots: tuple[SnapshotUsage, ...] = ()
 
 
 def backup_bytes(days: Sequence[VolumeDay], old_snapshot_bytes: int) -> int:

@@ -17,14 +17,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from control_plane.decisions.model import GroupMember, WriterGroup
-from volume.writer_group import Founding, MemberState
+from volume.writer_group import GroupBootstrap, MemberState
 
 COPY_PAUSE_S: Final = 600.0
 """A member that cannot join even with a new copy retries for this long before it gets another."""
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class MemberReport:
     """A member's report in the current generation."""
 
     member: GroupMember
@@ -56,7 +56,7 @@ class Copy:
 
 
 @dataclass(frozen=True, slots=True)
-class Excuse:
+class StopCounting:
     """The step that stops counting a dead member, once an online member has caught up."""
 
     member: str
@@ -78,10 +78,10 @@ class Wait:
     """The members without which the group cannot start."""
 
 
-Step = NextGeneration | Founding | Copy | Excuse | Admit | Wait
+Step = NextGeneration | GroupBootstrap | Copy | StopCounting | Admit | Wait
 
 
-def next_step(group: WriterGroup, members: Sequence[Heard], now_s: float) -> Step:
+def next_step(group: WriterGroup, members: Sequence[MemberReport], now_s: float) -> Step:
     if any(each.state is MemberState.ONLINE for each in members):
         return _complete(members, now_s)
     counted = [each for each in members if each.member.counts]
@@ -97,15 +97,15 @@ def next_step(group: WriterGroup, members: Sequence[Heard], now_s: float) -> Ste
 _BEFORE_FOUNDED: Final = (MemberState.WAITING, MemberState.FOUNDING)
 
 
-def _found(counted: Sequence[Heard]) -> Founding | Wait:
+def _found(counted: Sequence[MemberReport]) -> GroupBootstrap | Wait:
     """Choose the member with the most transactions: it needs only recent log, which the others still keep."""
     if missing := tuple(each.member.id for each in counted if each.state is not MemberState.WAITING):
         return Wait(missing)
     founder = max(counted, key=lambda each: each.transactions)
-    return Founding(founder.run, tuple((each.member.id, each.position) for each in counted))
+    return GroupBootstrap(founder.run, tuple((each.member.id, each.position) for each in counted))
 
 
-def _complete(members: Sequence[Heard], now_s: float) -> Step:
+def _complete(members: Sequence[MemberReport], now_s: float) -> Step:
     seen = {id for each in members if each.state is MemberState.ONLINE for id in each.sees}
     outside = [each for each in members if each.member.id not in seen]
     for each in outside:
@@ -113,7 +113,7 @@ def _complete(members: Sequence[Heard], now_s: float) -> Step:
         if not each.has_volume or (is_stuck and abs(now_s - each.member.copied_at_s) >= COPY_PAUSE_S):
             return Copy(each.member.id)
         if each.is_dead and each.member.counts:
-            return Excuse(each.member.id)
+            return StopCounting(each.member.id)
     if any(each.state is MemberState.JOINING for each in outside):
         return Wait()  # the group admits one member at a time
     if any(each.is_dead or each.state is MemberState.WAITING for each in members if each.member.id in seen):

@@ -16,7 +16,7 @@ from runtime.objects import write_privately
 CARRIED: Final = (f"backup/{KEYS_FILE}", f"restore/{KEYS_FILE}")
 
 
-class CarriedFiles:
+class ReplicatedFiles:
     """Synchronizes the keyring files with their copies in the metadata."""
 
     def __init__(self, folder: Path) -> None:

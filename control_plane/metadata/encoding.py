@@ -9,17 +9,17 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
-from control_plane.decisions.audit_lines import AuditLine
-from control_plane.decisions.model import Event, Memo
+from control_plane.decisions.audit_lines import AuditEntry
+from control_plane.decisions.model import ApiRecord, Event
 from control_plane.decisions.state import State, VolumeRecord
 from volume.errors import UnknownFormat
 from volume.typed_json import MALFORMED, as_json, as_object, typed
 
 _ONE_KEY_EACH: Final = {
     "records": ("volume/", int, VolumeRecord),
-    "memos": ("memo/", str, Memo),
+    "memos": ("memo/", str, ApiRecord),
     "events": ("event/", int, Event),
-    "audit": ("audit/", int, AuditLine),
+    "audit": ("audit/", int, AuditEntry),
 }
 """The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 

@@ -14,7 +14,7 @@ import grpc.aio
 from google.protobuf.message import Message
 
 from control_plane.decisions.council import EtcdMember
-from launcher.etcd_folder import REQUEST_BYTES_MAX, OwnSeat
+from launcher.etcd_folder import REQUEST_BYTES_MAX, LocalEtcdMember
 from proto import etcd_pb2 as pb
 from volume.errors import VolumeBusy
 
@@ -33,7 +33,7 @@ _OPTIONS: Final = (
 class EtcdClient:
     """The gRPC client of etcd. Requests raise VolumeBusy, and a failed one may still have been applied."""
 
-    def __init__(self, seat: OwnSeat) -> None:
+    def __init__(self, seat: LocalEtcdMember) -> None:
         credentials = grpc.ssl_channel_credentials(
             seat.authority.encode(), seat.key.encode(), seat.certificate.encode()
         )

@@ -12,9 +12,9 @@ from control_plane.decisions import rules
 from control_plane.decisions.model import Instance, Node
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode_values, encode_changes, state_of
-from control_plane.metadata.sealing import ValueSealing
+from control_plane.metadata.sealing import ValueEncryption
 from control_plane.metadata.store import Conflict, Store
-from runtime.master_key import ClusterKey
+from runtime.master_key import DataKey
 from volume.database import Database
 from volume.endpoint import Endpoint
 from volume.errors import PeerUnavailable, VolumeBusy
@@ -56,12 +56,12 @@ class Metadata:
         self,
         store: Store,
         annotate: Callable[[State, State], State] = lambda _, new: new,
-        key: ClusterKey | None = None,
+        key: DataKey | None = None,
     ) -> None:
         """`annotate` gets the state before and after each change, and returns the state to store."""
         self.key = key
         """The key of an encrypted deployment."""
-        self._sealing = ValueSealing(key)
+        self._sealing = ValueEncryption(key)
         self._annotate = annotate
         self._store = store
         self._state: State | None = None

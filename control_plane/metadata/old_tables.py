@@ -8,7 +8,7 @@ from collections import defaultdict
 from typing import Any
 
 from control_plane.decisions import model
-from control_plane.decisions.kept_history import Moment
+from control_plane.decisions.kept_history import VdlSample
 from control_plane.decisions.state import State, VolumeRecord
 from volume.endpoint import Endpoint
 from volume.timeline import Timeline
@@ -55,8 +55,8 @@ def _record(volume: _Row, rows: dict[str, list[_Row]]) -> VolumeRecord:
     return VolumeRecord(
         deleted=volume.pop("deleted", False),
         volume=model.PlacedVolume(**volume, groups=groups),
-        moments=tuple(Moment(**row) for row in sorted(rows["moment"], key=lambda row: row["lsn"])),
-        appointments=tuple(model.Appointment(*row.values()) for row in reversed(rows["appointment"])),
+        moments=tuple(VdlSample(**row) for row in sorted(rows["moment"], key=lambda row: row["lsn"])),
+        appointments=tuple(model.WriterTerm(*row.values()) for row in reversed(rows["appointment"])),
         left=next(((row["cluster"], row["until_s"]) for row in rows["past"]), None),
         **(rows["database"][0] if rows["database"] else {}),
     )

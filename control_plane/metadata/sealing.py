@@ -3,18 +3,18 @@
 from collections.abc import Mapping
 from typing import Final
 
-from runtime.sealed import Key, Sealer
+from runtime.sealed import AeadCipher, Key
 from volume.errors import InvalidRequest
 
 _SEALED: Final = b"\1"
 """The first byte of an encrypted value, and its format number. No JSON starts with it."""
 
 
-class ValueSealing:
+class ValueEncryption:
     """Encrypts and decrypts stored values. Without a key, it passes them through."""
 
     def __init__(self, key: Key | None) -> None:
-        self._sealer = Sealer(key.derive(b"metadata")) if key else None
+        self._sealer = AeadCipher(key.derive(b"metadata")) if key else None
 
     def seal(self, changed: dict[str, bytes | None]) -> dict[str, bytes | None]:
         if (sealer := self._sealer) is None:

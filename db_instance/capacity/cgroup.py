@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from db_instance.capacity.home import Home
+from db_instance.capacity.home import ParentCgroup
 from volume.capacity import BYTES_PER_ACU, CORES_PER_ACU
 
 PERIOD_US: Final = 100_000
@@ -32,7 +32,7 @@ class Pressure(NamedTuple):
 
 
 class Cgroup:
-    def __init__(self, home: Home, name: str) -> None:
+    def __init__(self, home: ParentCgroup, name: str) -> None:
         """Make the cgroup, without limits. `name`: the same for each process of one instance. Raises OSError."""
         self.home: Final = home
         self.folder: Final = home.folder / f"{name}-{os.getpid()}"

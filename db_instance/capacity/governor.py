@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Pressure
-from db_instance.capacity.home import Home, NoCgroup, prepare_home
-from db_instance.capacity.rule import Demand, Rule
+from db_instance.capacity.home import NoCgroup, ParentCgroup, prepare_home
+from db_instance.capacity.rule import CapacityPolicy, Demand
 from runtime.cgroups import usable_bytes
 from runtime.clock import Clock
 from runtime.events import get_logger
@@ -27,8 +27,8 @@ _AGAIN_S: Final = 10.0
 """How often an engine that is not limited is tried again. Another program may have left the cgroup."""
 
 
-class Governor:
-    def __init__(self, instance: str = "", find: Callable[[], Home] = prepare_home) -> None:
+class CapacityController:
+    def __init__(self, instance: str = "", find: Callable[[], ParentCgroup] = prepare_home) -> None:
         """`instance`: a text that no other instance of this machine has."""
         self.limited = ""
         """ "cpu and memory", "cpu", or empty."""
@@ -37,7 +37,7 @@ class Governor:
         self._name = f"sixfold-{hashlib.sha256(instance.encode(errors='replace')).hexdigest()[:12]}"
         self._find = find
         self._capacity = Capacity()
-        self._rule = Rule()
+        self._rule = CapacityPolicy()
         self._has_range = asyncio.Event()
         self._exemptions = 0
         self._thread = ThreadPoolExecutor(1, "cgroup")
@@ -159,7 +159,7 @@ def _load(seconds: float, cpu_s: float, before: Pressure, now: Pressure) -> Dema
     )
 
 
-def _why_no_memory(home: Home) -> str:
+def _why_no_memory(home: ParentCgroup) -> str:
     if home.version == 1:
         return "this machine has cgroup v1"
     return "" if home.has_memory else f"{home.folder}/cgroup.subtree_control lacks `memory`"

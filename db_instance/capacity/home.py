@@ -32,20 +32,20 @@ class NoCgroup(Exception):
     """The message says why the engine cannot be limited."""
 
 
-class Home(NamedTuple):
+class ParentCgroup(NamedTuple):
     folder: Path
     version: int
     has_memory: bool = False
 
 
-def find_home(proc: Path = Path("/proc/self")) -> Home:
+def find_home(proc: Path = Path("/proc/self")) -> ParentCgroup:
     """Changes nothing. Raises NoCgroup, OSError."""
     if (found := find_cgroup("cpu", proc)) is None:
         raise NoCgroup("no cgroup with the controller `cpu` is mounted")
-    return Home(found.folder.parent if found.folder.name == SERVICES else found.folder, found.version)
+    return ParentCgroup(found.folder.parent if found.folder.name == SERVICES else found.folder, found.version)
 
 
-def prepare_home(proc: Path = Path("/proc/self")) -> Home:
+def prepare_home(proc: Path = Path("/proc/self")) -> ParentCgroup:
     """Safe to repeat, and to call from several instances at once. Raises NoCgroup, OSError."""
     folder, version, _ = find_home(proc)
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
@@ -53,7 +53,7 @@ def prepare_home(proc: Path = Path("/proc/self")) -> Home:
     if not os.access(folder, os.W_OK):
         raise NoCgroup(f"this user may not change {folder}{f'; {_ADVICE}' if version == 2 else ''}")
     if version == 1:
-        return Home(folder, 1)
+        return ParentCgroup(folder, 1)
     # Without the lock, a slow instance could move another instance's engine out of its cgroup again.
     lock = os.open(folder, os.O_RDONLY)
     try:
@@ -62,7 +62,7 @@ def prepare_home(proc: Path = Path("/proc/self")) -> Home:
             _hand_down(folder)
     finally:
         os.close(lock)
-    return Home(folder, 2, "memory" in _words(folder / "cgroup.subtree_control"))
+    return ParentCgroup(folder, 2, "memory" in _words(folder / "cgroup.subtree_control"))
 
 
 def _hand_down(folder: Path) -> None:

@@ -31,7 +31,7 @@ class Demand(NamedTuple):
         return max(self.cores / CORES_PER_ACU, self.fixed_bytes / BYTES_PER_ACU) / _FULL
 
 
-class Rule:
+class CapacityPolicy:
     def __init__(self) -> None:
         self.acus = self._least = self._most = ACU_STEP
         self._needs: deque[tuple[float, float]] = deque()

@@ -11,10 +11,10 @@ import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from db_instance.engines.engine import EngineError, Place
+from db_instance.engines.engine import EngineEnvironment, EngineError
 
 
-class DataFolder:
+class EngineDataDirectory:
     """`path`: where the instance sees it. `read`: the content of a file on the volume (engine.Place)."""
 
     def __init__(self, path: Path, read: Callable[[str], Awaitable[bytes | None]]) -> None:
@@ -41,7 +41,7 @@ class DataFolder:
             raise EngineError(f"the files in {self.path} cannot be changed")
 
 
-async def move_to_volume(place: Place, made: Path) -> None:
+async def move_to_volume(place: EngineEnvironment, made: Path) -> None:
     """Turn a new database on local disk into the volume's data directory.
 
     On the volume, the folder has the name `new` until it is complete. So an interrupted attempt does not look like a database.

@@ -1,4 +1,4 @@
-"""All that an instance knows about a database engine. A new engine implements `Engine`, and adds its `Kind` to kinds.py."""
+"""All that an instance knows about a database engine. A new engine implements `Engine`, and adds its `EngineKind` to kinds.py."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -6,18 +6,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
-from clients.rights import People
+from clients.rights import AccessClient
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.cgroups import usable_bytes
 from runtime.clock import Clock
-from volume.database import EngineUpgrade, Login, LoginRules, SessionFacts, StaleIndex
+from volume.database import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex
 from volume.limits import GIB, MIB
-from volume.options import NO_OPTIONS, Options, Sibling
+from volume.options import NO_OPTIONS, ClusterParameters, Sibling
 from volume.regions import Progress
-from volume.writer_group import GroupOrders, MemberState
+from volume.writer_group import GroupAssignment, MemberState
 
 Programs = TypeVar("Programs")
 Alone = Callable[[], Awaitable[None]]
@@ -36,7 +36,7 @@ class NotYet(EngineError):
     """A reader cannot start on this view of the volume, but on a later one."""
 
 
-class Ended(NamedTuple):
+class EngineExit(NamedTuple):
     """Why no process of the engine runs any more."""
 
     status: int
@@ -44,7 +44,7 @@ class Ended(NamedTuple):
     reason: str
 
 
-class Disabled(NamedTuple):
+class DisabledLink(NamedTuple):
     """A link to another server, or a scheduled job, that a clone, restore, backtrack or promotion has disabled."""
 
     kind: str
@@ -87,7 +87,7 @@ class Activity(NamedTuple):
     """Of a reader or a follower: grows with the log that it receives, from any starting point."""
     busy_with: str = ""
     """What a pause would interrupt, besides `connections`."""
-    disabled: tuple[Disabled, ...] = ()
+    disabled: tuple[DisabledLink, ...] = ()
     """Of a writer. The list does not change when a user enables something again."""
     conflict_disconnects: int = 0
     """The client sessions that the instance has disconnected in this run, because they held up replication."""
@@ -105,10 +105,10 @@ class Upstream(NamedTuple):
     position: int = 0
 
 
-class Wishes(NamedTuple):
+class DesiredParameters(NamedTuple):
     """The cluster's options, and what an engine must know about its cluster to apply them."""
 
-    options: Options = NO_OPTIONS
+    options: ClusterParameters = NO_OPTIONS
     own: str = ""
     """The name of this instance."""
     writer: str = ""
@@ -121,7 +121,7 @@ class Wishes(NamedTuple):
     """False in a following region: it has the accounts of the primary, whatever its own options say."""
 
 
-class Applied(NamedTuple):
+class AppliedParameters(NamedTuple):
     """Clients can rely on the options of this version, but for those named here."""
 
     version: int = 0
@@ -130,7 +130,7 @@ class Applied(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class EngineEnvironment:
     """Where an engine runs."""
 
     volume: Path
@@ -159,7 +159,7 @@ class Place:
     """Let all requests that wait for the mount fail, as soon as the kernel has killed the engine."""
     key_file: Path | None = None
     """The key pair that signs IAM tokens."""
-    people: People | None = None
+    people: AccessClient | None = None
     """Their key pairs sign IAM tokens, too."""
     identity: Identity | None = None
     """Without it, the engine signs its certificate itself."""
@@ -176,10 +176,10 @@ def buffer_mib(memory_bytes: int) -> int:
     return min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB
 
 
-class MysqlGatewayHelp(Protocol):
-    """`mysql.gateways.ForGateways` describes the methods."""
+class MysqlGatewaySupport(Protocol):
+    """`mysql.gateways.GatewaySupport` describes the methods."""
 
-    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionFacts: ...
+    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionDetails: ...
 
     async def token_verifier(self) -> str: ...
 
@@ -187,20 +187,20 @@ class MysqlGatewayHelp(Protocol):
 
 
 @runtime_checkable
-class HelpsMysqlGateways(Protocol):
+class SupportsMysqlGateways(Protocol):
     @property
-    def for_gateways(self) -> MysqlGatewayHelp: ...
+    def for_gateways(self) -> MysqlGatewaySupport: ...
 
 
 @runtime_checkable
-class TellsIdleness(Protocol):
+class ReportsIdleness(Protocol):
     """An engine that can tell without a query that it has no clients."""
 
     def is_still_idle(self) -> bool:
         """True only if the last `activity` has found no clients and no workers, and none has started since."""
 
 
-class Shipping(Protocol):
+class LogShipping(Protocol):
     """The engine's log between regions. volume/regions.py explains the words. All methods may raise EngineError."""
 
     # Before the server starts
@@ -238,17 +238,17 @@ class Shipping(Protocol):
 class Engine(Protocol):
     """One run of a server. A writer calls initialise, take_over, start and ready; a reader calls start_reader and ready."""
 
-    ended: asyncio.Future[Ended]
+    ended: asyncio.Future[EngineExit]
     """Done once every process of the server has ended. A process that waits for the volume's mount ends only after the
     mount has answered or was closed."""
 
     @property
-    def shipping(self) -> Shipping: ...
+    def shipping(self) -> LogShipping: ...
 
-    async def prepare(self, wishes: Wishes) -> None:
-        """First of all: the options that the server starts with. `Kind.check_settings` has passed their settings."""
+    async def prepare(self, wishes: DesiredParameters) -> None:
+        """First of all: the options that the server starts with. `EngineKind.check_settings` has passed their settings."""
 
-    async def apply(self, wishes: Wishes) -> Applied:
+    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
         """Once the server is ready. Raises NotYet or another EngineError: then call it again."""
 
     async def initialise(self) -> None:
@@ -291,7 +291,7 @@ class Engine(Protocol):
         """Write a checkpoint, so that the next start has little log to repeat."""
 
     async def start_files(self) -> dict[str, bytes]:
-        """What another instance needs to try these settings (`Kind.try_start`). Empty if the volume holds no settings: then
+        """What another instance needs to try these settings (`EngineKind.try_start`). Empty if the volume holds no settings: then
         a planned failover does not wait for this server's clean end, either."""
 
     async def stop(self, *, within_s: float) -> None:
@@ -369,7 +369,7 @@ class MemberEngine(Engine, Protocol):
         """Return once all that any member has acknowledged so far is durable here."""
 
 
-class Kind(NamedTuple, Generic[Programs]):
+class EngineKind(NamedTuple, Generic[Programs]):
     """A kind of engine. The functions get the user's settings as a mapping, and raise EngineError."""
 
     name: str
@@ -379,8 +379,9 @@ class Kind(NamedTuple, Generic[Programs]):
     check_settings: Callable[[Programs, Mapping[str, str]], None]
     try_start: Callable[[Programs, Mapping[str, str], Mapping[str, bytes], Path], Awaitable[None]] | None
     """Prove in a local folder that a writer would start with these `start_files`. None if there are no such files."""
-    new: Callable[[Place, Programs, Mapping[str, str], Clock], Engine]
+    new: Callable[[EngineEnvironment, Programs, Mapping[str, str], Clock], Engine]
     new_member: (
-        Callable[[Place, Programs, Mapping[str, str], Clock, GroupOrders, str], MemberEngine] | None
+        Callable[[EngineEnvironment, Programs, Mapping[str, str], Clock, GroupAssignment, str], MemberEngine]
+        | None
     ) = None
     """The last argument is the member's name. None if the engine has only one writer."""

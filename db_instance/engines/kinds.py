@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from db_instance.engines.engine import Kind
+from db_instance.engines.engine import EngineKind
 from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.engines.postgres.server import Postgres
@@ -10,13 +10,13 @@ from db_instance.engines.postgres.trial import try_start
 from volume.database import EngineName
 
 
-def kind_of(engine: EngineName) -> Kind[Any]:
+def kind_of(engine: EngineName) -> EngineKind[Any]:
     if engine is EngineName.POSTGRES:
-        return Kind(engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres)
+        return EngineKind(engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres)
     # Imported only here: clusters of PostgreSQL need not load MySQL's driver.
     from db_instance.engines.mysql import binaries, file_names, group, server
 
-    return Kind(
+    return EngineKind(
         engine.label,
         file_names.FILE_NAMES,
         binaries.find_binaries,

@@ -15,7 +15,7 @@ from runtime.user_files import UserFile
 from volume.errors import InvalidRequest
 
 
-class LocalFolder:
+class LocalDirectory:
     def __init__(self, path: Path, owner: Owner) -> None:
         self.path = path
         self._owner = owner

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar, Final
 
-from db_instance.engines.engine import Ended, EngineError, EngineKilled
+from db_instance.engines.engine import EngineError, EngineExit, EngineKilled
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.log_file import EngineLog
 from db_instance.engines.owner import Owner
@@ -21,7 +21,7 @@ _LOG_CHECK_S: Final = 60.0
 
 
 class Sandbox:
-    """`programs`: their folder `bin`. `folder`: the engine's LocalFolder. The other arguments are those of engine.Place."""
+    """`programs`: their folder `bin`. `folder`: the engine's LocalDirectory. The other arguments are those of engine.Place."""
 
     name: ClassVar[str]
     errors: ClassVar[re.Pattern[str]]
@@ -89,12 +89,12 @@ class Sandbox:
         """The line of the log that tells best why the newest program has ended."""
         return self.last_error() or " ".join(self.log.last_lines()[-2:])
 
-    def why_ended(self, status: int) -> Ended:
+    def why_ended(self, status: int) -> EngineExit:
         """`status`: the result of `EngineProcess.ended`."""
         if status == -signal.SIGKILL:
-            return Ended(128 - status, "its lease ended, or its instance killed it")
-        return Ended(status, f"{self.last_words()} (exit status {status})")
+            return EngineExit(128 - status, "its lease ended, or its instance killed it")
+        return EngineExit(status, f"{self.last_words()} (exit status {status})")
 
-    def did_not_start(self, ended: Ended) -> EngineError:
+    def did_not_start(self, ended: EngineExit) -> EngineError:
         kind = EngineKilled if ended.status == 128 + signal.SIGKILL else EngineError
         return kind(f"{self.name} did not start: {ended.reason}")

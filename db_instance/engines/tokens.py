@@ -9,14 +9,14 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
-from clients.rights import People
-from runtime.aws_signature import BadSignature, KeyPair, check_token, read_key_pair
+from clients.rights import AccessClient
+from runtime.aws_signature import AccessKey, BadSignature, check_token, read_key_pair
 from volume.errors import VolumeError
-from volume.rights import Act, Who, key_id_in, may, why_not
+from volume.rights import Action, Principal, key_id_in, may, why_not
 
 
 class TokenCheck:
-    def __init__(self, key_file: Path | None, people: People | None = None) -> None:
+    def __init__(self, key_file: Path | None, people: AccessClient | None = None) -> None:
         self.reached_at: Collection[str] = ()
         """A token must name one of these: the clusters of one machine share their key pair."""
         self._key_file = key_file
@@ -36,18 +36,18 @@ class TokenCheck:
             return str(error)
         return ""
 
-    async def _refusal_of_person(self, people: People, key_id: str, user: str, token: str) -> str:
+    async def _refusal_of_person(self, people: AccessClient, key_id: str, user: str, token: str) -> str:
         try:
             who, keys = await people.key_of(key_id)
             self._check(keys, user, token)
-            reason = "" if may(who, Act.USE) else why_not(who, Act.USE, "a login")
+            reason = "" if may(who, Action.USE) else why_not(who, Action.USE, "a login")
         except (BadSignature, VolumeError) as error:
-            who, reason = Who("", key_id=key_id), str(error)
+            who, reason = Principal("", key_id=key_id), str(error)
         if reason:
             await people.note(who, "", "IAM token", f"login user={user}", reason)
         return reason
 
-    def _check(self, keys: KeyPair, user: str, token: str) -> None:
+    def _check(self, keys: AccessKey, user: str, token: str) -> None:
         address = check_token(keys, token, user, time.time())
         if address.replace("localhost:", "127.0.0.1:") not in self.reached_at:
             raise BadSignature(

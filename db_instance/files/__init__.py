@@ -2,7 +2,7 @@
 
 from db_instance.files.directory import Entry
 from db_instance.files.file_system import FileSystem
-from db_instance.files.free_space import ROOT, Use
+from db_instance.files.free_space import ROOT, PageUsage
 from db_instance.files.inode import Attributes
 from db_instance.files.pages import TEMPORARY_FIRST, Pages, PagesMissing, VolumeTooSmall
 from db_instance.files.sync import Sync
@@ -13,9 +13,9 @@ __all__ = [
     "Attributes",
     "Entry",
     "FileSystem",
+    "PageUsage",
     "Pages",
     "PagesMissing",
     "Sync",
-    "Use",
     "VolumeTooSmall",
 ]

@@ -28,9 +28,9 @@ from db_instance.files.pages import (
     GROUP_PAGES,
     PAGE,
     TEMPORARY_FIRST,
+    DirtyContent,
     Pages,
     Run,
-    Unsaved,
     VolumeTooSmall,
     get_all,
     split,
@@ -82,7 +82,7 @@ def free_runs(group: int, bits: int) -> Iterator[Run]:
         yield Run(PageNumber(group * GROUP_PAGES + found.start()), found.end() - found.start())
 
 
-class Use(NamedTuple):
+class PageUsage(NamedTuple):
     """The pages that files use."""
 
     pages: int
@@ -94,14 +94,14 @@ class FreeSpace:
     def __init__(self, pages: Pages, durable: Callable[[], Lsn]) -> None:
         self._pages = pages
         self._durable = durable
-        self.unsaved = Unsaved()
+        self.unsaved = DirtyContent()
         self._size = 0
         self._bits: dict[int, bytes | bytearray] = {}
         """The bitmaps that were read, with all changes since, except for those of `_full`."""
         self._full = FullGroups()
         self._has_new_format = False
         """A commit of this instance has contained the superblock of format 2."""
-        self._uses: dict[int, Use] = {}
+        self._uses: dict[int, PageUsage] = {}
         """A cache for `use`: the partly used groups. It is out of date for those in `_uncounted`."""
         self._uncounted: set[int] = set()
         self._runs = FreeRuns()
@@ -252,15 +252,15 @@ class FreeSpace:
         enough = self._free >= pages + 2 * self.unsaved.unplaced + _ROOM_TO_MOVE
         return enough and not self.is_far(self._runs.first_long_page())
 
-    def use(self) -> Use:
+    def use(self) -> PageUsage:
         """The pages that files use, in the groups whose bitmaps are in memory."""
         while self._uncounted:
             group = self._uncounted.pop()
             self._uses.pop(group, None)
             if (bits := self._bits.get(group, _EMPTY)) != _EMPTY:
                 self._uses[group] = _use_of(group, int.from_bytes(bits, "little"))
-        uses = [*self._uses.values(), Use(self._full.count * GROUP_PAGES, self._full.last_page)]
-        return Use(sum(use.pages for use in uses), max(use.last_page for use in uses))
+        uses = [*self._uses.values(), PageUsage(self._full.count * GROUP_PAGES, self._full.last_page)]
+        return PageUsage(sum(use.pages for use in uses), max(use.last_page for use in uses))
 
     def _keep(self, group: int, bits: bytes | bytearray) -> None:
         """Keep a bitmap that no commit needs. Those of full and of empty groups take no memory of their own."""
@@ -336,7 +336,7 @@ class FreeSpace:
                 self._unclean.add(group)
 
 
-def _use_of(group: int, bits: int) -> Use:
+def _use_of(group: int, bits: int) -> PageUsage:
     if group and bits == _FIXED.get(group):  # only the pages of the format itself
-        return Use(0, PageNumber(0))
-    return Use(bits.bit_count(), PageNumber(group * GROUP_PAGES + bits.bit_length() - 1))
+        return PageUsage(0, PageNumber(0))
+    return PageUsage(bits.bit_count(), PageNumber(group * GROUP_PAGES + bits.bit_length() - 1))

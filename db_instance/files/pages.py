@@ -74,7 +74,7 @@ def get_all(pages: Pages, wanted: Sequence[PageNumber]) -> list[bytes]:
     return found  # type: ignore[return-value]
 
 
-class Unsaved:
+class DirtyContent:
     """How much content of all files together is not committed yet."""
 
     __slots__ = ("blocks", "unplaced")

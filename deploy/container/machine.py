@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from container import invitations
-from launcher.local_cluster import CONTROL_PORTS, ClusterFolder
+from launcher.local_cluster import CONTROL_PORTS, DataDirectory
 from runtime.objects import write_privately
 from sixfold.layout import BASE_PORT
 
@@ -33,7 +33,7 @@ def main() -> NoReturn:
     machines = os.environ.get("SIXFOLD_MACHINES", "").replace(",", " ").split()
     if not machines:
         sys.exit("sixfold: set SIXFOLD_MACHINES to the machines' addresses, as their --listen has them")
-    folder = ClusterFolder(Path(os.environ["SIXFOLD_DIR"]))
+    folder = DataDirectory(Path(os.environ["SIXFOLD_DIR"]))
     place = [f"--{name.replace('_', '-')}={value}" for name, value in vars(given).items() if value]
     _until(lambda: _is_own(given.listen), f"{given.listen} to be an address of this container")
     if not folder.exists():

@@ -11,7 +11,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple, Protocol
 
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.wire import Connection
 from runtime.events import get_logger
 from volume.endpoint import Target
 from volume.errors import VolumeError
@@ -27,7 +27,7 @@ _WAKE_AGAIN_S: Final = 1.0
 _USE_S: Final = 1.0
 
 
-class Footing(Enum):
+class PinState(Enum):
     """The pin state of a session, which determines how a change of writer affects it."""
 
     ATTACHED = auto()
@@ -39,8 +39,8 @@ class Footing(Enum):
 
 
 class GatewaySession(Protocol):
-    """A client session. It reports each change of its pin state with `Gate.place`, and its end with
-    `Gate.forget`.
+    """A client session. It reports each change of its pin state with `ClusterProxy.place`, and its end with
+    `ClusterProxy.forget`.
     """
 
     def on_hold(self) -> None:
@@ -55,7 +55,7 @@ class GatewaySession(Protocol):
         """Called every TICK_S while ATTACHED or PINNED, so that the session can detect that it is idle."""
 
 
-class Outlook(NamedTuple):
+class Route(NamedTuple):
     """A cluster's route, as the control plane reports it."""
 
     writer: Target | None = None
@@ -77,7 +77,7 @@ class VolumeReplaced(NoWriter):
     """The cluster no longer uses the session's volume, so the session's state may refer to undone commits."""
 
 
-class Gate:
+class ClusterProxy:
     """The proxy state of one cluster: tracks its route, client hold and sessions, and lets clients wait for a
     writer.
     """
@@ -89,7 +89,7 @@ class Gate:
         may be something to report.
         """
         self.cluster: Final = cluster
-        self.outlook = Outlook()
+        self.outlook = Route()
         self.holds = False
         self.in_use = False
         """Whether auto-pause is enabled and a client was active within the last second."""
@@ -97,7 +97,7 @@ class Gate:
         """Incremented whenever the writer changes, or starts or stops serving."""
         self.counts: Counter[str] = Counter()
         """Sessions increment "moved" (continued on another writer) and "ended" (lost with the writer)."""
-        self._sessions: dict[Footing, set[GatewaySession]] = {each: set() for each in Footing}
+        self._sessions: dict[PinState, set[GatewaySession]] = {each: set() for each in PinState}
         self._wake = wake
         self._on_change = on_change
         self._news = asyncio.Event()
@@ -107,7 +107,7 @@ class Gate:
         self._hold_end: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def count(self, footing: Footing) -> int:
+    def count(self, footing: PinState) -> int:
         return len(self._sessions[footing])
 
     @property
@@ -116,7 +116,7 @@ class Gate:
 
         Client activity cancels an auto-pause, so the hold then waits for nothing.
         """
-        is_complete = not self._sessions[Footing.ATTACHED] or (self.outlook.pausing and self.in_use)
+        is_complete = not self._sessions[PinState.ATTACHED] or (self.outlook.pausing and self.in_use)
         return self.outlook.hold if self.holds and is_complete else 0
 
     def note_use(self) -> None:
@@ -136,7 +136,7 @@ class Gate:
             loop.call_at(self._used_s + _USE_S + TICK_S, self._check_use)
         self._on_change()
 
-    def take(self, outlook: Outlook) -> None:
+    def take(self, outlook: Route) -> None:
         before, self.outlook = self.outlook, outlook
         if outlook == before:
             return
@@ -165,14 +165,14 @@ class Gate:
         self._on_change()
 
     def _with_server(self) -> list[GatewaySession]:
-        return [*self._sessions[Footing.ATTACHED], *self._sessions[Footing.PINNED]]
+        return [*self._sessions[PinState.ATTACHED], *self._sessions[PinState.PINNED]]
 
-    def place(self, session: GatewaySession, footing: Footing) -> None:
+    def place(self, session: GatewaySession, footing: PinState) -> None:
         if session in self._sessions[footing]:
             return
         self.forget(session)
         self._sessions[footing].add(session)
-        if footing is not Footing.PARKED and not self._ticks:
+        if footing is not PinState.PARKED and not self._ticks:
             self._tick_later()
 
     def forget(self, session: GatewaySession) -> None:
@@ -249,10 +249,10 @@ class Gate:
             task.cancel()
 
 
-class Front(Protocol):
+class StartupHandler(Protocol):
     """The startup handler of one engine's protocol, for one cluster."""
 
-    async def serve(self, client: Wire) -> None:
+    async def serve(self, client: Connection) -> None:
         """Handle a new client. The connection stays open after a return, and is closed after OSError or
         cancellation.
         """

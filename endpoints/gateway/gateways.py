@@ -8,10 +8,10 @@ from typing import Final
 from clients.capacity import report_gateway, wake
 from clients.control import Routes
 from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import Footing, Front, Gate, Outlook
+from endpoints.gateway.gate import ClusterProxy, PinState, Route, StartupHandler
 from endpoints.gateway.listener import GatewayListener
-from endpoints.gateway.mysql.front import MySqlFront
-from endpoints.gateway.postgres.front import PostgresFront
+from endpoints.gateway.mysql.front import MysqlStartupHandler
+from endpoints.gateway.postgres.front import PostgresStartupHandler
 from runtime.tls import Tls
 from runtime.transport import Transport
 from volume.capacity import GatewayCounts
@@ -19,25 +19,25 @@ from volume.database import EngineName
 from volume.endpoint import ClusterRoute, Endpoint
 from volume.errors import VolumeError
 
-FRONTS: Final[Mapping[EngineName, Callable[[Gate, GatewayTls, Transport], Front]]] = {
-    EngineName.POSTGRES: PostgresFront,
-    EngineName.MYSQL: MySqlFront,
+FRONTS: Final[Mapping[EngineName, Callable[[ClusterProxy, GatewayTls, Transport], StartupHandler]]] = {
+    EngineName.POSTGRES: PostgresStartupHandler,
+    EngineName.MYSQL: MysqlStartupHandler,
 }
 
 _CALM_S: Final = 0.2
 """The minimum interval between reports, unless the control plane is waiting for one."""
 
 
-class Gateways:
+class Gateway:
     """The cluster proxies of one process, by cluster name."""
 
     def __init__(self, transport: Transport, control: str, name: str, tls: Tls | None) -> None:
         self.name: Final = name
-        self.gates: Final[dict[str, Gate]] = {}
+        self.gates: Final[dict[str, ClusterProxy]] = {}
         self._transport = transport
         self._control = control
         self._tls = GatewayTls(tls)
-        self._fronts: dict[tuple[str, EngineName], Front] = {}
+        self._fronts: dict[tuple[str, EngineName], StartupHandler] = {}
         self._changed = asyncio.Event()
         self._reported: list[GatewayCounts] | None = None
 
@@ -50,17 +50,17 @@ class Gateways:
     def take(self, routes: Routes) -> None:
         names = {each.cluster for each in routes.endpoints if each.gateway}
         for gone in self.gates.keys() - names:
-            self.gates.pop(gone).take(Outlook(stopped=True))
+            self.gates.pop(gone).take(Route(stopped=True))
         self._fronts = {key: front for key, front in self._fronts.items() if key[0] in names}
         told = {each.name: each for each in routes.clusters}
         writers = {each.cluster: each for each in routes.targets if each.writes}
         for name in names:
             if name not in self.gates:
                 waking = partial(wake, self._transport, self._control, name)
-                self.gates[name] = Gate(name, waking, self._changed.set)
+                self.gates[name] = ClusterProxy(name, waking, self._changed.set)
             it = told.get(name, ClusterRoute(name))
             self.gates[name].take(
-                Outlook(
+                Route(
                     writers.get(name),
                     it.paused,
                     it.quiet_clients,
@@ -106,9 +106,9 @@ class Gateways:
             GatewayCounts(
                 name,
                 gate.completed_hold,
-                sum(map(gate.count, Footing)),
-                gate.count(Footing.ATTACHED) + gate.count(Footing.PINNED),
-                gate.count(Footing.PINNED),
+                sum(map(gate.count, PinState)),
+                gate.count(PinState.ATTACHED) + gate.count(PinState.PINNED),
+                gate.count(PinState.PINNED),
                 gate.counts["moved"],
                 gate.counts["ended"],
                 gate.in_use,

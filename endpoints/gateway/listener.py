@@ -3,8 +3,8 @@
 import asyncio
 from typing import Final
 
-from endpoints.gateway.gate import Front, Gate
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.gate import ClusterProxy, StartupHandler
+from endpoints.gateway.wire import Connection
 from endpoints.sockets import keep_alive
 from runtime.addresses import host_and_port
 
@@ -14,7 +14,7 @@ _BACKLOG: Final = 4096
 class GatewayListener:
     """The listening socket of one gateway endpoint."""
 
-    def __init__(self, address: str, gate: Gate, front: Front) -> None:
+    def __init__(self, address: str, gate: ClusterProxy, front: StartupHandler) -> None:
         self._address = address
         self._gate = gate
         self._front = front
@@ -24,7 +24,7 @@ class GatewayListener:
         """Start listening. Raises OSError if the address is in use."""
         host, port = host_and_port(self._address)
         self._server = await asyncio.get_running_loop().create_server(
-            lambda: Wire(self._on_client), host, port, backlog=_BACKLOG
+            lambda: Connection(self._on_client), host, port, backlog=_BACKLOG
         )
 
     async def close(self) -> None:
@@ -32,10 +32,10 @@ class GatewayListener:
         if self._server is not None:
             self._server.close()
 
-    def _on_client(self, client: Wire) -> None:
+    def _on_client(self, client: Connection) -> None:
         self._gate.start(self._serve(client))
 
-    async def _serve(self, client: Wire) -> None:
+    async def _serve(self, client: Connection) -> None:
         try:
             keep_alive(client.transport)  # as the engines do
             await self._front.serve(client)

@@ -6,15 +6,15 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from endpoints.gateway.gate import Footing
-from endpoints.gateway.gateways import Gateways
+from endpoints.gateway.gate import PinState
+from endpoints.gateway.gateways import Gateway
 from runtime.metrics import memory_metrics
 
 
 class _GatewayCollector(Collector):
     """A Prometheus collector for the sessions and the client hold of each cluster."""
 
-    def __init__(self, gateways: Gateways) -> None:
+    def __init__(self, gateways: Gateway) -> None:
         self._gateways = gateways
 
     def collect(self) -> Iterator[Metric]:
@@ -26,7 +26,7 @@ class _GatewayCollector(Collector):
             "sixfold_gateway_ended", "Sessions that were closed with their writer", labels=by
         )
         for name, gate in self._gateways.gates.items():
-            for footing in Footing:
+            for footing in PinState:
                 sessions.add_metric([name, footing.name.lower()], gate.count(footing))
             holds.add_metric([name], gate.holds)
             moved.add_metric([name], gate.counts["moved"])
@@ -34,7 +34,7 @@ class _GatewayCollector(Collector):
         yield from (sessions, holds, moved, ended, *memory_metrics())
 
 
-def registry_of(gateways: Gateways) -> CollectorRegistry:
+def registry_of(gateways: Gateway) -> CollectorRegistry:
     registry = CollectorRegistry()
     registry.register(_GatewayCollector(gateways))
     return registry

@@ -1,18 +1,18 @@
 """Pass-through sessions, whose bytes the gateway forwards without parsing them."""
 
-from endpoints.gateway.gate import Footing, Gate, is_same_writer
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.gate import ClusterProxy, PinState, is_same_writer
+from endpoints.gateway.wire import Connection
 from volume.endpoint import Target
 
 
-class Piped:
+class PassthroughSession:
     """A pass-through session. It is pinned, so it is lost with its writer."""
 
-    def __init__(self, gate: Gate, client: Wire, server: Wire, writer: Target) -> None:
+    def __init__(self, gate: ClusterProxy, client: Connection, server: Connection, writer: Target) -> None:
         self._gate = gate
         self._wires = client, server
         self._writer = writer
-        gate.place(self, Footing.PINNED)
+        gate.place(self, PinState.PINNED)
         server.follow(client.write, self._end)
         client.follow(server.write, self._end, server.write_eof)
         client.pair(server)

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Final
 
 from clients.instance import ask_login
-from endpoints.gateway.gate import TICK_S, Gate
+from endpoints.gateway.gate import TICK_S, ClusterProxy
 from runtime.transport import Transport
 from volume.database import LoginRules
 from volume.errors import VolumeError
@@ -13,10 +13,10 @@ from volume.errors import VolumeError
 _FRESH_S: Final = 1.0
 
 
-class RulesCache:
+class LoginRulesCache:
     """The login rules of one cluster. The writer is asked at most once a second."""
 
-    def __init__(self, gate: Gate, transport: Transport) -> None:
+    def __init__(self, gate: ClusterProxy, transport: Transport) -> None:
         self.gate: Final = gate
         self.rules: LoginRules | None = None
         self._transport = transport

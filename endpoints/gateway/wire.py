@@ -19,12 +19,12 @@ _DECRYPTED: Final = memoryview(bytearray(64 * 1024))
 """All connections share this buffer, because ten thousand buffers would use too much memory."""
 
 
-class Wire(asyncio.Protocol):
+class Connection(asyncio.Protocol):
     """One connection to a client or an engine, with optional TLS and backpressure."""
 
     transport: asyncio.Transport
 
-    def __init__(self, on_open: Callable[["Wire"], None] | None = None) -> None:
+    def __init__(self, on_open: Callable[["Connection"], None] | None = None) -> None:
         self.host = ""
         """The peer's address; empty if the peer disconnected before the connection was accepted."""
         self.unread = bytearray()
@@ -37,7 +37,7 @@ class Wire(asyncio.Protocol):
         self._on_data: Callable[[bytes], None] = self._keep
         self._on_lost: Callable[[], None] | None = None
         self._on_eof: Callable[[], None] | None = None
-        self._source: Wire | None = None
+        self._source: Connection | None = None
         self.is_slow = False
         self._arrival: asyncio.Future[None] | None = None
 
@@ -90,7 +90,7 @@ class Wire(asyncio.Protocol):
         """Switch back to buffering data for `read`."""
         self._on_data, self._on_lost, self._on_eof = self._keep, None, None
 
-    def pair(self, other: "Wire") -> None:
+    def pair(self, other: "Connection") -> None:
         """Link two connections for backpressure: while one is slow to accept data, the other is not read."""
         self._source, other._source = other, self
         for each in (self, other):
@@ -199,7 +199,7 @@ class Wire(asyncio.Protocol):
 class _AboveTls(asyncio.BufferedProtocol):
     """The protocol above the TLS layer, which passes decrypted data and events to the connection."""
 
-    def __init__(self, wire: Wire) -> None:
+    def __init__(self, wire: Connection) -> None:
         self._wire = wire
 
     def get_buffer(self, sizehint: int) -> memoryview:
@@ -218,7 +218,7 @@ class _AboveTls(asyncio.BufferedProtocol):
         self._wire.connection_lost(error)
 
 
-async def wire_to(address: str, client_host: str) -> Wire:
+async def wire_to(address: str, client_host: str) -> Connection:
     """Connect to an engine on behalf of a client at `client_host`. Raises OSError.
 
     Engines require no password on loopback, so a remote client is never connected to a loopback address.
@@ -227,7 +227,7 @@ async def wire_to(address: str, client_host: str) -> Wire:
     if is_loopback(host) and not is_loopback(client_host):
         raise PermissionError("the writer listens on loopback, and serves only clients of its own machine")
     async with asyncio.timeout(_CONNECT_S):
-        _, wire = await asyncio.get_running_loop().create_connection(Wire, host, port)
+        _, wire = await asyncio.get_running_loop().create_connection(Connection, host, port)
     if not is_loopback(host):
         keep_probing(wire.transport)
     return wire

@@ -58,7 +58,7 @@ NEWEST: Final = Lsn(2**63 - 1)
 
 
 @dataclass(frozen=True, slots=True)
-class KeptHistory:
+class RetainedHistory:
     """What must stay readable: every LSN from `since` on, and pinned LSNs below it."""
 
     since: Lsn
@@ -66,7 +66,7 @@ class KeptHistory:
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class Coverage:
     """How much log the layers of a segment have, and as of which LSNs they can be read."""
 
     complete: Lsn
@@ -100,13 +100,13 @@ def seen_at(layers: Iterable[LayerInfo], lsn: Lsn, counted_end: CountedEnd) -> l
     return found
 
 
-def base_of(images: Iterable[LayerInfo], kept: KeptHistory) -> list[LayerInfo]:
+def base_of(images: Iterable[LayerInfo], kept: RetainedHistory) -> list[LayerInfo]:
     """The images that every read from `kept.since` on can use. Collection works from the newest of them."""
     return [image for image in images if image.lsn_to <= kept.since]
 
 
 def unneeded(
-    layers: Sequence[LayerInfo], kept: KeptHistory, vdl: Lsn, counted_end: CountedEnd
+    layers: Sequence[LayerInfo], kept: RetainedHistory, vdl: Lsn, counted_end: CountedEnd
 ) -> list[LayerInfo]:
     """The layers that can be removed. `layers`: all layers of the segment, newest first."""
     images = [info for info in layers if info.kind == "image" and counted_end(info)]

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 
 from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.layer_folder import LayerFolder
+from storage_node.layers.layer_folder import LayerDirectory
 from storage_node.segment.chain import KeyRun, key_runs
 from volume.ids import LSN_ZERO, Epoch, Lsn
 from volume.redo_record import NO_COMMIT, Commit, RedoRecord, iter_records, key_of
@@ -15,7 +15,7 @@ from volume.timeline import EMPTY_TIMELINE, Timeline
 class DeltaRecords:
     """Finds records, commits and runs of LSNs in delta layers, and keeps the results that are asked for again."""
 
-    def __init__(self, folder: LayerFolder) -> None:
+    def __init__(self, folder: LayerDirectory) -> None:
         self._folder = folder
         self._ends: dict[str, Lsn] = {}
         """For delta layers whose end is annulled: the last LSN that counts in the timeline of epoch `_ends_in`."""

@@ -25,7 +25,7 @@ OpenLayers = dict[LayerInfo, LayerReader]
 """Layers that are open for reading, but not in the map yet."""
 
 
-class Sealed(NamedTuple):
+class LayerAttributes(NamedTuple):
     """The facts of a LayerInfo that the layer's file does not contain."""
 
     crc: int
@@ -34,7 +34,7 @@ class Sealed(NamedTuple):
     emptied: int = 0
 
 
-class LayerFolder:
+class LayerDirectory:
     """Creates, opens, links and removes the files. The LayerMap decides which of them count."""
 
     def __init__(self, disk: Disk, folder: str) -> None:
@@ -83,7 +83,7 @@ class LayerFolder:
         """Open the layer's file, to read its bytes."""
         return self._disk.open(self.path(name))
 
-    def link(self, other: "LayerFolder", its_name: str, name: str) -> None:
+    def link(self, other: "LayerDirectory", its_name: str, name: str) -> None:
         """Link another segment's layer into this segment's folder. The link is durable once the folder is synced."""
         if its_name in other.remote:
             self.remote[name] = other.remote[its_name]
@@ -125,7 +125,7 @@ class LayerFolder:
             file.close()
             raise
 
-    def _open_complete(self, layers: Mapping[str, Sealed]) -> OpenLayers:
+    def _open_complete(self, layers: Mapping[str, LayerAttributes]) -> OpenLayers:
         """Open layers that are complete on disk: all of them, or none if one cannot be read. Raises CorruptPage,
         UnknownFormat, OSError."""
         opened: OpenLayers = {}
@@ -141,7 +141,7 @@ class LayerFolder:
             raise
         return opened
 
-    async def open_copied(self, copied: Mapping[str, Sealed]) -> OpenLayers:
+    async def open_copied(self, copied: Mapping[str, LayerAttributes]) -> OpenLayers:
         """Open copies of a peer's layers, and make their names durable. If this fails, the copies are removed."""
         try:
             await self._disk.sync_folder(self._folder)
@@ -155,7 +155,9 @@ class LayerFolder:
         await written.file.sync()
         await self._disk.sync_folder(self._folder)
         written.file.close()
-        return self._open_complete({written.name: Sealed(written.crc, *written.commit, written.emptied)})
+        return self._open_complete(
+            {written.name: LayerAttributes(written.crc, *written.commit, written.emptied)}
+        )
 
     async def take_fetched(self, name: str, path: str) -> None:
         """A synced file takes the place of a remote layer."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from archive.contents import ArchivedLayer
+from archive.contents import BackupLayer
 from storage_node.layers.layer_file import LayerReader
 from volume.errors import ArchiveDamaged, VolumeError
 from volume.limits import KIB
@@ -20,7 +20,7 @@ CHUNK_BYTES: Final = 256 * KIB
 @dataclass(frozen=True, slots=True)
 class RemoteLayer:
     url: str
-    layer: ArchivedLayer
+    layer: BackupLayer
 
     def damaged(self, problem: str) -> ArchiveDamaged:
         return ArchiveDamaged(f"the backup at {self.url} is damaged: {self.layer.name}: {problem}")

@@ -18,7 +18,7 @@ from volume.redo_record import RecordKey, key_of
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
 
-class Taken(NamedTuple):
+class AcceptedFrames(NamedTuple):
     """Append `frame` to the hot log; nothing if it is empty. `chained`: the frames that now continue the chain, in order.
     Add them to the memory table."""
 
@@ -32,7 +32,7 @@ class _Held(NamedTuple):
     frame: bytes
 
 
-NOTHING: Final = Taken(b"", [])
+NOTHING: Final = AcceptedFrames(b"", [])
 
 
 class Chain:
@@ -86,7 +86,7 @@ class Chain:
         if vdl > self.known_vdl:
             self.known_vdl = vdl
 
-    def offer(self, header: FrameHeader, frame: bytes) -> Taken:
+    def offer(self, header: FrameHeader, frame: bytes) -> AcceptedFrames:
         """Take a frame that was checked. Nothing is appended if the frame is known, annulled, or too far above a gap."""
         if header.epoch > self.timeline.epoch:
             raise StaleTimeline(
@@ -106,9 +106,9 @@ class Chain:
             return self._hold(header, frame)
         self.scl = header.last_lsn
         chained = [frame, *self._take_held()] if self._held else [frame]
-        return Taken(frame, chained)
+        return AcceptedFrames(frame, chained)
 
-    def _hold(self, header: FrameHeader, frame: bytes) -> Taken:
+    def _hold(self, header: FrameHeader, frame: bytes) -> AcceptedFrames:
         if self._held_bytes + len(frame) > WAITING_BYTES_MAX:
             return NOTHING  # gossip brings it again
         # Is a frame held that begins at the same place and reaches as far? The list is sorted, because it may be long.
@@ -117,7 +117,7 @@ class Chain:
             return NOTHING
         self._held.insert(at, _Held(header.prev_lsn, header.last_lsn, frame))
         self._held_bytes += len(frame)
-        return Taken(frame, [])
+        return AcceptedFrames(frame, [])
 
     def _take_held(self) -> list[bytes]:
         """Take the held frames that continue the chain now."""

@@ -7,7 +7,7 @@ from volume.ids import SegmentId
 from volume.quorum_set import Member, QuorumSet
 
 
-class GroupPlace:
+class GroupMembership:
     def __init__(self, node: str, id: SegmentId, membership: QuorumSet) -> None:
         self.node: Final = node
         self.id: Final = id

@@ -19,7 +19,7 @@ from botocore.exceptions import ClientError
 from api.data.connections import Limits
 from api.data.service import DataApi
 from api.errors import ApiError
-from api.plane import Plane
+from api.plane import ControlClient
 from runtime.socket_transport import SocketTransport
 from tests.aws.aws_tools import environment_of, refused, wait
 from tests.aws.data_tools import add_instance, cluster_with_data_api, parameters
@@ -219,7 +219,9 @@ def test_bad_calls_say_what_is_wrong(db, rds):
 async def limited(db, cluster, **limits):
     """Yields a function that calls a DataApi of its own. Each test shortens only the time that it waits for."""
     transport, api = SocketTransport(), DataApi(Limits(**limits))
-    plane = Plane(transport, cluster.spec().process("control").address, cluster.folder.data_dir("api"))
+    plane = ControlClient(
+        transport, cluster.spec().process("control").address, cluster.folder.data_dir("api")
+    )
 
     async def call(path, **given):
         try:

@@ -21,7 +21,7 @@ from typing import Final
 
 from clients.capacity import CAPACITIES, scaling_message
 from clients.clusters import CLUSTERS
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from proto import capacity_pb2, clusters_pb2
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -86,9 +86,9 @@ class Stage:
 
     def kill_writer(self) -> None:
         old = self._writer()
-        self._control.set_wanted(old, Wanted.KILLED)
+        self._control.set_wanted(old, DesiredState.KILLED)
         self._until(lambda: self._writer() not in ("", old), "another instance writes")
-        self._control.set_wanted(old, Wanted.RUNNING)
+        self._control.set_wanted(old, DesiredState.RUNNING)
 
     def pause(self) -> None:
         self._rest()

@@ -9,7 +9,7 @@ import pytest
 
 from db_instance.capacity.home import find_home
 from db_instance.capacity.own_processes import is_ours
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import rows
 from sixfold.testing.temporary import temporary_cluster
@@ -77,7 +77,7 @@ def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind
                 assert "db1 1 ACU" in cluster.run("status")
                 cluster.run("capacity", "--max", "2")
                 wait_until(lambda: quota_us(group) == "50000", "the new maximum")
-            metrics = ClusterFolder(cluster.folder).load().process("db1").metrics
+            metrics = DataDirectory(cluster.folder).load().process("db1").metrics
             assert b"sixfold_acus 2.0" in urllib.request.urlopen(f"http://{metrics}/metrics").read()
             pid = cluster.writer()["pid"]
             watchdogs = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()

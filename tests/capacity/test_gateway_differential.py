@@ -71,7 +71,7 @@ class ComparedMysql(Compared):
     def ask_for_tls(self, connection):
         connection.recv(4096)
         flags = handshake.PROTOCOL_41 | handshake.TLS
-        connection.sendall(packet(handshake.Hello(flags, 1 << 24, 255, b"", b"", b"").start(), 1))
+        connection.sendall(packet(handshake.HandshakeResponse(flags, 1 << 24, 255, b"", b"", b"").start(), 1))
 
 
 _KINDS = {EngineName.POSTGRES: ComparedPostgres, EngineName.MYSQL: ComparedMysql}

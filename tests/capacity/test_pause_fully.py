@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import psycopg
 import pytest
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto.capacity_pb2 import WakeRequest
 from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
 from sixfold.control_client import ControlClient
@@ -80,7 +80,7 @@ def test_commands_and_the_reader_endpoint_wake_it(cluster):
     until_paused(cluster)
     assert ask(cluster, "SELECT 1", f"{cluster.host}:{cluster.port + 1}") == [(1,)]
     assert "was woken by a failover" in cluster.run("events", "--all")
-    with urlopen(f"http://{ClusterFolder(cluster.folder).load().control.metrics}/metrics") as answer:
+    with urlopen(f"http://{DataDirectory(cluster.folder).load().control.metrics}/metrics") as answer:
         assert 'sixfold_cluster_wakes_total{cluster="main"}' in answer.read().decode()
 
 
@@ -136,7 +136,7 @@ def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
 
 
 def test_a_client_that_comes_while_it_pauses_is_answered(cluster):
-    log = ClusterFolder(cluster.folder).log_file("control")
+    log = DataDirectory(cluster.folder).log_file("control")
     with cluster.connect() as session:
         for n in range(100, 104):
             with log.open() as lines:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 import pymysql
 from pymysql.constants import CLIENT
 
-from endpoints.gateway.mysql.answers import MysqlAnswer
+from endpoints.gateway.mysql.answers import ResponseParser
 from endpoints.gateway.mysql.packets import Command, packet, payloads
 from endpoints.gateway.postgres.messages import HEAD, SYNC, TERMINATE, field, message, parse
 from tests.capacity.gateway_tools import startup
@@ -100,7 +100,7 @@ class MysqlClient:
         return [] if data[4] == Command.CLOSE_STATEMENT else self.answer(data[4])
 
     def answer(self, command=Command.QUERY):
-        answer, data = MysqlAnswer(command), b""
+        answer, data = ResponseParser(command), b""
         while not answer.is_whole:
             if not (more := self.socket.recv(1 << 16)):
                 return [*payloads(data), "closed"]

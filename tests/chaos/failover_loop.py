@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from control_plane.decisions.membership import Patience
+from control_plane.decisions.membership import RepairTimeouts
 from tests.chaos.clients import Gate
 from tests.chaos.cluster import CONTROL, INSTANCES, ZONES, Cluster
 from tests.chaos.history import History, longest_silence_s, quantile
@@ -161,7 +161,7 @@ def main() -> int:
                 break
         return 0
 
-    make = partial(Cluster, replace_after_s=Patience().unreachable_s, engine=found.engine)
+    make = partial(Cluster, replace_after_s=RepairTimeouts().unreachable_s, engine=found.engine)
     status = (
         on_stage(make, perform, found.results.parent / "logs", found.engine)
         if len(rounds) < found.rounds

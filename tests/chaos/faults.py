@@ -12,7 +12,7 @@ from typing import Final
 
 from tests.chaos.any_cluster import AnyCluster, ailments
 from tests.chaos.cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S, ZONES
-from tests.chaos.mischief import Fault, Mischief
+from tests.chaos.mischief import Fault, FaultInjector
 from tests.chaos.network import FROM_HOST, TO_HOST
 from tests.cluster.dialects import ERRORS
 from tests.cluster.ledger import look
@@ -32,29 +32,29 @@ _COPY_S_MAX: Final = 60.0
 _BACK_S_MAX: Final = 100.0
 
 
-def node_dies(m: Mischief) -> bool:
+def node_dies(m: FaultInjector) -> bool:
     return m.keep_down([m.some_node()], m.dice.choice((0.0, 0.5, 3.0)))
 
 
-def zone_dies(m: Mischief) -> bool:
+def zone_dies(m: FaultInjector) -> bool:
     return m.keep_down(m.some_zone(), m.dice.choice((0.0, 1.0, 5.0)))
 
 
-def zone_and_one_more_die(m: Mischief) -> bool:
+def zone_and_one_more_die(m: FaultInjector) -> bool:
     zone = m.some_zone()
     other = m.dice.choice([name for name in ZONES if name not in zone])
     return m.keep_down([*zone, other], m.dice.choice((0.0, 1.0, 4.0)))
 
 
-def everything_dies(m: Mischief) -> bool:
+def everything_dies(m: FaultInjector) -> bool:
     return m.keep_down([*ZONES, CONTROL, *INSTANCES], m.dice.choice((0.0, 1.0)))
 
 
-def writer_dies(m: Mischief) -> bool:
+def writer_dies(m: FaultInjector) -> bool:
     return m.keep_down([m.cluster.writer()], m.dice.choice((0.0, 0.5, 3.0)))
 
 
-def writer_dies_half_heard(m: Mischief) -> bool:
+def writer_dies_half_heard(m: FaultInjector) -> bool:
     """What it wrote last is on one node, or two, and they are down when the next one opens: it cannot know."""
     writer = m.cluster.writer()
     heard = m.dice.sample(list(ZONES), m.dice.choice((1, 2)))
@@ -73,16 +73,16 @@ def writer_dies_half_heard(m: Mischief) -> bool:
     return True
 
 
-def control_dies(m: Mischief) -> bool:
+def control_dies(m: FaultInjector) -> bool:
     return m.keep_down([CONTROL], m.dice.choice((0.0, 2.0, 8.0)))
 
 
-def node_stays_away(m: Mischief) -> bool:
+def node_stays_away(m: FaultInjector) -> bool:
     """For longer than the control plane's patience: the spare node takes its place."""
     return m.keep_down([m.some_node()], m.dice.uniform(*_AWAY_S))
 
 
-def node_is_drained(m: Mischief) -> bool:
+def node_is_drained(m: FaultInjector) -> bool:
     """Its segments move to the spare node, as far as there is time, and then it may have some again."""
     name = m.some_node()
     m.about(name)
@@ -93,7 +93,7 @@ def node_is_drained(m: Mischief) -> bool:
     return True
 
 
-def writer_is_replaced_while_it_lives(m: Mischief) -> bool:
+def writer_is_replaced_while_it_lives(m: FaultInjector) -> bool:
     """The control plane lets another instance write. The writer may be paused then, or hear of nobody but its clients."""
     writer, hindrance = m.cluster.writer(), m.dice.choice(("", "paused", "cut off"))
     undoes = []
@@ -109,12 +109,12 @@ def writer_is_replaced_while_it_lives(m: Mischief) -> bool:
     return successor is not None
 
 
-def reader_dies(m: Mischief) -> bool:
+def reader_dies(m: FaultInjector) -> bool:
     writer = m.cluster.writer()
     return m.keep_down([name for name in INSTANCES if name != writer], m.dice.choice((0.0, 0.5, 3.0)))
 
 
-def engine_dies(m: Mischief) -> bool:
+def engine_dies(m: FaultInjector) -> bool:
     """Its first process or another one, and the instance lives on."""
     name, kind = m.dice.choice(list(INSTANCES)), m.dice.choice(list(m.cluster.dialect.PROCESSES.values()))
     m.about(name, kind.__name__)
@@ -129,19 +129,19 @@ def engine_dies(m: Mischief) -> bool:
     return True
 
 
-def node_is_paused(m: Mischief) -> bool:
+def node_is_paused(m: FaultInjector) -> bool:
     return m.pause(m.some_node())
 
 
-def writer_is_paused(m: Mischief) -> bool:
+def writer_is_paused(m: FaultInjector) -> bool:
     return m.pause(m.cluster.writer())
 
 
-def control_is_paused(m: Mischief) -> bool:
+def control_is_paused(m: FaultInjector) -> bool:
     return m.pause(CONTROL)
 
 
-def host_hears_nothing(m: Mischief) -> bool:
+def host_hears_nothing(m: FaultInjector) -> bool:
     """Or is not heard."""
     name = m.dice.choice([*ZONES, CONTROL, *INSTANCES])
     direction = m.dice.choice((TO_HOST, FROM_HOST))
@@ -149,21 +149,21 @@ def host_hears_nothing(m: Mischief) -> bool:
     return m.for_a_while_then(m.cluster.network.lose(name, direction))
 
 
-def frames_are_lost(m: Mischief) -> bool:
+def frames_are_lost(m: FaultInjector) -> bool:
     names = m.dice.sample([*ZONES, CONTROL, *INSTANCES], m.dice.randint(1, 3))
     loss = m.dice.choice(_LOSS)
     m.about(*names, f"{loss:.0%}")
     return m.for_a_while_then(*(m.cluster.network.lose(name, FROM_HOST, loss) for name in names))
 
 
-def frames_are_late(m: Mischief) -> bool:
+def frames_are_late(m: FaultInjector) -> bool:
     names = m.dice.sample([*ZONES, CONTROL, *INSTANCES], m.dice.randint(1, 3))
     delay_s = m.dice.choice(_DELAY_S)
     m.about(*names, f"{1000 * delay_s:.0f} ms")
     return m.for_a_while_then(*(m.cluster.network.delay(name, delay_s) for name in names))
 
 
-def zone_is_cut_off(m: Mischief) -> bool:
+def zone_is_cut_off(m: FaultInjector) -> bool:
     """From the other nodes, the control plane and the writers: in one direction or both."""
     zone = m.some_zone()
     others = [name for name in (*ZONES, CONTROL, *INSTANCES) if name not in zone]
@@ -177,7 +177,7 @@ def zone_is_cut_off(m: Mischief) -> bool:
     return m.for_a_while_then(*undoes)
 
 
-def writer_is_cut_off_from_nodes(m: Mischief) -> bool:
+def writer_is_cut_off_from_nodes(m: FaultInjector) -> bool:
     """From all or some, in one direction or both. Its clients still reach it."""
     writer, network = m.cluster.writer(), m.cluster.network
     nodes = m.dice.sample(list(ZONES), m.dice.randint(3, len(ZONES)))
@@ -189,7 +189,7 @@ def writer_is_cut_off_from_nodes(m: Mischief) -> bool:
     return m.for_a_while_then(*undoes)
 
 
-def disk_is_full(m: Mischief) -> bool:
+def disk_is_full(m: FaultInjector) -> bool:
     name = m.some_node()
     m.about(name)
     m.needs_restart.add(name)
@@ -199,7 +199,7 @@ def disk_is_full(m: Mischief) -> bool:
     return True
 
 
-def bytes_rot(m: Mischief) -> bool:
+def bytes_rot(m: FaultInjector) -> bool:
     """In one layer or hot log of a node that runs, or is down meanwhile. A scrub finds what nobody has read."""
     name, is_down = m.some_node(), m.dice.random() < 0.5
     if not _is_well(m):
@@ -226,7 +226,7 @@ def bytes_rot(m: Mischief) -> bool:
     return True
 
 
-def disk_is_emptied(m: Mischief) -> bool:
+def disk_is_emptied(m: FaultInjector) -> bool:
     """The node comes back with nothing."""
     name = m.some_node()
     if not _is_well(m):
@@ -241,7 +241,7 @@ def disk_is_emptied(m: Mischief) -> bool:
     return True
 
 
-def cluster_is_backtracked(m: Mischief) -> bool:
+def cluster_is_backtracked(m: FaultInjector) -> bool:
     """To when the clients began to rest: what they were told stays, and what was written after it is gone."""
     with m.gate.closed():
         quiet_us = time.time_ns() // 1000
@@ -258,7 +258,7 @@ def cluster_is_backtracked(m: Mischief) -> bool:
     return True
 
 
-def _is_gone(m: Mischief, row: int) -> bool:
+def _is_gone(m: FaultInjector, row: int) -> bool:
     try:
         with m.cluster.connect() as connection:
             return connection.execute("SELECT 1 FROM later WHERE id = %s", (row,)).fetchone() is None
@@ -266,7 +266,7 @@ def _is_gone(m: Mischief, row: int) -> bool:
         return False
 
 
-def cluster_is_cloned(m: Mischief) -> bool:
+def cluster_is_cloned(m: FaultInjector) -> bool:
     """A copy has all that was acknowledged before it was asked for, and is gone afterwards."""
     with m.copying:
         if m.is_over:
@@ -282,7 +282,7 @@ def cluster_is_cloned(m: Mischief) -> bool:
         return happened
 
 
-def _look_at_copy(m: Mischief, known: set[int]) -> bool:
+def _look_at_copy(m: FaultInjector, known: set[int]) -> bool:
     """Try to compare the copy with what has to be there. False: it does not answer."""
     try:
         with m.cluster.connect(COPY) as connection:
@@ -296,7 +296,7 @@ def _look_at_copy(m: Mischief, known: set[int]) -> bool:
     return True
 
 
-def _is_well(m: Mischief) -> bool:
+def _is_well(m: FaultInjector) -> bool:
     """While the clients go on. What keeps it from that goes into the story."""
     if m.damaged:
         m.about(f"{m.damaged} is not known to be mended")
@@ -308,7 +308,7 @@ def _is_well(m: Mischief) -> bool:
     return False
 
 
-def _is_whole(m: Mischief) -> bool:
+def _is_whole(m: FaultInjector) -> bool:
     """While the clients rest."""
     if m.cluster.until(m.cluster.is_whole, _ALIKE_S_MAX):
         return True
@@ -324,7 +324,7 @@ def _flip(dice: random.Random, file: str, offset: int) -> None:
         opened.write(bytes(byte ^ dice.randint(1, 255) for byte in found))
 
 
-def _see_to_damage(m: Mischief, name: str, after_s: float) -> None:
+def _see_to_damage(m: FaultInjector, name: str, after_s: float) -> None:
     """After a while, and until the node has looked at all it has and has nothing left to mend."""
     m.wait(after_s)
     while not m.is_over:

@@ -20,7 +20,7 @@ from tests.chaos.machine import Machine
 from tests.chaos.network import Undo
 from tests.cluster.ledger import Ledger
 
-Fault = Callable[["Mischief"], bool]
+Fault = Callable[["FaultInjector"], bool]
 """Tells whether it did anything."""
 
 Faults = Sequence[tuple[Fault, float]]
@@ -34,7 +34,7 @@ _MEND_S_MAX: Final = 120.0
 
 
 @dataclass(slots=True)
-class Story:
+class FaultRecord:
     kind: str
     begin: float
     end: float = 0.0
@@ -42,7 +42,7 @@ class Story:
     happened: bool = False
 
 
-class Mischief:
+class FaultInjector:
     def __init__(self, cluster: Cluster, gate: Gate, ledger: Ledger, dice: random.Random) -> None:
         self.cluster = cluster
         self.gate = gate
@@ -50,7 +50,7 @@ class Mischief:
         self.violations: list[str] = []
         """What a story has found that no checker could see at the end."""
         self._dice = dice
-        self.stories: list[Story] = []
+        self.stories: list[FaultRecord] = []
         self.damaged = ""
         """The node that has a copy which is not known to be mended."""
         self.copying = threading.Lock()
@@ -67,7 +67,7 @@ class Mischief:
         faults: Faults,
         alone: Collection[Fault],
         seconds: float,
-        tell: Callable[[Story], None],
+        tell: Callable[[FaultRecord], None],
     ) -> None:
         """Faults by their weight, one after the other, some at the same time, for so long. `alone`: those that nothing else goes on beside."""
         end = time.monotonic() + seconds
@@ -76,7 +76,7 @@ class Mischief:
             time.sleep(self._dice.expovariate(1 / _PAUSE_S))
             fault = self._dice.choices(kinds, weights)[0]
             dice, patience_s = random.Random(self._dice.random()), self._dice.uniform(*_NEXT_S)
-            story = Story(fault.__name__, time.monotonic())
+            story = FaultRecord(fault.__name__, time.monotonic())
             self.stories.append(story)
             if fault in alone:
                 self._wait_for_stories(_WHOLE_S_MAX)
@@ -98,7 +98,9 @@ class Mischief:
             raise self._failures[0]
         assert not any(thread.is_alive() for thread in self._threads), "a fault does not end"
 
-    def _play(self, fault: Fault, story: Story, dice: random.Random, tell: Callable[[Story], None]) -> None:
+    def _play(
+        self, fault: Fault, story: FaultRecord, dice: random.Random, tell: Callable[[FaultRecord], None]
+    ) -> None:
         self._own.story, self._own.dice = story, dice
         try:
             story.happened = fault(self)

@@ -12,7 +12,7 @@ from tests.chaos.any_cluster import AnyCluster
 from tests.chaos.clients import Gate
 from tests.chaos.history import History, figures
 from tests.chaos.judgement import Finding, judge, scrub_all, wait_until_served, wait_until_whole
-from tests.chaos.mischief import Fault, Faults, Mischief, Story
+from tests.chaos.mischief import Fault, FaultInjector, FaultRecord, Faults
 from tests.chaos.plot import plot
 from tests.chaos.report import WORKLOADS, Run, exits_by_reason, markdown
 from tests.chaos.stage import Load, on_stage, start
@@ -66,7 +66,7 @@ def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes
     ledger = start(cluster)
     load = Load(cluster, history, gate, ledger, dice)
     begin = time.monotonic()
-    mischief = Mischief(cluster, gate, ledger, dice)
+    mischief = FaultInjector(cluster, gate, ledger, dice)
     mischief.run(faults, alone, 60 * minutes, lambda story: _tell(story, begin))
     faults_end = time.monotonic()
     mischief.mend_all()
@@ -95,7 +95,7 @@ def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes
     )
 
 
-def _tell(story: Story, begin: float) -> None:
+def _tell(story: FaultRecord, begin: float) -> None:
     times = f"{story.begin - begin:6.1f} {story.end - begin:6.1f}"
     print(f"{times}  {story.kind} {'' if story.happened else 'was not possible: '}{story.about}", flush=True)
 

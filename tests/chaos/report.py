@@ -8,7 +8,7 @@ from typing import Final
 from tests.chaos.history import Sample, Span, figures, longest_silence_s
 from tests.chaos.judgement import Finding
 from tests.chaos.machine import Exit
-from tests.chaos.mischief import Story
+from tests.chaos.mischief import FaultRecord
 from tests.checkers.history import Outcome
 from volume.database import EngineName
 
@@ -24,7 +24,7 @@ class Run:
     faults_end: float
     end: float
     samples: Sequence[Sample]
-    stories: Sequence[Story]
+    stories: Sequence[FaultRecord]
     findings: Sequence[Finding]
     exits: Sequence[Exit]
     rests: Sequence[Span] = ()
@@ -91,11 +91,11 @@ def _workloads(samples: Sequence[Sample]) -> str:
     return _table(head, rows)
 
 
-def _happened(stories: Sequence[Story]) -> list[Story]:
+def _happened(stories: Sequence[FaultRecord]) -> list[FaultRecord]:
     return [story for story in stories if story.happened]
 
 
-def _faults(stories: Sequence[Story]) -> str:
+def _faults(stories: Sequence[FaultRecord]) -> str:
     asked, happened = (
         Counter(each.kind for each in stories),
         Counter(each.kind for each in _happened(stories)),

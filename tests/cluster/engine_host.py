@@ -11,7 +11,7 @@ from typing import Self
 import psycopg
 
 from db_instance.engines.data_folder import output_of
-from db_instance.engines.engine import Place
+from db_instance.engines.engine import EngineEnvironment
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import engine_user
 from db_instance.engines.postgres.binaries import Binaries, find_binaries
@@ -52,8 +52,8 @@ class EngineHost:
             await asyncio.sleep(LEASE_S / 8)
 
     @property
-    def place(self) -> Place:
-        return Place(
+    def place(self) -> EngineEnvironment:
+        return EngineEnvironment(
             self.volume,
             self._read,
             self._copy_in,

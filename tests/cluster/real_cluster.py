@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from launcher.local_cluster import SUPERVISOR, ClusterFolder, ClusterSpec
+from launcher.local_cluster import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_ended
 from runtime.addresses import host_and_port
 from sixfold.layout import cluster_spec
@@ -40,7 +40,7 @@ class Cluster:
         self.engine = EngineName(engine)
         self.dialect = DIALECTS[self.engine]
         self._deadline_s = deadline_s
-        self.folder = ClusterFolder(folder / ".sixfold")
+        self.folder = DataDirectory(folder / ".sixfold")
         self.port = free_ports(_PORTS)
         """Where the cluster endpoint listens; the other addresses follow."""
         self.dsn = f"host=127.0.0.1 port={self.port} user=sixfold dbname=main connect_timeout=5"
@@ -111,7 +111,7 @@ class Cluster:
     def pids(self) -> dict[str, int]:
         return {each["id"]: each["pid"] for each in self.status()["processes"] if each["pid"]}
 
-    def spec(self) -> ClusterSpec:
+    def spec(self) -> DeploymentSpec:
         return self.folder.load()
 
     def logs(self) -> dict[str, str]:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from archive.recipes import recipe_at
-from archive.store import Archive
+from archive.store import BackupStore
 from runtime.object_access import access_from_environment
 from runtime.objects import open_objects
 from tests.cluster.real_cluster import Cluster
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 
 async def _archived_lsn(url: str) -> int:
-    archive = Archive(open_objects(access_from_environment(url)))
+    archive = BackupStore(open_objects(access_from_environment(url)))
     return (await recipe_at(archive, await archive.index())).mark.lsn
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from launcher import pids
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from tests.clients.database import Database
 from tests.cluster.real_cluster import Cluster
 
@@ -75,7 +75,7 @@ def test_an_open_pipe_gets_each_answer_and_an_error_ends_the_command(cluster: Cl
 def test_down_stops_a_cluster_whose_folder_was_moved(cluster: Cluster) -> None:
     """The last test: the cluster is gone afterwards."""
     running, old = cluster.pids().values(), cluster.folder.path
-    copy = ClusterFolder(old.with_name("copy"))
+    copy = DataDirectory(old.with_name("copy"))
     copy.make()
     copy.save(cluster.spec())
     assert "is not running" in cluster.must("down", "--dir", "copy")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from db_instance.engines.engine import EngineKilled, Wishes
+from db_instance.engines.engine import DesiredParameters, EngineKilled
 from db_instance.engines.mysql.binaries import find_binaries
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.programs import MYSQL
@@ -139,7 +139,7 @@ async def test_a_volume_of_an_earlier_release_learns_its_lower_case_table_names(
 
         async def start() -> None:
             host.engine = Mysql(host.place, find_binaries(None), {}, RealClock())
-            await host.engine.prepare(Wishes())
+            await host.engine.prepare(DesiredParameters())
             await host.engine.start(nothing)
             await host.engine.ready()
 

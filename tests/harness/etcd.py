@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
 from launcher.etcd import start_etcd
-from launcher.etcd_folder import EtcdFolder, OwnSeat
+from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import find_etcd_programs
 from runtime import certificates
 from runtime.clock import RealClock
@@ -30,8 +30,8 @@ async def one_etcd(machine, authority=None):
     authority, port = authority or certificates.make_authority("etcd", time.time()), free_ports(2)
     certificate, key = certified(authority, "m1.etcd")
     addresses = f"127.0.0.1:{port}", f"https://127.0.0.1:{port + 1}"
-    seat = OwnSeat(0, "m1.etcd", *addresses, (), True, certificate, authority.certificate, key)
-    (folder := EtcdFolder(machine)).save(seat)
+    seat = LocalEtcdMember(0, "m1.etcd", *addresses, (), True, certificate, authority.certificate, key)
+    (folder := EtcdFiles(machine)).save(seat)
     etcd = await start_etcd((await find_etcd_programs())[0], folder, seat)
     try:
         yield seat

@@ -1,8 +1,8 @@
 """The machines of a control plane whose processes a test starts itself."""
 
-from control_plane.joined_machines import JoinedMachines
+from control_plane.joined_machines import ContainerMachines
 from runtime.clock import RealClock
 
 
-def no_machines() -> JoinedMachines:
-    return JoinedMachines(RealClock())
+def no_machines() -> ContainerMachines:
+    return ContainerMachines(RealClock())

@@ -8,13 +8,13 @@ import random
 from pathlib import Path
 from typing import Final
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.clusters import Clusters
 from control_plane.decisions.model import Node, NodeId
 from control_plane.forks import Forks
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from control_plane.server import ControlServer, own_facts
 from control_plane.volumes import Volumes
 from runtime.clock import RealClock
@@ -109,8 +109,8 @@ class SmallStorage:
         await self._metadata.put_nodes(
             [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()], []
         )
-        agents = Agents(host)
-        self._observer = Observer(agents, self._metadata, self.clock)
+        agents = RpcClients(host)
+        self._observer = NodePoller(agents, self._metadata, self.clock)
         self._volumes = Volumes(self._metadata, agents, self._observer, self.clock)
         own = own_facts("control", _CONTROL)
         forks = Forks(self._metadata, agents, self._volumes)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Final
 
-from tests.chaos.mischief import Faults, Mischief
+from tests.chaos.mischief import FaultInjector, Faults
 from tests.chaos.play import play, read_options
 from tests.chaos.stage import is_complete
 from tests.machines.hosts import Host
@@ -78,7 +78,7 @@ LOSSES: Final[list[Loss]] = [killed, without_power, cut_off, cut_off_but_for_cli
 # Stories
 
 
-def _lose(m: Mischief, victims: list[Host]) -> bool:
+def _lose(m: FaultInjector, victims: list[Host]) -> bool:
     loss = m.dice.choice(LOSSES)
     m.about(*(host.name for host in victims), loss.__name__)
     with loss(m.cluster, victims):
@@ -86,37 +86,37 @@ def _lose(m: Mischief, victims: list[Host]) -> bool:
     return True
 
 
-def machine_is_lost(m: Mischief) -> bool:
+def machine_is_lost(m: FaultInjector) -> bool:
     return _lose(m, [m.dice.choice(m.cluster.hosts)])
 
 
-def leader_is_lost(m: Mischief) -> bool:
+def leader_is_lost(m: FaultInjector) -> bool:
     return _lose(m, [m.cluster.leader()])
 
 
-def writer_is_lost(m: Mischief) -> bool:
+def writer_is_lost(m: FaultInjector) -> bool:
     return _lose(m, [m.cluster.writers_host()])
 
 
-def two_machines_are_lost(m: Mischief) -> bool:
+def two_machines_are_lost(m: FaultInjector) -> bool:
     return _lose(m, m.dice.sample(m.cluster.hosts, 2))
 
 
-def all_machines_are_lost(m: Mischief) -> bool:
+def all_machines_are_lost(m: FaultInjector) -> bool:
     return _lose(m, m.cluster.hosts)
 
 
-def two_machines_do_not_hear_each_other(m: Mischief) -> bool:
+def two_machines_do_not_hear_each_other(m: FaultInjector) -> bool:
     one, other = m.dice.sample(m.cluster.hosts, 2)
     m.about(one.name, other.name)
     return m.for_a_while_then(one.cut_from([other]))
 
 
-def failover_is_asked_for(m: Mischief) -> bool:
+def failover_is_asked_for(m: FaultInjector) -> bool:
     return m.cluster.fail_over() is not None
 
 
-def leader_and_writer_are_lost(m: Mischief) -> bool:
+def leader_and_writer_are_lost(m: FaultInjector) -> bool:
     """On one machine, which stays away until the other two commit and have a leader."""
     cluster, loss = m.cluster, m.dice.choice(LOSSES)
     if not cluster.until(lambda: is_complete(cluster), _COMPLETE_S_MAX):

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from proto.control_pb2 import StatusReply, StatusRequest
 from runtime.tls import read_policy
-from sixfold.control_client import ControlClient, ControlPlane
+from sixfold.control_client import ControlClient, ControlTarget
 from tests.chaos.clients import Gate
 from tests.chaos.cluster import INSTANCES
 from tests.chaos.history import History
@@ -88,7 +88,7 @@ class OldCluster(Processes):
         return None if reply is None else json.loads(reply.json)
 
     def control(self) -> ControlClient:
-        return ControlClient(ControlPlane(self.at(CONTROL, CONTROL_PORT), self.admin))
+        return ControlClient(ControlTarget(self.at(CONTROL, CONTROL_PORT), self.admin))
 
     def sixfold(self, *words: str, tls: Path | None = None) -> subprocess.CompletedProcess[str]:
         """A command of this release. `tls`: the folder with its certificate."""

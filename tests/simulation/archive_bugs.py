@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from archive import recipes, retention, tidying
 from archive.pieces import decode_piece
-from archive.store import Archive
+from archive.store import BackupStore
 from control_plane.backup import log_chain
 from tests.simulation.archives import simulate
 from tests.simulation.hunter import hunt
@@ -32,7 +32,7 @@ def a_piece_is_missing() -> None:
 
 
 def a_conflict_counts_as_stored() -> None:
-    Archive.create = lambda self, name, data: self.objects.put(name, data)
+    BackupStore.create = lambda self, name, data: self.objects.put(name, data)
 
 
 def an_old_header_is_believed() -> None:

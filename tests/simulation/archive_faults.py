@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Sequence
 
-from tests.simulation.faults import Fault, Mischief
-from tests.simulation.forks import ForkMischief
+from tests.simulation.faults import Fault, FaultInjector
+from tests.simulation.forks import ForkFaultInjector
 from tests.simulation.sim_objects import StoreFaults
 
 
-async def store_misbehaves(m: Mischief) -> None:
+async def store_misbehaves(m: FaultInjector) -> None:
     faults = StoreFaults(*(m.dice.choice([0.0, 0.0, share]) for share in (0.2, 0.05, 0.1, 0.5, 0.3)))
     for store in m.world.stores.values():
         store.faults = faults
@@ -19,7 +19,7 @@ async def store_misbehaves(m: Mischief) -> None:
             store.faults = StoreFaults()
 
 
-async def store_is_full(m: Mischief) -> None:
+async def store_is_full(m: FaultInjector) -> None:
     m.world.stores["main"].faults = StoreFaults(full=1.0)
     try:
         await asyncio.sleep(m.dice.uniform(0.4, 1.0))
@@ -27,14 +27,14 @@ async def store_is_full(m: Mischief) -> None:
         m.world.stores["main"].faults = StoreFaults()
 
 
-async def second_uploader_comes_or_dies(m: Mischief) -> None:
+async def second_uploader_comes_or_dies(m: FaultInjector) -> None:
     if m.world.second is None:
         m.world.start_second()
     else:
         await m.world.stop_second()
 
 
-async def second_uploader_is_paused(m: Mischief) -> None:
+async def second_uploader_is_paused(m: FaultInjector) -> None:
     """It stops within a round."""
     await m.world.stores["main"].until_asked()
     if (process := m.world.second) is not None and not process.paused:
@@ -45,14 +45,14 @@ async def second_uploader_is_paused(m: Mischief) -> None:
             process.resume()
 
 
-async def uploader_dies_at_work(m: Mischief) -> None:
+async def uploader_dies_at_work(m: FaultInjector) -> None:
     await m.world.stores["main"].until_asked()
     if m.world.control.serves:
         await m.world.control.stop()
         await m.world.control.start()
 
 
-class ArchiveMischief(ForkMischief):
+class BackupFaultInjector(ForkFaultInjector):
     def faults(self) -> Sequence[tuple[Fault, float]]:
         return (
             *super().faults(),

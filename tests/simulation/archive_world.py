@@ -7,15 +7,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from control_plane.agents import Agents
-from control_plane.backup.backups import Backups
-from control_plane.decisions.backups import Pace
+from control_plane.agents import RpcClients
+from control_plane.backup.backups import BackupController
+from control_plane.decisions.backups import BackupSchedule
 from control_plane.decisions.model import Node
 from control_plane.decisions.restoring import give_name
 from control_plane.decisions.state import State
 from control_plane.forks import Forks
-from control_plane.observer import Observer
-from control_plane.restores import Restores
+from control_plane.observer import NodePoller
+from control_plane.restores import RestoreController
 from control_plane.volumes import Volumes
 from runtime.keyring import Keyring
 from tests.simulation import control
@@ -32,7 +32,9 @@ from volume.limits import PAGE_SIZE_BYTES
 from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
-PACE: Final = Pace(0.35, piece_bytes=1_500, base_bytes=20_000, base_pieces=4, base_pause_s=0.5, tidy_s=1.0)
+PACE: Final = BackupSchedule(
+    0.35, piece_bytes=1_500, base_bytes=20_000, base_pieces=4, base_pause_s=0.5, tidy_s=1.0
+)
 PAGES_PER_GROUP: Final = 128
 _PAGES: Final = [PageNumber(group * PAGES_PER_GROUP + page) for group in range(3) for page in (1, 2, 3, 4)]
 _COMMITS_PER_GROUP: Final = 70
@@ -43,7 +45,7 @@ class _MetadataView:
 
     key = None
 
-    def __init__(self, world: "ArchiveWorld") -> None:
+    def __init__(self, world: "BackupWorld") -> None:
         self._world = world
 
     known = State()
@@ -59,10 +61,10 @@ class _MetadataView:
         return self._world.state
 
 
-class ArchiveWorld(UnwatchedWorld):
+class BackupWorld(UnwatchedWorld):
     writers: list[PageWriter]  # type: ignore[assignment]
-    backups: Backups
-    restores: Restores
+    backups: BackupController
+    restores: RestoreController
     forks: Forks
 
     def __init__(self, seed: int, trace: Trace) -> None:
@@ -93,25 +95,31 @@ class ArchiveWorld(UnwatchedWorld):
         task.add_done_callback(self._on_ended)
         return task
 
-    def _start_backups(self, host: Host, agents: Agents, observer: Observer, volumes: Volumes) -> None:
+    def _start_backups(self, host: Host, agents: RpcClients, observer: NodePoller, volumes: Volumes) -> None:
         async def make_cluster(name: str) -> None:
             await metadata.change(lambda state: give_name(state, name))
 
         metadata, clock = self.control.metadata, SimClock()
         self.forks = Forks(metadata, agents, volumes)
-        self.backups = Backups(metadata, agents, host, self._keyring(), clock, self.dice, PACE)
+        self.backups = BackupController(metadata, agents, host, self._keyring(), clock, self.dice, PACE)
         volumes.windows.archived_up_to = self.backups.floor
         # Only the nodes of a restore meet faults of the store: a restore that cannot write its hold may fail.
         calm = Keyring(None, lambda access: SimObjects(self.dice, self.stores[access.url[1:]].stored))
-        self.restores = Restores(metadata, agents, observer, calm, clock, self.dice, make_cluster)
+        self.restores = RestoreController(metadata, agents, observer, calm, clock, self.dice, make_cluster)
         for work in (self.backups.run, self.restores.run):
             self.run_in(self.control.process, work)
 
     def start_second(self) -> None:
         self.second = Process("second")
         host, metadata = self.network.host("second", self.second), _MetadataView(self)
-        backups = Backups(
-            metadata, Agents(host), host, self._keyring(), SimClock(), self.dice, replace(PACE, round_s=1.05)
+        backups = BackupController(
+            metadata,
+            RpcClients(host),
+            host,
+            self._keyring(),
+            SimClock(),
+            self.dice,
+            replace(PACE, round_s=1.05),
         )
         self.run_in(self.second, backups.run)
 

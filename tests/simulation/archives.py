@@ -23,18 +23,18 @@ import control_plane.points
 import storage_node.compactor
 import storage_node.fetching
 import storage_node.node
-from archive.checking import ArchiveCheck
-from archive.contents import ArchiveIndex
+from archive.checking import BackupVerifier
+from archive.contents import BackupIndex
 from archive.recipes import earliest_us, pieces_from, recipe_at
 from archive.snapshots import without_snapshot
-from archive.store import Archive
+from archive.store import BackupStore
 from control_plane.decisions.backups import snapshots_to_archive
 from control_plane.decisions.fork_points import ANY_LSN, Bound
-from control_plane.decisions.model import RESTORING, RestoreWish
-from runtime.object_access import Access
-from tests.simulation.archive_faults import ArchiveMischief, store_is_full
+from control_plane.decisions.model import RESTORING, RestoreSpec
+from runtime.object_access import ObjectStoreAccess
+from tests.simulation.archive_faults import BackupFaultInjector, store_is_full
 from tests.simulation.archive_ledger import Entry
-from tests.simulation.archive_world import PACE, PAGES_PER_GROUP, ArchiveWorld
+from tests.simulation.archive_world import PACE, PAGES_PER_GROUP, BackupWorld
 from tests.simulation.command_line import main
 from tests.simulation.faults import writer_dies_half_heard
 from tests.simulation.forks import PageWriter
@@ -71,7 +71,7 @@ async def _until(condition: Callable[[], object]) -> None:
 class Users:
     """What people do with the clusters."""
 
-    def __init__(self, world: ArchiveWorld) -> None:
+    def __init__(self, world: BackupWorld) -> None:
         self.world, self.dice, self.ledger = world, world.dice, world.commits
         self.keep_s = self.dice.choice([2, 5, 12])
         self.counts = Counter[str]()
@@ -104,7 +104,7 @@ class Users:
         return f"{kind}{self.counts['names']}"
 
     async def back_up(self, cluster: str) -> None:
-        world, access = self.world, Access(f"/{cluster}")
+        world, access = self.world, ObjectStoreAccess(f"/{cluster}")
         self.ledger.used[cluster] = [(0, world.state.volume(cluster).id)]
         while not await self.ask(lambda: world.backups.turn_on(cluster, access, keep_s=self.keep_s)):
             pass
@@ -153,7 +153,7 @@ class Users:
 
     async def delete_snapshot(self) -> None:
         """From the cluster, or from the archive."""
-        archive = Archive(self.world.stores["main"])
+        archive = BackupStore(self.world.stores["main"])
         with suppress(VolumeError):
             index = await archive.index()
             for each in [each for each in index.snapshots if each.name in self.snapshots][:1]:
@@ -172,11 +172,11 @@ class Auditor:
         self._first_us: dict[str, int] = {}
         """By cluster: the first time that its archive has ever offered."""
 
-    def _frozen(self, cluster: str) -> Archive:
+    def _frozen(self, cluster: str) -> BackupStore:
         """What would be left if all machines were lost now."""
-        return Archive(SimObjects(self.dice, dict(self.world.stores[cluster].stored), way_s=0.0))
+        return BackupStore(SimObjects(self.dice, dict(self.world.stores[cluster].stored), way_s=0.0))
 
-    async def _times(self, cluster: str, archive: Archive, index: ArchiveIndex) -> range:
+    async def _times(self, cluster: str, archive: BackupStore, index: BackupIndex) -> range:
         """The times that the archive owes. Raises NotRestorable."""
         end_us = (await recipe_at(archive, index)).mark.time_us
         first_us = self._first_us.setdefault(cluster, min(earliest_us(it) for it in index.spans if it.bases))
@@ -193,7 +193,7 @@ class Auditor:
             except NotRestorable:
                 assert cluster not in self._first_us, f"the backup of {cluster} was restorable before"
                 continue
-            problems = (await ArchiveCheck(archive).run(index)).problems
+            problems = (await BackupVerifier(archive).run(index)).problems
             assert not problems, problems[0]
             volume = [span for span in index.spans if span.bases][-1].volume
             self.ledger.note_durable(
@@ -203,7 +203,7 @@ class Auditor:
                 await self._compare_recipe(cluster, archive, index, time_us, at_rest)
 
     async def _compare_recipe(
-        self, cluster: str, archive: Archive, index: ArchiveIndex, time_us: int, at_rest: bool
+        self, cluster: str, archive: BackupStore, index: BackupIndex, time_us: int, at_rest: bool
     ) -> None:
         try:
             mark = (await recipe_at(archive, index, time_us)).mark
@@ -233,8 +233,8 @@ class Auditor:
     async def _restore(self, cluster: str, time_us: int | None = None, snapshot: str = "") -> Entry | None:
         """The restored volume is read and written at once, and read again when all is fetched. None: it was refused."""
         world, name = self.world, self.users.name("restored")
-        wish = RestoreWish(name, f"/{cluster}", time_us, snapshot)
-        await self.users.ask(lambda: world.restores.begin(Access(wish.url), wish))
+        wish = RestoreSpec(name, f"/{cluster}", time_us, snapshot)
+        await self.users.ask(lambda: world.restores.begin(ObjectStoreAccess(wish.url), wish))
         await _until(lambda: not world.state.has_volume(name + RESTORING))
         if not world.state.has_volume(name):
             return None
@@ -272,7 +272,7 @@ class Auditor:
         assert found is wanted, f"{name} is restored as {found}, and was {wanted}"
         self.users.counts["snapshots"] += 1
 
-    async def _check_nothing_is_left(self, archive: Archive) -> None:
+    async def _check_nothing_is_left(self, archive: BackupStore) -> None:
         index = await archive.index()
         too_old_us = _now_us() - 1e6 * (self.users.keep_s + 2 * PACE.tidy_s)
         needed = {entry.name for entry in index.bases}
@@ -306,7 +306,7 @@ def simulate(seed: int, *, echo: bool = False) -> dict[str, int]:
 
 
 async def _live(seed: int, trace: Trace) -> dict[str, int]:
-    world = ArchiveWorld(seed, trace)
+    world = BackupWorld(seed, trace)
     users = Users(world)
     try:
         async with asyncio.timeout(SECONDS + _QUIET_S):
@@ -326,7 +326,7 @@ async def _live(seed: int, trace: Trace) -> dict[str, int]:
     }
 
 
-def _is_archived(world: ArchiveWorld, time_s: float) -> bool:
+def _is_archived(world: BackupWorld, time_s: float) -> bool:
     return all(
         each.current_at_s > time_s
         and not (
@@ -336,8 +336,8 @@ def _is_archived(world: ArchiveWorld, time_s: float) -> bool:
     )
 
 
-async def _story(world: ArchiveWorld, users: Users) -> None:
-    auditor, mischief = Auditor(users), ArchiveMischief(world)
+async def _story(world: BackupWorld, users: Users) -> None:
+    auditor, mischief = Auditor(users), BackupFaultInjector(world)
     await world.start()
     await (await world.start_writer()).opened.wait()
     await asyncio.sleep(0.3)

@@ -104,13 +104,13 @@ def truncation_ignored() -> None:
 
 
 def gaps_not_checked() -> None:
-    from storage_node.segment.chain import NOTHING, Chain, Taken
+    from storage_node.segment.chain import NOTHING, AcceptedFrames, Chain
 
     def offer(self: Any, header: Any, frame: bytes) -> Any:
         if header.last_lsn <= self.scl:
             return NOTHING
         self.scl = header.last_lsn
-        return Taken(frame, [frame])
+        return AcceptedFrames(frame, [frame])
 
     Chain.offer = offer  # type: ignore[method-assign]
 
@@ -273,16 +273,16 @@ def reads_of_segments_that_are_behind() -> None:
 
 def stale_membership_accepted() -> None:
     from storage_node.connected_writer import ConnectedWriter
-    from storage_node.segment.place import GroupPlace
+    from storage_node.segment.place import GroupMembership
 
-    GroupPlace.check_epoch = lambda self, epoch: None  # type: ignore[method-assign]
+    GroupMembership.check_epoch = lambda self, epoch: None  # type: ignore[method-assign]
     ConnectedWriter._knows_members = lambda self, segment: True  # type: ignore[method-assign]
 
 
 def replacement_votes_at_once() -> None:
-    from storage_node.segment.place import GroupPlace
+    from storage_node.segment.place import GroupMembership
 
-    GroupPlace.filling = property(lambda self: False, lambda self, value: None)  # type: ignore[misc, assignment]
+    GroupMembership.filling = property(lambda self: False, lambda self, value: None)  # type: ignore[misc, assignment]
 
 
 def any_member_of_a_slot_suffices() -> None:
@@ -324,12 +324,12 @@ def lost_segment_made_anew() -> None:
 
 def leases_not_waited_for() -> None:
     """Neither those that storage has confirmed nor those of the control plane."""
-    from volume_client.opening import Opened
+    from volume_client.opening import OpenResult
 
     async def until_leases_end(self: Any, clock: Any) -> None:
         return
 
-    Opened.until_leases_end = until_leases_end  # type: ignore[method-assign]
+    OpenResult.until_leases_end = until_leases_end  # type: ignore[method-assign]
 
 
 def unlogged_acknowledged_by_scl() -> None:

@@ -10,18 +10,18 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.clusters import Clusters
-from control_plane.decisions.membership import Patience
+from control_plane.decisions.membership import RepairTimeouts
 from control_plane.decisions.model import Group, Instance, Node, NodeId, PlacedVolume
 from control_plane.forks import Forks
 from control_plane.gauges import Gauges
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
-from control_plane.repairs import Repairs
+from control_plane.observer import NodePoller
+from control_plane.repairs import RepairController
 from control_plane.server import ControlServer, own_facts
-from control_plane.supervisor import Supervisor
+from control_plane.supervisor import StorageController
 from control_plane.volumes import Volumes
 from tests.harness.machines import no_machines
 from tests.simulation.process import Process
@@ -30,7 +30,7 @@ from tests.simulation.sim_transport import Host, Network
 from volume.ids import GroupId
 
 ADDRESS: Final = "control:1"
-_PATIENCE: Final = Patience(unreachable_s=3.0, failed_s=1.0)
+_PATIENCE: Final = RepairTimeouts(unreachable_s=3.0, failed_s=1.0)
 _IN_MEMORY: Final = Path("/dev/shm")
 
 
@@ -52,7 +52,7 @@ class Control:
         """The newest one granted."""
         self.instances: Sequence[Instance] = ()
         """One of them is appointed to write. Without any, each instance that opens the volume may write it."""
-        self.start_more: Callable[[Host, Agents, Observer, Volumes], None] = lambda *_: None
+        self.start_more: Callable[[Host, RpcClients, NodePoller, Volumes], None] = lambda *_: None
         """Starts the parts that only one simulation needs."""
         self.serves = False
         self._network = network
@@ -77,12 +77,12 @@ class Control:
         metadata = self._metadata = _Metadata(SqliteStore(Path(self._folder.name) / "metadata.db"))
         metadata.newest_epoch = self.epoch
         await metadata.put_nodes(self._nodes, self.instances)
-        agents = Agents(host)
-        observer = Observer(agents, metadata, clock)
+        agents = RpcClients(host)
+        observer = NodePoller(agents, metadata, clock)
         volumes = Volumes(metadata, agents, observer, clock)
-        repairs = Repairs(metadata, agents, observer, clock, _PATIENCE, volumes.is_asking)
+        repairs = RepairController(metadata, agents, observer, clock, _PATIENCE, volumes.is_asking)
         gauges = Gauges(CollectorRegistry(), metadata)
-        supervisor = Supervisor(
+        supervisor = StorageController(
             observer, volumes, repairs, no_machines(), gauges, self._segment_size, clock, self._dice
         )
         clusters = Clusters(

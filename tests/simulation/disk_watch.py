@@ -8,7 +8,7 @@ be checked: each LSN up to its commit is on four disks, and wherever it is, it i
 from collections.abc import Callable, Iterator, Mapping
 
 from runtime.sealed import Key
-from runtime.sealed_disk import SealedDisk
+from runtime.sealed_disk import EncryptedDisk
 from storage_node.layers.layer_file import KIND_DELTA, LayerReader
 from tests.simulation.sim_disk import SimDisk
 from volume.errors import VolumeError
@@ -120,7 +120,7 @@ class DiskWatch:
         return found
 
     def _read_layers(self, node: str, disk: SimDisk) -> None:
-        files = SealedDisk(disk, self._key) if self._key else disk
+        files = EncryptedDisk(disk, self._key) if self._key else disk
         for path in disk.paths():
             if not path.endswith(".layer"):
                 continue

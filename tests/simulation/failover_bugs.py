@@ -23,9 +23,9 @@ def a_new_writer_does_not_wait_for_the_old_one() -> None:
 
 def told_to_be_alone_too_early() -> None:
     """The control plane takes an instance that does not answer for one that is dead."""
-    from control_plane.lookout import Lookout
+    from control_plane.lookout import InstanceHealth
 
-    Lookout.may_write = lambda self, id, term: False  # type: ignore[method-assign]
+    InstanceHealth.may_write = lambda self, id, term: False  # type: ignore[method-assign]
 
 
 def two_writers() -> None:

@@ -32,12 +32,12 @@ import volume_client.writing.lease_keeper
 from control_plane.decisions import model
 from db_instance.config import InstanceConfig
 from db_instance.instance import DbInstance
-from db_instance.private_layer import PrivateLayer
+from db_instance.private_layer import LocalOverlay
 from db_instance.server import InstanceService
 from proto import control_pb2
 from tests.simulation import control, faults
 from tests.simulation.command_line import main
-from tests.simulation.faults import Fault, Mischief
+from tests.simulation.faults import Fault, FaultInjector
 from tests.simulation.forks import UnwatchedWorld
 from tests.simulation.lineage import Append, Lineage, Past
 from tests.simulation.log_server import LogServer, ServerGone, Site, lsn_of
@@ -155,7 +155,7 @@ class FailoverWorld(UnwatchedWorld):
             mount = self.site.mounts.get(machine.folder / "volume")
             if mount is not None and mount is not judged and cache.state is CacheState.OK:
                 judged = mount
-                store = mount.store._view if isinstance(mount.store, PrivateLayer) else mount.store
+                store = mount.store._view if isinstance(mount.store, LocalOverlay) else mount.store
                 if store.runs.local is cache:
                     with suppress(VolumeError):
                         await compare_with_storage(cache, store)
@@ -269,7 +269,7 @@ class FailoverWorld(UnwatchedWorld):
         return False
 
 
-async def instance_dies(m: "FailoverMischief") -> None:
+async def instance_dies(m: "FailoverFaultInjector") -> None:
     if m.world.writers:
         await m.world.stop_writer(m.dice.choice(m.world.writers))
         await asyncio.sleep(m.dice.choice([0.0, 0.3, 2.0, 5.0]))
@@ -277,13 +277,13 @@ async def instance_dies(m: "FailoverMischief") -> None:
             await m.world.start_writer()
 
 
-async def server_dies(m: "FailoverMischief") -> None:
+async def server_dies(m: "FailoverFaultInjector") -> None:
     """And not its instance."""
     if servers := list(m.world.site.servers.values()):
         m.dice.choice(servers).kill()
 
 
-async def instance_is_cut_off(m: "FailoverMischief") -> None:
+async def instance_is_cut_off(m: "FailoverFaultInjector") -> None:
     """From all, or only from the control plane or from storage. If it is the writer and storage does not hear it, another
     one takes its place while it lives."""
     name = m.some_instance()
@@ -293,7 +293,7 @@ async def instance_is_cut_off(m: "FailoverMischief") -> None:
     m.world.network.heal(name)
 
 
-async def writer_loses_its_connections(m: "FailoverMischief") -> None:
+async def writer_loses_its_connections(m: "FailoverFaultInjector") -> None:
     """A firewall begins to refuse it, but not its clients. So it is replaced while its lease still lasts."""
     writers = [server.process.name for server in m.world.site.servers.values() if server.writes]
     if writers:
@@ -303,18 +303,18 @@ async def writer_loses_its_connections(m: "FailoverMischief") -> None:
         m.world.network.heal(writers[0])
 
 
-async def operator_fails_over(m: "FailoverMischief") -> None:
+async def operator_fails_over(m: "FailoverFaultInjector") -> None:
     await m.world.ask_control("Failover", control_pb2.FailoverRequest(), 5.0)
 
 
-async def operator_backtracks(m: "FailoverMischief") -> None:
+async def operator_backtracks(m: "FailoverFaultInjector") -> None:
     """By a moment, back or forward to where the cluster was before."""
     time_s = SimClock().now() - m.dice.choice([0.0, m.dice.uniform(0.0, 0.5), m.dice.uniform(0.0, 4.0)])
     request = control_pb2.BacktrackRequest(time_us=int(1e6 * time_s))
     m.world.backtracked += await m.world.ask_control("Backtrack", request, 25.0)
 
 
-async def operator_backtracks_while_one_hears_nothing(m: "FailoverMischief") -> None:
+async def operator_backtracks_while_one_hears_nothing(m: "FailoverFaultInjector") -> None:
     """An instance does not learn that its cluster has another volume now. It can ask everybody else."""
     name = m.some_instance()
     m.cut_off(name, ["control"])
@@ -323,7 +323,7 @@ async def operator_backtracks_while_one_hears_nothing(m: "FailoverMischief") -> 
     m.world.network.heal(name)
 
 
-class FailoverMischief(Mischief):
+class FailoverFaultInjector(FaultInjector):
     world: FailoverWorld
 
     def faults(self) -> Sequence[tuple[Fault, float]]:
@@ -411,7 +411,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 
 async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = FailoverWorld(seed, trace)
-    mischief = FailoverMischief(world)
+    mischief = FailoverFaultInjector(world)
     await world.start()
     for _ in world.machines:
         await world.start_writer()

@@ -17,7 +17,7 @@ from tests.simulation.world import World, Writer
 from volume.ids import VolumeId
 from volume.quorum import COPIES, READ_QUORUM
 
-Fault = Callable[["Mischief"], Awaitable[None]]
+Fault = Callable[["FaultInjector"], Awaitable[None]]
 _PAUSES_S: Final = (0.3, 0.8)
 """Some runs have many faults at a time, and others leave the cluster time to work between them."""
 
@@ -25,7 +25,7 @@ _VOLUME: Final = VolumeId(1)
 _MANY_RECORDS: Final = 8
 
 
-class Mischief:
+class FaultInjector:
     def __init__(self, world: World) -> None:
         self.world = world
         self.dice = world.dice
@@ -109,15 +109,15 @@ class Mischief:
         self._needs_restart.add(name)
 
 
-async def node_dies(m: Mischief) -> None:
+async def node_dies(m: FaultInjector) -> None:
     await m.restart([m.some_node()], power_cut=False)
 
 
-async def node_loses_power(m: Mischief) -> None:
+async def node_loses_power(m: FaultInjector) -> None:
     await m.restart([m.some_node()], power_cut=True)
 
 
-async def bulk_file_is_torn(m: Mischief) -> None:
+async def bulk_file_is_torn(m: FaultInjector) -> None:
     """A node's power is cut while a bulk file has frames, or the index of its layer, that are not synced."""
     for _ in range(1000):
         for name, node in m.world.nodes.items():
@@ -128,19 +128,19 @@ async def bulk_file_is_torn(m: Mischief) -> None:
         await asyncio.sleep(0.003)
 
 
-async def zone_loses_power(m: Mischief) -> None:
+async def zone_loses_power(m: FaultInjector) -> None:
     zone = m.dice.choice(["az1", "az2", "az3"])
     await m.restart([name for name, az in m.world.zones.items() if az == zone], power_cut=True)
 
 
-async def zone_and_one_more_lose_power(m: Mischief) -> None:
+async def zone_and_one_more_lose_power(m: FaultInjector) -> None:
     zone = m.dice.choice(["az1", "az2", "az3"])
     inside = [name for name, az in m.world.zones.items() if az == zone]
     other = m.dice.choice([name for name in m.world.zones if name not in inside])
     await m.restart([*inside, other], power_cut=True)
 
 
-async def everything_loses_power(m: Mischief) -> None:
+async def everything_loses_power(m: FaultInjector) -> None:
     writers = list(m.world.writers)
     for writer in writers:
         await m.world.stop_writer(writer)
@@ -148,21 +148,21 @@ async def everything_loses_power(m: Mischief) -> None:
     await m.world.start_writer()
 
 
-async def writer_dies(m: Mischief) -> None:
+async def writer_dies(m: FaultInjector) -> None:
     for writer in list(m.world.writers):
         await m.world.stop_writer(writer)
     await asyncio.sleep(m.dice.choice([0.0, 0.2]))
     await m.world.start_writer()
 
 
-async def engine_dies(m: Mischief) -> None:
+async def engine_dies(m: FaultInjector) -> None:
     """And nothing else: the next one goes on with what the file system has in memory."""
     for writer in m.world.writers:
         writer.process.end_run()
         await writer.instance.kill_engine()
 
 
-async def writer_stops_cleanly(m: Mischief) -> None:
+async def writer_stops_cleanly(m: FaultInjector) -> None:
     """All that was written is durable then, also what nobody has synced."""
     if len(m.world.writers) != 1:
         return
@@ -171,7 +171,7 @@ async def writer_stops_cleanly(m: Mischief) -> None:
         await m.world.start_writer()
 
 
-async def writer_is_replaced_while_it_lives(m: Mischief) -> None:
+async def writer_is_replaced_while_it_lives(m: FaultInjector) -> None:
     """Perhaps it hears nothing of that, and its clients go on to ask for what it has in memory."""
     if len(m.world.writers) == 1 and m.dice.random() < 0.7:
         _cut_off(m, m.world.writers[0].name)
@@ -184,7 +184,7 @@ async def writer_is_replaced_while_it_lives(m: Mischief) -> None:
         m.world.network.heal(writer.name)
 
 
-async def writer_dies_half_heard(m: Mischief) -> None:
+async def writer_dies_half_heard(m: FaultInjector) -> None:
     """What it wrote last is on one node, or two, and they go down with it: the next one cannot know."""
     if not m.world.writers:
         return
@@ -208,7 +208,7 @@ async def writer_dies_half_heard(m: Mischief) -> None:
             await m.world.start_node(name)
 
 
-async def writer_dies_amid_a_large_commit(m: Mischief) -> None:
+async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
     """A part of its log is sent, and perhaps in layers already; some nodes may go with it, or have heard nothing."""
     if len(m.world.writers) != 1:
         return
@@ -233,7 +233,7 @@ async def writer_dies_amid_a_large_commit(m: Mischief) -> None:
         await m.restart(m.dice.sample(sorted(m.world.nodes), 2), power_cut=m.dice.random() < 0.5)
 
 
-async def last_log_is_torn(m: Mischief) -> None:
+async def last_log_is_torn(m: FaultInjector) -> None:
     """The writer dies in the middle of large commits, and only one node has heard of them. Its power is cut, and its
     disk has written a part: the beginning, or the end without the beginning. Recovery must stop at the gap, and take
     no commit by half."""
@@ -273,7 +273,7 @@ def _is_amid_a_large_commit(writer: Writer) -> bool:
     return volume is not None and volume.last_lsn > volume.vdl + _MANY_RECORDS
 
 
-async def nodes_die_amid_an_opening(m: Mischief) -> None:
+async def nodes_die_amid_an_opening(m: FaultInjector) -> None:
     """While a second writer opens and the first one goes on: what they promised is all that they know."""
     epoch = m.world.control.newest_epoch
     if len(m.world.writers) != 1:
@@ -295,7 +295,7 @@ async def nodes_die_amid_an_opening(m: Mischief) -> None:
         await m.world.start_writer()
 
 
-async def nodes_die_between_promise_and_timeline(m: Mischief) -> None:
+async def nodes_die_between_promise_and_timeline(m: FaultInjector) -> None:
     """Both writers stand still while the nodes that promised the newer one die: the old one goes on first."""
     if len(m.world.writers) != 1 or m.world.writers[0].process.paused:
         return
@@ -331,7 +331,7 @@ async def nodes_die_between_promise_and_timeline(m: Mischief) -> None:
         await m.world.start_writer()
 
 
-async def old_writer_commits_after_a_promise(m: Mischief) -> None:
+async def old_writer_commits_after_a_promise(m: FaultInjector) -> None:
     """The new writer is paused once it has a few promises, and the old one begins a burst of commits."""
     if len(m.world.writers) != 1:
         return
@@ -357,7 +357,7 @@ def _has_promised_after(world: World, name: str, epoch: int) -> bool:
     )
 
 
-async def hosts_are_cut_off(m: Mischief) -> None:
+async def hosts_are_cut_off(m: FaultInjector) -> None:
     """Some hosts from the others: in one direction or both."""
     hosts = m.hosts()
     apart = set(m.dice.sample(hosts, m.dice.randint(1, 3)))
@@ -369,7 +369,7 @@ async def hosts_are_cut_off(m: Mischief) -> None:
     m.world.network.heal()
 
 
-async def partitions_are_swizzled(m: Mischief) -> None:
+async def partitions_are_swizzled(m: FaultInjector) -> None:
     """A random subset is cut off one by one, and comes back in another order."""
     hosts = m.hosts()
     apart = m.dice.sample(hosts, m.dice.randint(2, 4))
@@ -381,14 +381,14 @@ async def partitions_are_swizzled(m: Mischief) -> None:
         await asyncio.sleep(m.dice.uniform(0.0, 0.5))
 
 
-def _cut_off(m: Mischief, name: str) -> None:
+def _cut_off(m: FaultInjector, name: str) -> None:
     for other in m.hosts():
         if other != name:
             m.world.network.cut(name, other)
             m.world.network.cut(other, name)
 
 
-async def network_is_bad(m: Mischief) -> None:
+async def network_is_bad(m: FaultInjector) -> None:
     m.world.network.faults = NetworkFaults(
         late=m.dice.choice([0.0, 0.02, 0.2]),
         late_s=m.dice.choice([0.05, 0.5, 3.0]),
@@ -399,14 +399,14 @@ async def network_is_bad(m: Mischief) -> None:
     m.world.network.faults = NetworkFaults()
 
 
-async def disk_is_slow(m: Mischief) -> None:
+async def disk_is_slow(m: FaultInjector) -> None:
     name = m.some_node()
     m.world.nodes[name].disk.faults.slow_factor = m.dice.choice([10.0, 100.0, 1000.0])
     await m.for_a_while()
     m.world.nodes[name].disk.faults.slow_factor = 1.0
 
 
-async def disk_is_full(m: Mischief) -> None:
+async def disk_is_full(m: FaultInjector) -> None:
     """Once there is room again the node starts anew, by itself."""
     name = m.some_node()
     m.world.nodes[name].disk.faults.full = True
@@ -414,7 +414,7 @@ async def disk_is_full(m: Mischief) -> None:
     m.world.nodes[name].disk.faults.full = False
 
 
-async def disk_breaks(m: Mischief) -> None:
+async def disk_breaks(m: FaultInjector) -> None:
     name = m.some_node()
     m.needs_restart(name)
     m.world.nodes[name].disk.faults.broken = True
@@ -423,7 +423,7 @@ async def disk_breaks(m: Mischief) -> None:
     await m.restart([name], power_cut=m.dice.random() < 0.5)
 
 
-async def node_stays_away(m: Mischief) -> None:
+async def node_stays_away(m: FaultInjector) -> None:
     """For longer than the control plane's patience: where there is a spare node, it takes its place."""
     name = m.some_node()
     if m.world.nodes[name].process is None:
@@ -434,7 +434,7 @@ async def node_stays_away(m: Mischief) -> None:
         await m.world.start_node(name)
 
 
-async def node_stays_away_while_two_hear_nothing(m: Mischief) -> None:
+async def node_stays_away_while_two_hear_nothing(m: FaultInjector) -> None:
     """Nothing but the control plane. What is written is on the other four, and one of them is to be replaced."""
     groups = m.world.control.groups()
     if not groups or not m.world.writers:
@@ -455,7 +455,7 @@ async def node_stays_away_while_two_hear_nothing(m: Mischief) -> None:
         await m.world.start_node(away)
 
 
-async def disk_is_lost(m: Mischief) -> None:
+async def disk_is_lost(m: FaultInjector) -> None:
     """The node comes back with an empty disk. Only when all others hold what it held, as for bits that rot."""
     name = m.some_node()
     if _all_others_hold_what_is_on(m.world, name):
@@ -465,7 +465,7 @@ async def disk_is_lost(m: Mischief) -> None:
             await m.world.start_node(name)
 
 
-async def trouble_amid_a_copy(m: Mischief) -> None:
+async def trouble_amid_a_copy(m: FaultInjector) -> None:
     """A node that has lost its disk is filled again, and in the midst of it something happens to it, to the node that
     it copies from, or to those who watch over it."""
     name = m.some_node()
@@ -505,7 +505,7 @@ def _copies_from(world: World, name: str) -> list[str]:
     return [progress[segment].source for segment in service.host.segments.values() if segment in progress]
 
 
-async def disk_has_lied(m: Mischief) -> None:
+async def disk_has_lied(m: FaultInjector) -> None:
     """For a while a node's disk does not keep what it syncs of the hot log, and then its power is cut. Only when
     all others hold what it held, as for bits that rot."""
     name = m.some_node()
@@ -519,7 +519,7 @@ async def disk_has_lied(m: Mischief) -> None:
         await m.restart([name], power_cut=True)
 
 
-async def node_is_drained(m: Mischief) -> None:
+async def node_is_drained(m: FaultInjector) -> None:
     name = NodeId(m.some_node())
     if m.world.control.process is None:
         return
@@ -529,7 +529,7 @@ async def node_is_drained(m: Mischief) -> None:
         await m.world.control.metadata.set_draining(name, False)
 
 
-async def control_dies(m: Mischief) -> None:
+async def control_dies(m: FaultInjector) -> None:
     if m.world.control.process is None:
         return
     await m.world.control.stop()
@@ -538,7 +538,7 @@ async def control_dies(m: Mischief) -> None:
         await m.world.control.start()
 
 
-async def process_is_paused(m: Mischief) -> None:
+async def process_is_paused(m: FaultInjector) -> None:
     """SIGSTOP, and SIGCONT: a writer, a node or the control plane goes on as if no time had passed."""
     processes = [writer.process for writer in m.world.writers]
     processes += [node.process for node in m.world.nodes.values() if node.process is not None]
@@ -554,13 +554,13 @@ async def process_is_paused(m: Mischief) -> None:
         process.resume()
 
 
-async def clock_jumps(m: Mischief) -> None:
+async def clock_jumps(m: FaultInjector) -> None:
     """Some machine's wall clock is set, by a second or by a year; it stays so."""
     clocks = [node.clock for node in m.world.nodes.values()] + [writer.clock for writer in m.world.writers]
     m.dice.choice(clocks).jump(m.dice.choice([-1, 1]) * m.dice.choice([1.0, 3_600.0, 3e7]))
 
 
-async def bit_rots(m: Mischief) -> None:
+async def bit_rots(m: FaultInjector) -> None:
     """One bit in a log or layer file or a manifest of a node, stopped or running.
 
     Only when all others hold what this node holds: a damaged copy is a lost copy, and what may go beside
@@ -585,7 +585,7 @@ async def bit_rots(m: Mischief) -> None:
         m.world.nodes[name].start_scrub()
 
 
-async def disk_cannot_be_read(m: Mischief) -> None:
+async def disk_cannot_be_read(m: FaultInjector) -> None:
     """For a while whatever a node reads of its layers, its log or its manifests meets EIO. Only when all others
     hold what it holds, as for bits that rot."""
     name = m.some_node()
@@ -608,7 +608,7 @@ async def disk_cannot_be_read(m: Mischief) -> None:
         await m.world.start_node(name)
 
 
-async def node_is_scrubbed(m: Mischief) -> None:
+async def node_is_scrubbed(m: FaultInjector) -> None:
     m.world.nodes[m.some_node()].start_scrub()
 
 

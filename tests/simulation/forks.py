@@ -21,7 +21,7 @@ from storage_node.segment_store import SegmentStore
 from tests.harness.direct_reads import DirectReads
 from tests.simulation import control, faults
 from tests.simulation.command_line import main
-from tests.simulation.faults import Fault, Mischief
+from tests.simulation.faults import Fault, FaultInjector
 from tests.simulation.nodes import PIN_S, WINDOW_S, replaced, small_limits
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
@@ -608,7 +608,7 @@ def _compare(what: str, lsn: Lsn, found: Pages, wanted: Pages) -> None:
         )
 
 
-class ForkMischief(Mischief):
+class ForkFaultInjector(FaultInjector):
     """Those faults of simulation.py that leave every volume enough copies, however few it has just now."""
 
     def faults(self) -> Sequence[tuple[Fault, float]]:
@@ -665,7 +665,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
 
 async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = ForkWorld(seed, trace)
-    mischief = ForkMischief(world)
+    mischief = ForkFaultInjector(world)
     await world.start()
     await world.start_writer()
     await asyncio.sleep(2.0)

@@ -16,9 +16,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from db_instance.engines.engine import Activity, Applied, Ended, EngineKilled, Kind, Place, Upstream, Wishes
+from db_instance.engines.engine import (
+    Activity,
+    AppliedParameters,
+    DesiredParameters,
+    EngineEnvironment,
+    EngineExit,
+    EngineKilled,
+    EngineKind,
+    Upstream,
+)
 from db_instance.engines.postgres.file_names import FILE_NAMES
-from db_instance.private_layer import PrivateLayer
+from db_instance.private_layer import LocalOverlay
 from db_instance.volume_files import VolumeFiles
 from runtime.clock import Clock
 from tests.simulation.process import Process, current_process
@@ -48,7 +57,7 @@ class Row(NamedTuple):
 class SimulatedMount:
     folder: Path
     store: Any
-    """A Volume, or a reader's PrivateLayer."""
+    """A Volume, or a reader's LocalOverlay."""
     files: VolumeFiles
     device: int = -1
     refuses_growth: bool = False
@@ -78,15 +87,17 @@ class Site:
         return self.mounts[folder]
 
     @property
-    def kind(self) -> Kind["Site"]:
-        return Kind(
+    def kind(self) -> EngineKind["Site"]:
+        return EngineKind(
             "LogServer", FILE_NAMES, lambda _: self, lambda *_: None, lambda *_: asyncio.sleep(0.1), LogServer
         )
 
 
 class LogServer:
-    def __init__(self, place: Place, site: Site, _settings: Mapping[str, str], clock: Clock) -> None:
-        self.ended: asyncio.Future[Ended] = asyncio.get_running_loop().create_future()
+    def __init__(
+        self, place: EngineEnvironment, site: Site, _settings: Mapping[str, str], clock: Clock
+    ) -> None:
+        self.ended: asyncio.Future[EngineExit] = asyncio.get_running_loop().create_future()
         self.writes = False
         self.rows: list[Row] = []
         """Those that are durable. A reader repeats them from its writer."""
@@ -107,16 +118,16 @@ class LogServer:
 
     @property
     def volume(self) -> VolumeId:
-        return self._store._view.id if isinstance(self._store, PrivateLayer) else self._store.id
+        return self._store._view.id if isinstance(self._store, LocalOverlay) else self._store.id
 
     # For its instance
 
-    async def prepare(self, wishes: Wishes) -> None: ...
+    async def prepare(self, wishes: DesiredParameters) -> None: ...
 
     async def announce(self) -> None: ...
 
-    async def apply(self, wishes: Wishes) -> Applied:
-        return Applied(wishes.options.version)
+    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
+        return AppliedParameters(wishes.options.version)
 
     async def initialise(self) -> None:
         await self._load()
@@ -206,7 +217,7 @@ class LogServer:
 
     def _note_end(self) -> None:
         if self._killed and not self._tasks and not self.ended.done():
-            self.ended.set_result(Ended(137, "it was killed"))
+            self.ended.set_result(EngineExit(137, "it was killed"))
 
     # For clients
 

@@ -11,7 +11,7 @@ from volume.page import ZERO_PAGE
 from volume_client.local.cache import CacheState, LocalCache
 from volume_client.local.direct_reads import OnRead
 from volume_client.local.files import Piece
-from volume_client.view import View
+from volume_client.view import ReadSnapshot
 from volume_client.volume import Volume
 
 
@@ -92,7 +92,7 @@ async def until_checked(cache: LocalCache) -> None:
         await asyncio.sleep(0.01)
 
 
-async def compare_with_storage(cache: LocalCache, store: Volume | View) -> None:
+async def compare_with_storage(cache: LocalCache, store: Volume | ReadSnapshot) -> None:
     """Judge the first pages in the cache, then read them, so that the next role finds some. Raises VolumeError."""
     pages = [PageNumber(page) for page in range(1, 41)]
     if cached := await cache.read(pages):

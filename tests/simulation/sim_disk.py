@@ -18,7 +18,7 @@ from runtime.disk import QUICK_SYNC_S, File, tell_end
 from runtime.fast_path import FileEnd
 from runtime.kernel_io import OnSynced
 from runtime.sealed import Key
-from runtime.sealed_disk import HEAD_BYTES, SealedDisk
+from runtime.sealed_disk import HEAD_BYTES, EncryptedDisk
 
 SECTOR_BYTES: Final = 512
 KEY: Final = Key(bytes(range(32)))
@@ -270,7 +270,7 @@ class SimDisk:
 
     def content(self, stored: bytes | bytearray, start: int = 0, end: int | None = None) -> bytes:
         """These bytes of a file, decrypted if the file is encrypted."""
-        if (cipher := SealedDisk(self, KEY).cipher_of(bytes(stored[:HEAD_BYTES]))) is None:
+        if (cipher := EncryptedDisk(self, KEY).cipher_of(bytes(stored[:HEAD_BYTES]))) is None:
             return bytes(stored[start:end])
         start = max(start, HEAD_BYTES)
         return cipher.apply(start - HEAD_BYTES, bytes(stored[start:end]))

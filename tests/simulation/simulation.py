@@ -16,7 +16,7 @@ import traceback
 from dataclasses import dataclass
 from typing import Final
 
-from tests.simulation.faults import Mischief
+from tests.simulation.faults import FaultInjector
 from tests.simulation.high_pages import has_high_pages
 from tests.simulation.judgement import judge_at_rest, judge_damaged_layers
 from tests.simulation.nodes import small_limits
@@ -115,7 +115,7 @@ def line_of(seed: int, seconds: float, echo: bool = False) -> str:
 
 async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = World(seed, trace, has_high_pages=has_high_pages(seed))
-    mischief = Mischief(world)
+    mischief = FaultInjector(world)
     await world.start()
     writer = await world.start_writer()
     await world.unless_broken(writer.opened.wait())

@@ -11,14 +11,14 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
 
-from archive.contents import ArchiveIndex, Base
-from archive.pieces import PieceHead
-from archive.recipes import GroupRecipe
+from archive.contents import BackupIndex, BaseBackup
+from archive.pieces import ChunkHeader
+from archive.recipes import GroupRestorePlan
 from control_plane.decisions.clock_history import ClockHistory
 from control_plane.decisions.state import State
-from db_instance.engines.engine import Disabled
-from launcher.etcd_folder import OwnSeat
-from launcher.local_cluster import ClusterSpec
+from db_instance.engines.engine import DisabledLink
+from launcher.etcd_folder import LocalEtcdMember
+from launcher.local_cluster import DeploymentSpec
 from runtime.master_key import Encryption, WrappedKey
 from runtime.tls import Policy
 from storage_node.layers.coverage import LayerInfo
@@ -27,18 +27,18 @@ from volume import errors
 
 _LIST = Path(__file__).with_name("wire_names.txt")
 _RECORDS = {
-    "backup_index": ArchiveIndex,
-    "base_backup": Base,
+    "backup_index": BackupIndex,
+    "base_backup": BaseBackup,
     "clock_history": ClockHistory,
-    "cluster_json": ClusterSpec,
-    "disabled_link": Disabled,
+    "cluster_json": DeploymentSpec,
+    "disabled_link": DisabledLink,
     "encryption_json": Encryption,
-    "log_chunk_header": PieceHead,
+    "log_chunk_header": ChunkHeader,
     "manifest_layer": LayerInfo,
     "manifest_remote_layer": RemoteLayer,
     "metadata": State,
-    "restore_plan": GroupRecipe,
-    "seat_json": OwnSeat,
+    "restore_plan": GroupRestorePlan,
+    "seat_json": LocalEtcdMember,
     "tls_policy": Policy,
     "wrapped_key": WrappedKey,
 }

@@ -101,7 +101,7 @@ def _reopen(fd: int, path: Path, flags: int) -> int:
     return fd
 
 
-class CacheFolder:
+class CacheDirectory:
     """The files in a folder of this machine that only their owner may enter. They stay open until the process ends."""
 
     def __init__(self, folder: Path) -> None:

@@ -5,17 +5,17 @@ A page that is torn, lost or of another key reads as zeros, and the index's hash
 
 from collections.abc import Sequence
 
-from runtime.sealed import Key, Sealer
+from runtime.sealed import AeadCipher, Key
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client.local.direct_reads import OnRead
 from volume_client.local.files import CacheFiles, Piece
 
 
-class SealedCacheFiles:
+class EncryptedCacheFiles:
     def __init__(self, files: CacheFiles, key: Key) -> None:
         self._files = files
-        self._pages = Sealer(key.derive(b"cached pages"), PAGE_SIZE_BYTES)
-        self._index = Sealer(key.derive(b"cache index"))
+        self._pages = AeadCipher(key.derive(b"cached pages"), PAGE_SIZE_BYTES)
+        self._index = AeadCipher(key.derive(b"cache index"))
         self.open, self.erase, self.free_bytes = files.open, files.erase, files.free_bytes
 
     def begin_read(self, offset: int, size: int, done: OnRead) -> None:

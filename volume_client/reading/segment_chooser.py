@@ -9,7 +9,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from runtime.clock import Clock
-from runtime.metrics import Durations
+from runtime.metrics import DurationHistogram
 from volume.errors import PeerUnavailable, QuorumLost, VolumeError
 from volume.ids import GroupId, Lsn
 from volume.quorum_set import Member
@@ -73,7 +73,7 @@ class SegmentChooser:
         az: str,
         candidates: Callable[[GroupId], Sequence[ReadCandidate]],
     ) -> None:
-        self.times = Durations()
+        self.times = DurationHistogram()
         self.pages_read = 0
         self._stream_to = stream_to
         self._streams: dict[str, NodeStream] = {}

@@ -19,7 +19,7 @@ _SAVED_S_MAX: Final = 1.0
 _LOOK_S: Final = 0.005
 
 
-class BulkPace:
+class BulkThrottle:
     def __init__(self, nodes: Mapping[str, NodeClient], clock: Clock) -> None:
         self._nodes = nodes
         self._clock = clock

@@ -10,7 +10,7 @@ from volume.errors import Internal
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base
 from volume.redo_record import STAMP_PAGES_MAX
 from volume_client.lifetime import Lifetime
-from volume_client.opening import Opened
+from volume_client.opening import OpenResult
 from volume_client.page_cache import PageCache, Version
 from volume_client.writing.frames import Frame
 from volume_client.writing.log_writer import LogWriter
@@ -74,7 +74,7 @@ class LogReport(NamedTuple):
 class FastLog:
     def __init__(
         self,
-        opened: Opened,
+        opened: OpenResult,
         log: LogWriter,
         redo: Redo,
         quorum: ThriftyQuorum,

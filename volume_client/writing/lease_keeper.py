@@ -12,7 +12,7 @@ from volume_client.lifetime import Lifetime
 from volume_client.writing.lease import Lease
 
 
-class LeaseKeeper:
+class LeaseRenewer:
     def __init__(
         self,
         epoch: Epoch,

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
-from db_instance.engines.engine import Applied, NotYet, Wishes
-from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
+from db_instance.engines.local_folder import LocalDirectory
 from db_instance.engines.mysql.accounts import ADMIN_MARK, admin_statements
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session
@@ -18,20 +18,20 @@ _READ_ONLY: Final = 1290
 _NO_ANSWER: Final = (0, 1040, 1053, 2003, 2006, 2013)
 
 
-class MysqlOptions:
+class MysqlParameters:
     """`chosen`: the settings of --set."""
 
-    def __init__(self, server: Mysqld, folder: LocalFolder, chosen: Mapping[str, str]) -> None:
+    def __init__(self, server: Mysqld, folder: LocalDirectory, chosen: Mapping[str, str]) -> None:
         self.in_effect: dict[str, str] = {}
         """The settings of the options that the server has."""
         self._server = server
         self._folder = folder
         self._chosen = frozenset(chosen)
 
-    def prepare(self, wishes: Wishes) -> None:
+    def prepare(self, wishes: DesiredParameters) -> None:
         self.in_effect = {name: value for name, value in wishes.options.settings if name not in self._chosen}
 
-    async def apply(self, wishes: Wishes, defaults: Mapping[str, str]) -> Applied:
+    async def apply(self, wishes: DesiredParameters, defaults: Mapping[str, str]) -> AppliedParameters:
         """`defaults`: the values of settings that the options do not name any more."""
         options, wanted = wishes.options, dict(wishes.options.settings)
         problems = [f"--set overrides {name}" for name in wanted if name in self._chosen]
@@ -49,7 +49,7 @@ class MysqlOptions:
                         raise
             if options.admin and wishes.awaits_accounts:
                 await _ensure_admin(session, options.admin, makes=wishes.makes_accounts)
-        return Applied(options.version, tuple(waiting), "; ".join(problems))
+        return AppliedParameters(options.version, tuple(waiting), "; ".join(problems))
 
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:
         if value == self.in_effect.get(name):

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from db_instance.engines.engine import Disabled
+from db_instance.engines.engine import DisabledLink
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.sessions import SqlError, SqlSession
 
@@ -16,17 +16,17 @@ replica with error 1236. Otherwise the replica would keep the undone rows and co
 _IDLE_EVENTS: Final = """(SELECT count(*) FROM information_schema.events
   WHERE status = 'ENABLED' AND @@event_scheduler <> 'ON')"""
 
-_REPLICAS: Final = Disabled(
+_REPLICAS: Final = DisabledLink(
     "replication",
     "to earlier replicas",
     advice="Replicas outside the cluster may have rows that it lacks. Create them again from a new dump.",
 )
-_EVENTS: Final = Disabled(
+_EVENTS: Final = DisabledLink(
     "setting",
     "event_scheduler",
     advice="To run the events, set event_scheduler=ON as a cluster parameter, or with `sixfold up --set`.",
 )
-_FEDERATED: Final = Disabled(
+_FEDERATED: Final = DisabledLink(
     "setting",
     "federated",
     advice="To let FEDERATED tables reach the same servers as the source, set federated=FORCE instead of ON.",
@@ -56,7 +56,7 @@ async def refusing_old_replicas(data: MysqlData) -> list[str]:
 
 async def disabled_in_copy(
     session: SqlSession, settings: Mapping[str, str], *, is_copy: bool, refuses_replicas: bool
-) -> tuple[Disabled, ...]:
+) -> tuple[DisabledLink, ...]:
     """`settings`: those that the user has chosen."""
     found = [_REPLICAS] if refuses_replicas else []
     if is_copy:

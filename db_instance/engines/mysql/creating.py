@@ -7,7 +7,7 @@ from importlib.resources import files
 from typing import Final
 
 from db_instance.engines.data_folder import move_to_volume, output_of
-from db_instance.engines.engine import EngineError, Place
+from db_instance.engines.engine import EngineEnvironment, EngineError
 from db_instance.engines.mysql.accounts import PASSWORD_NOTE, first_statements
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.sandbox import MysqlSandbox
@@ -32,7 +32,7 @@ _FOR_EVER: Final = ("character_set_server", "collation_server", "lower_case_tabl
 """The user's settings that shape a new database."""
 
 
-async def create_database(place: Place, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
+async def create_database(place: EngineEnvironment, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
     """After an interruption, call this again."""
     replica_password = secrets.token_hex(16)  # MySQL takes up to 32 characters for replication
     statements = "".join(f"{each};\n" for each in first_statements(place.password, replica_password))

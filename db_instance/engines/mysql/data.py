@@ -4,7 +4,7 @@ import struct
 import uuid
 from typing import Final
 
-from db_instance.engines.data_folder import DataFolder
+from db_instance.engines.data_folder import EngineDataDirectory
 from db_instance.engines.mysql.accounts import PASSWORD_NOTE
 
 _MAGIC_BYTES: Final = 4
@@ -14,7 +14,7 @@ _COMMIT: Final = 16
 _LAST_LOG_NUMBER: Final = 2**31 - 1
 
 
-class MysqlData(DataFolder):
+class MysqlData(EngineDataDirectory):
     async def replica_password(self) -> str:
         """Empty if there is no database yet."""
         return (await self.read(PASSWORD_NOTE)).decode()

@@ -5,12 +5,12 @@ import hmac
 import json
 from typing import Final
 
-from db_instance.engines.engine import NotYet, Wishes
+from db_instance.engines.engine import DesiredParameters, NotYet
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.sessions import SqlSession
 from db_instance.engines.tokens import TokenCheck
 from runtime.events import get_logger
-from volume.database import EngineName, LoginRules, SessionFacts
+from volume.database import EngineName, LoginRules, SessionDetails
 from volume.verifiers import SALT_BYTES, verifier_of
 
 events = get_logger("instance")
@@ -54,7 +54,7 @@ SELECT isolation_level AS level, access_mode AS mode FROM performance_schema.eve
 """
 
 
-class ForGateways:
+class GatewaySupport:
     """Methods raise EngineError."""
 
     def __init__(self, session: SqlSession, data: MysqlData, tokens: TokenCheck) -> None:
@@ -64,7 +64,7 @@ class ForGateways:
         self._takes_tokens = False
         self._verifier = ""
 
-    def take(self, wishes: Wishes) -> None:
+    def take(self, wishes: DesiredParameters) -> None:
         self._tokens.reached_at, self._takes_tokens = wishes.reached_at, wishes.options.tokens
 
     def close(self) -> None:
@@ -77,21 +77,21 @@ class ForGateways:
         versions, ciphers = row["versions"], row["ciphers"] or ""
         return LoginRules(has_own_certificate, bool(versions), row["connections"], "", versions, ciphers)
 
-    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionFacts:
+    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionDetails:
         rows = await self._session.ask(_TRANSACTION if only_transaction else _OBSTACLES, id)
         if not rows:
-            return SessionFacts("a state that performance_schema does not record")
+            return SessionDetails("a state that performance_schema does not record")
         (row,) = rows
         if only_transaction:
-            return SessionFacts(transaction=f"ISOLATION LEVEL {row['level']}, {row['mode']}")
+            return SessionDetails(transaction=f"ISOLATION LEVEL {row['level']}, {row['mode']}")
         names, statements = (
             tuple(json.loads(row.pop(each) or "[]")) for each in ("user_variables", "statements")
         )
         variables = json.loads(row.pop("variables"))
         if obstacle := ", ".join(reason for reason, applies in row.items() if applies):
-            return SessionFacts(obstacle)
+            return SessionDetails(obstacle)
         copied = {name: value for name, value in variables.items() if name not in _NOT_COPIED}
-        return SessionFacts(variables=json.dumps(copied), user_variable=names, statement=statements)
+        return SessionDetails(variables=json.dumps(copied), user_variable=names, statement=statements)
 
     async def token_verifier(self) -> str:
         """An account takes tokens exactly if it has this verifier. No person knows its password."""

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Final
 
-from db_instance.engines.engine import Alone, EngineError, GroupView, Place
+from db_instance.engines.engine import Alone, EngineEnvironment, EngineError, GroupView
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
 from db_instance.engines.mysql.binaries import MysqlBinaries
@@ -18,7 +18,7 @@ from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.mysql.sessions import SqlError, root_session
 from runtime.clock import Clock
 from runtime.events import get_logger
-from volume.writer_group import MEMBERS_MAX, GroupOrders, MemberState, majority_of
+from volume.writer_group import MEMBERS_MAX, GroupAssignment, MemberState, majority_of
 
 events = get_logger("instance")
 
@@ -67,7 +67,7 @@ _FIRST_ERROR: Final = """(SELECT data FROM performance_schema.error_log
   WHERE prio = 'Error' AND subsystem = 'Repl' AND logged >= %s ORDER BY logged LIMIT 1)"""
 
 
-def member_settings(orders: GroupOrders, id: str) -> dict[str, str]:
+def member_settings(orders: GroupAssignment, id: str) -> dict[str, str]:
     ids = [each.id for each in orders.peers]
     of_plugin = {
         **_OF_PLUGIN,
@@ -83,11 +83,11 @@ class MysqlMember(Mysql):
 
     def __init__(
         self,
-        place: Place,
+        place: EngineEnvironment,
         binaries: MysqlBinaries,
         settings: Mapping[str, str],
         clock: Clock,
-        orders: GroupOrders,
+        orders: GroupAssignment,
         id: str,
     ) -> None:
         super().__init__(place, binaries, settings, clock)

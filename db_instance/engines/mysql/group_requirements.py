@@ -3,7 +3,7 @@
 from contextlib import closing
 from typing import Final
 
-from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.local_folder import LocalDirectory
 from db_instance.engines.mysql.sessions import root_session
 from volume.writer_group import INCOMPATIBLE_TABLES_MAX
 
@@ -23,7 +23,7 @@ ORDER BY 1, 2, 3 LIMIT {INCOMPATIBLE_TABLES_MAX}
 """
 
 
-async def incompatible_tables(folder: LocalFolder) -> list[str]:
+async def incompatible_tables(folder: LocalDirectory) -> list[str]:
     """A sentence for each problem, as in "main.visits has no primary key". Raises SqlError."""
     with closing(root_session(folder)) as session:
         await session.ask("SET show_gipk_in_create_table_and_information_schema = ON")

@@ -10,7 +10,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from db_instance.engines.engine import Ended, EngineError, Place, buffer_mib
+from db_instance.engines.engine import EngineEnvironment, EngineError, EngineExit, buffer_mib
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import ip_addresses_of, until_free
 from db_instance.engines.mysql.sandbox import MysqlSandbox
@@ -32,7 +32,7 @@ _REFUSED_S: Final = 10.0
 """How long MySQL may refuse its instance's first connection."""
 
 
-def of_machine(place: Place) -> dict[str, str]:
+def of_machine(place: EngineEnvironment) -> dict[str, str]:
     """Defaults that depend on memory and processors."""
     return {
         "innodb_buffer_pool_size": f"{buffer_mib(place.memory_bytes)}M",
@@ -41,8 +41,8 @@ def of_machine(place: Place) -> dict[str, str]:
 
 
 class Mysqld:
-    def __init__(self, place: Place, sandbox: MysqlSandbox, clock: Clock) -> None:
-        self.ended: Final[asyncio.Future[Ended]] = asyncio.get_running_loop().create_future()
+    def __init__(self, place: EngineEnvironment, sandbox: MysqlSandbox, clock: Clock) -> None:
+        self.ended: Final[asyncio.Future[EngineExit]] = asyncio.get_running_loop().create_future()
         self.session: Final = root_session(sandbox.folder)
         self.is_open = False
         """The server has passed the gate."""
@@ -157,7 +157,7 @@ class Mysqld:
         if self._process is not None:
             self._process.kill()
         elif not self.ended.done():
-            self.ended.set_result(Ended(0, "it was not started"))
+            self.ended.set_result(EngineExit(0, "it was not started"))
 
     def _on_watchdog_ended(self, watchdog: asyncio.Future[int]) -> None:
         """The server's threads share all sockets. While one of them waits for storage, no client would notice the end."""

@@ -3,8 +3,8 @@
 import re
 from typing import Final
 
-from db_instance.engines.engine import Place
-from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.engine import EngineEnvironment
+from db_instance.engines.local_folder import LocalDirectory
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.sandbox import Sandbox
 
@@ -16,9 +16,9 @@ class MysqlSandbox(Sandbox):
         r"\[ERROR\] \[MY-\d+\] \[\w+\] (?!Aborting|Failed to initialize|Data Dictionary init|Plugin init|Do you already)(.*)"
     )
 
-    def __init__(self, binaries: MysqlBinaries, place: Place) -> None:
+    def __init__(self, binaries: MysqlBinaries, place: EngineEnvironment) -> None:
         self.binaries: Final = binaries
-        self.folder: Final = LocalFolder(place.local / "mysql", place.owner)
+        self.folder: Final = LocalDirectory(place.local / "mysql", place.owner)
         super().__init__(
             binaries.folder,
             self.folder.path,

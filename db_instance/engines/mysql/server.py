@@ -8,24 +8,24 @@ from typing import Final
 from db_instance.engines.engine import (
     Activity,
     Alone,
-    Applied,
-    Disabled,
+    AppliedParameters,
+    DesiredParameters,
+    DisabledLink,
+    EngineEnvironment,
     EngineError,
     EngineKilled,
     NotYet,
-    Place,
     Upstream,
-    Wishes,
 )
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.mysql import copies, upgrading
 from db_instance.engines.mysql.accounts import password_statements
-from db_instance.engines.mysql.applying import MysqlOptions
+from db_instance.engines.mysql.applying import MysqlParameters
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.conflicts import ApplierWatch
 from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
-from db_instance.engines.mysql.gateways import ForGateways
+from db_instance.engines.mysql.gateways import GatewaySupport
 from db_instance.engines.mysql.group_requirements import incompatible_tables
 from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
@@ -75,7 +75,7 @@ class Mysql:
     """One run of the server. `engine.Engine` describes the methods."""
 
     def __init__(
-        self, place: Place, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
+        self, place: EngineEnvironment, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
     ) -> None:
         self._place = place
         self._chosen = {normal(name): value for name, value in settings.items()}
@@ -87,15 +87,15 @@ class Mysql:
         self._server = Mysqld(place, self._sandbox, clock)
         self.ended = self._server.ended
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
-        self._options = MysqlOptions(self._server, self._sandbox.folder, self._chosen)
-        self.for_gateways: Final = ForGateways(
+        self._options = MysqlParameters(self._server, self._sandbox.folder, self._chosen)
+        self.for_gateways: Final = GatewaySupport(
             root_session(self._sandbox.folder), self._data, TokenCheck(place.key_file, place.people)
         )
         self.ended.add_done_callback(lambda _: self.for_gateways.close())
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._is_reader = self._has_new_history = self._refuses_replicas = False
-        self._disabled: tuple[Disabled, ...] = ()
+        self._disabled: tuple[DisabledLink, ...] = ()
         self._checkpointing = asyncio.Lock()
 
     @property
@@ -107,12 +107,12 @@ class Mysql:
         overrides = copies.without_federated(self._of_user) if self._of_copy else {}
         return {**self._of_copy, **self._of_user, **overrides, **self._name_case.settings}
 
-    async def prepare(self, wishes: Wishes) -> None:
+    async def prepare(self, wishes: DesiredParameters) -> None:
         await self._name_case.load()
         self._options.prepare(wishes)
         self.for_gateways.take(wishes)
 
-    async def apply(self, wishes: Wishes) -> Applied:
+    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
         self.for_gateways.take(wishes)
         applied = await self._options.apply(
             wishes, with_defaults({**of_machine(self._place), **self._of_copy})

@@ -7,7 +7,7 @@ from typing import Any, Final
 import aiomysql
 
 from db_instance.engines.engine import EngineError
-from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.local_folder import LocalDirectory
 from db_instance.engines.mysql.accounts import REPLICA, ROOT
 from db_instance.engines.mysql.settings import SOCKET
 
@@ -65,7 +65,7 @@ class SqlSession:
             self._connection = None
 
 
-def root_session(folder: LocalFolder) -> SqlSession:
+def root_session(folder: LocalDirectory) -> SqlSession:
     """With the instance's own server."""
 
     async def connect() -> Any:

@@ -1,4 +1,4 @@
-"""MySQL's binary log between regions. `engine.Shipping` describes the methods.
+"""MySQL's binary log between regions. `engine.LogShipping` describes the methods.
 
 Positions and partings are sets of GTIDs. A region that becomes the primary takes a new UUID, so its parting is all that it
 has from other UUIDs. Binary logs are kept by their age alone. Commits wait through semi-synchronous replication, in which

@@ -8,7 +8,7 @@ import re
 from contextlib import suppress
 from typing import Final
 
-from db_instance.engines.engine import Applied, EngineError, EngineKilled
+from db_instance.engines.engine import AppliedParameters, EngineError, EngineKilled
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError
@@ -50,7 +50,7 @@ class TableNameCase:
         await self._data.write_note(_NOTE, value)
         self._value = value
 
-    def reported(self, applied: Applied, wanted: str | None) -> Applied:
+    def reported(self, applied: AppliedParameters, wanted: str | None) -> AppliedParameters:
         """Add a warning if the user wants another value. No restart would apply it."""
         problems = [applied.problem]
         if self._value and wanted not in (None, self._value):

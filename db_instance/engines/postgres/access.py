@@ -27,7 +27,7 @@ _FOR_ALL: Final = re.compile(
 """Kind, databases, address with its mask, and method."""
 
 
-class Logins(NamedTuple):
+class HbaRules(NamedTuple):
     superusers: tuple[str, ...] = ()
     """Nothing changes for them: readers, regions and commands log in as one."""
     admin: str = ""
@@ -46,13 +46,13 @@ def usual_rules(*, remote: bool) -> str:
     return _LOCAL + _REMOTE * remote
 
 
-def tightened(rules: str, access: Logins) -> str:
+def tightened(rules: str, access: HbaRules) -> str:
     if not access.tightens:
         return rules
     return _FOR_ALL.sub(lambda rule: _lines_before(access, *rule.groups()) + rule[0], rules)
 
 
-def _lines_before(access: Logins, kind: str, databases: str, address: str, method: str) -> str:
+def _lines_before(access: HbaRules, kind: str, databases: str, address: str, method: str) -> str:
     lines = [(kind, _quoted(name), method) for name in access.superusers if name.isprintable()]
     if access.needs_tls:
         lines.append(("hostnossl", "all", "reject"))

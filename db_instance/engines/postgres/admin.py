@@ -11,7 +11,7 @@ from psycopg.sql import SQL, Identifier, Literal
 
 from db_instance.engines.postgres.access import TOKEN_ROLE
 from db_instance.engines.postgres.sessions import MAINTENANCE
-from volume.options import Admin, Options
+from volume.options import Admin, ClusterParameters
 from volume.verifiers import is_scram_of
 
 EXTENSIONS: Final = (
@@ -33,13 +33,13 @@ _UNLOGGED: Final = (
 )
 
 
-async def has_accounts(session: AsyncConnection, options: Options) -> bool:
+async def has_accounts(session: AsyncConnection, options: ClusterParameters) -> bool:
     if options.admin and await _mark(session) != options.admin.mark:
         return False
     return not options.tokens or await _has_role(session, TOKEN_ROLE)
 
 
-async def make_accounts(session: AsyncConnection, options: Options) -> None:
+async def make_accounts(session: AsyncConnection, options: ClusterParameters) -> None:
     """After an interruption, call this again."""
     await _make_role(session, TOKEN_ROLE)
     admin = options.admin

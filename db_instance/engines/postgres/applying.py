@@ -9,9 +9,15 @@ from typing import Final
 
 import psycopg
 
-from db_instance.engines.engine import Applied, EngineError, NotYet, Place, Wishes
+from db_instance.engines.engine import (
+    AppliedParameters,
+    DesiredParameters,
+    EngineEnvironment,
+    EngineError,
+    NotYet,
+)
 from db_instance.engines.postgres import admin
-from db_instance.engines.postgres.access import TOKEN_ROLE, Logins
+from db_instance.engines.postgres.access import TOKEN_ROLE, HbaRules
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions
@@ -42,12 +48,12 @@ SELECT concat(sourcefile, ': ', error, ' ', name) FROM pg_file_settings WHERE er
 """With one of these, the server takes no setting at all."""
 
 
-class PostgresOptions:
+class PostgresParameters:
     """`chosen`: the settings of --set."""
 
     def __init__(
         self,
-        place: Place,
+        place: EngineEnvironment,
         sandbox: PostgresSandbox,
         sessions: Sessions,
         chosen: Mapping[str, str],
@@ -62,14 +68,14 @@ class PostgresOptions:
         self._clock = clock
         self._monitor = Monitor(sessions, clock)
         self._turn = asyncio.Lock()
-        self._wishes = Wishes()
-        self._access = Logins()
+        self._wishes = DesiredParameters()
+        self._access = HbaRules()
         self._stamp = self._read_stamp = ""
         """Of the files that were written last, and of those that the server is known to have read."""
 
-    async def prepare(self, wishes: Wishes) -> None:
+    async def prepare(self, wishes: DesiredParameters) -> None:
         self.at_start = of_options(wishes.options)
-        self._access = Logins((self._sessions.hint.user,))
+        self._access = HbaRules((self._sessions.hint.user,))
         await self._take(wishes)
         self._read_stamp = self._write()
 
@@ -81,7 +87,7 @@ class PostgresOptions:
             for file in self._sandbox.binaries.control_files(names)
         }
 
-    async def apply(self, wishes: Wishes) -> Applied:
+    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
         await self._take(wishes)
         options = wishes.options
         try:
@@ -89,7 +95,7 @@ class PostgresOptions:
                 await self._look_at_roles()
                 await self._reload()
             if not (options.admin or options.tokens or options.settings or self.at_start):
-                return Applied(options.version)
+                return AppliedParameters(options.version)
             async with await self._sessions.connect() as session:
                 if wishes.awaits_accounts and not await admin.has_accounts(session, options):
                     if not wishes.makes_accounts:
@@ -121,7 +127,7 @@ class PostgresOptions:
         else:
             self._monitor.close()
 
-    async def _take(self, wishes: Wishes) -> None:
+    async def _take(self, wishes: DesiredParameters) -> None:
         options = wishes.options
         self._tokens.reached_at = wishes.reached_at
         bind_port = await self._tokens.port() if options.tokens else 0
@@ -158,7 +164,7 @@ class PostgresOptions:
                     raise EngineError(f"PostgreSQL cannot read its settings: {error[0]}")
             await self._clock.sleep(_POLL_S)
 
-    async def _outcome(self, session: psycopg.AsyncConnection) -> Applied:
+    async def _outcome(self, session: psycopg.AsyncConnection) -> AppliedParameters:
         options = self._wishes.options
         wanted = {*of_options(options), *(["ssl"] if options.tokens else [])}
         rows = await (await session.execute(_SOURCES, [[*wanted, *self.at_start]])).fetchall()
@@ -168,7 +174,7 @@ class PostgresOptions:
             beaten.pop("ssl", None)
         problems = [f"{by} overrides {name}" for name, by in beaten.items() if name in wanted]
         waiting = tuple(name for name, pending, _ in rows if pending and name not in beaten)
-        return Applied(options.version, waiting, "; ".join(problems))
+        return AppliedParameters(options.version, waiting, "; ".join(problems))
 
     def close(self) -> None:
         self._monitor.close()

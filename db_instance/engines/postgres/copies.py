@@ -15,7 +15,7 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from db_instance.engines.engine import Disabled
+from db_instance.engines.engine import DisabledLink
 
 DELETE_EMPTY_HISTORY: Final = "find pg_wal -name '*.history' -empty -delete"
 
@@ -50,7 +50,7 @@ DATABASES: Final = "SELECT datname FROM pg_database WHERE oid <> 4 AND datconnli
 """All but template0, and those that are half dropped."""
 
 
-class Links(NamedTuple):
+class LinkKind(NamedTuple):
     """One kind of object that reaches other servers, and the SQL that disables all objects of that kind."""
 
     kind: str
@@ -65,7 +65,7 @@ SELECT subname, datname, '' FROM pg_subscription JOIN pg_database ON pg_database
  WHERE subenabled OR subslotname IS NOT NULL ORDER BY 2, 1
 """
 
-SUBSCRIPTIONS_OF_COPY: Final = Links(
+SUBSCRIPTIONS_OF_COPY: Final = LinkKind(
     "subscription",
     _SUBSCRIPTIONS,
     # Without the slot's name, DROP SUBSCRIPTION does not drop the slot of the source.
@@ -73,7 +73,7 @@ SUBSCRIPTIONS_OF_COPY: Final = Links(
     "Its slot belongs to the source. To replicate again, drop it, empty its tables, and create it with another slot_name.",
 )
 
-SUBSCRIPTIONS_WITH_GAP: Final = Links(
+SUBSCRIPTIONS_WITH_GAP: Final = LinkKind(
     "subscription",
     _SUBSCRIPTIONS,
     "UPDATE pg_subscription SET subenabled = false",
@@ -87,7 +87,7 @@ _USES_LIBPQ: Final = f"""srvfdw IN (
   SELECT wrapper.oid FROM pg_foreign_data_wrapper AS wrapper JOIN pg_proc ON pg_proc.oid IN (fdwhandler, fdwvalidator)
    WHERE probin ~ '(postgres_fdw|dblink)$') AND NOT coalesce('service={_NO_SERVICE}' = ANY(srvoptions), false)"""
 
-FOREIGN_SERVERS: Final = Links(
+FOREIGN_SERVERS: Final = LinkKind(
     "foreign server",
     f"""SELECT srvname, current_database(), format('ALTER SERVER %I OPTIONS (%s)', srvname, coalesce(
           (SELECT format('SET service %L', option_value) FROM pg_options_to_table(srvoptions)
@@ -104,7 +104,7 @@ SELECT extname FROM pg_extension, pg_attribute
  WHERE extname = 'pg_cron' AND attrelid = to_regclass('cron.job') AND attname = 'active'
 """
 
-CRON_JOBS: Final = Links(
+CRON_JOBS: Final = LinkKind(
     "pg_cron job",
     """SELECT concat(jobid, ' (' || (to_jsonb(job) ->> 'jobname') || ')'), current_database(),
               'UPDATE cron.job SET active = true WHERE jobid = ' || jobid
@@ -120,23 +120,25 @@ def inherited(chosen: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in chosen.items() if not name.lower().startswith(_OF_SOURCE)}
 
 
-def settings_of_source(chosen: Mapping[str, str], altered: str) -> list[Disabled]:
+def settings_of_source(chosen: Mapping[str, str], altered: str) -> list[DisabledLink]:
     """The settings of --set and of ALTER SYSTEM that a clone gives up. Their values may contain secrets."""
     names = {name.lower() for name in (*chosen, *re.findall(r"^(\S+) = ", altered, re.MULTILINE))}
     advice = "To use it, give it a value of this cluster's own with ALTER SYSTEM."
-    return [Disabled("setting", name, advice=advice) for name in sorted(names) if name.startswith(_OF_SOURCE)]
+    return [
+        DisabledLink("setting", name, advice=advice) for name in sorted(names) if name.startswith(_OF_SOURCE)
+    ]
 
 
-def deleted_slot(name: str) -> Disabled:
+def deleted_slot(name: str) -> DisabledLink:
     advice = "The slot is deleted. Its consumer needs a new slot and a new copy of the data."
-    return Disabled("replication slot", name, advice=advice)
+    return DisabledLink("replication slot", name, advice=advice)
 
 
-def unchecked(database: str) -> Disabled:
+def unchecked(database: str) -> DisabledLink:
     advice = (
         "It refuses connections, so its foreign servers and jobs are unchanged. Check them before you use it."
     )
-    return Disabled("unchecked database", database, advice=advice)
+    return DisabledLink("unchecked database", database, advice=advice)
 
 
 def take_timelines(present: int, used: int) -> str:

@@ -6,7 +6,7 @@ import shlex
 from psycopg.sql import quote
 
 from db_instance.engines.data_folder import move_to_volume
-from db_instance.engines.engine import Place
+from db_instance.engines.engine import EngineEnvironment
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
@@ -15,7 +15,7 @@ from volume.database import EngineName, Login
 from volume.verifiers import SALT_BYTES, verifier_of
 
 
-async def create_database(place: Place, sandbox: PostgresSandbox) -> None:
+async def create_database(place: EngineEnvironment, sandbox: PostgresSandbox) -> None:
     """After an interruption, call this again."""
     # `initdb` runs on local disk, because it writes most of its files several times.
     made, login = f"{LOCAL}/new", Login()

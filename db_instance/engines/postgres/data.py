@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Final
 
-from db_instance.engines.data_folder import DataFolder, output_of
+from db_instance.engines.data_folder import EngineDataDirectory, output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.catalog_files import file_number, names_in
@@ -25,7 +25,7 @@ _STATUS_LINE: Final = 7
 """The line of postmaster.pid, counted from 0, with the server's status. `pg_ctl` reads it, too."""
 
 
-class DataDirectory(DataFolder):
+class DataDirectory(EngineDataDirectory):
     async def major(self) -> int | None:
         """The major version of PostgreSQL that made the database; None if there is no database yet."""
         text = await self.read("PG_VERSION")

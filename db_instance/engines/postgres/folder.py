@@ -6,24 +6,24 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from db_instance.engines.engine import buffer_mib
-from db_instance.engines.local_folder import LocalFolder
+from db_instance.engines.local_folder import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import DATA, LOCAL
-from db_instance.engines.postgres.access import Logins, tightened, usual_rules
+from db_instance.engines.postgres.access import HbaRules, tightened, usual_rules
 from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, OPTIONS_FILE, configuration, options
 from runtime.cgroups import usable_bytes
 from volume.postgres_settings import FILES
 
 
-class PostgresFolder(LocalFolder):
+class PostgresLocalDirectory(LocalDirectory):
     def __init__(self, path: Path, owner: Owner) -> None:
         super().__init__(path, owner)
         self.memory_bytes = usable_bytes()
-        self._access = Logins()
+        self._access = HbaRules()
         self._rules = "pg_hba.conf", ""
         """The file with the rules for logins, and its text without the options."""
 
-    def write_options(self, settings: str, access: Logins) -> None:
+    def write_options(self, settings: str, access: HbaRules) -> None:
         """Before `write_settings`, and whenever the options change."""
         self._access = access
         if access.tightens:

@@ -7,7 +7,7 @@ from typing import Final
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.engines.postgres.binaries import Binaries
-from db_instance.engines.postgres.folder import PostgresFolder
+from db_instance.engines.postgres.folder import PostgresLocalDirectory
 from db_instance.engines.sandbox import Sandbox
 
 
@@ -24,5 +24,5 @@ class PostgresSandbox(Sandbox):
         self, binaries: Binaries, volume: Path, local: Path, owner: Owner, lease: LeaseFile, device: int = -1
     ) -> None:
         self.binaries: Final = binaries
-        self.folder: Final = PostgresFolder(local / "postgres", owner)
+        self.folder: Final = PostgresLocalDirectory(local / "postgres", owner)
         super().__init__(binaries.folder, self.folder.path, volume, local, owner, lease, device)

@@ -12,7 +12,7 @@ import psycopg
 
 from db_instance.engines.postgres.catalog_files import DATABASES, SUPERUSERS
 from db_instance.engines.postgres.data import DataDirectory
-from db_instance.engines.postgres.folder import PostgresFolder
+from db_instance.engines.postgres.folder import PostgresLocalDirectory
 from db_instance.engines.postgres.settings import own_session
 from volume.database import Login
 
@@ -39,7 +39,7 @@ class DoorsClosed(psycopg.OperationalError):
 
 
 class Sessions:
-    def __init__(self, folder: PostgresFolder, data: DataDirectory, port: int, major: int) -> None:
+    def __init__(self, folder: PostgresLocalDirectory, data: DataDirectory, port: int, major: int) -> None:
         self.hint = Login()
         """The newest names that SQL or the writer has told."""
         self._door = Login(database=MAINTENANCE)

@@ -15,7 +15,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from volume.options import Options
+from volume.options import ClusterParameters
 from volume.postgres_settings import FIXED
 
 WRITER: Final[Mapping[str, str]] = {
@@ -78,11 +78,11 @@ DEFAULTS: Final[Mapping[str, str]] = {
 }
 
 
-def is_on(chosen: Options, name: str) -> bool:
+def is_on(chosen: ClusterParameters, name: str) -> bool:
     return dict(chosen.settings).get(name, "").lower() in ("1", "on", "true", "yes")
 
 
-def of_options(chosen: Options) -> dict[str, str]:
+def of_options(chosen: ClusterParameters) -> dict[str, str]:
     """The settings of the options, and what Aurora's own ones mean to PostgreSQL."""
     logical = {"wal_level": "logical"} if is_on(chosen, "rds.logical_replication") else {}
     return {**logical, **dict(chosen.settings)}

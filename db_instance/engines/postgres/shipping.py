@@ -1,4 +1,4 @@
-"""PostgreSQL's WAL between regions. `engine.Shipping` describes the methods.
+"""PostgreSQL's WAL between regions. `engine.LogShipping` describes the methods.
 
 A position is a number of bytes of WAL; a parting is "TIMELINE:BYTES". Each region has a replication slot for every other
 one. The primary's slots move as followers receive WAL. A follower moves its slots itself: they are needed once it is promoted.

@@ -17,7 +17,7 @@ _SIZES: Final = {
 }
 
 
-class Start(Enum):
+class StartPlan(Enum):
     CLEAN = auto()
     """The last server ended cleanly, so none of its processes can still answer clients."""
     STANDBY = auto()
@@ -30,19 +30,19 @@ def read_control_data(text: str) -> dict[str, str]:
     return {name.strip(): value.strip() for name, _, value in pairs}
 
 
-def how_to_start(control: Mapping[str, str]) -> Start:
+def how_to_start(control: Mapping[str, str]) -> StartPlan:
     state = control["Database cluster state"]
     if state == "shut down":
-        return Start.CLEAN
+        return StartPlan.CLEAN
     if was_standby(control):
-        return Start.STANDBY
+        return StartPlan.STANDBY
     if control["wal_level setting"] != "replica":
         # A standby refuses minimal WAL. With logical replication slots, it does not start while hot_standby is off.
-        return Start.PLAIN
+        return StartPlan.PLAIN
     if not serves_readers(control):
         # The server crashed again before the first checkpoint after a promotion: a standby would PANIC.
-        return Start.PLAIN
-    return Start.STANDBY
+        return StartPlan.PLAIN
+    return StartPlan.STANDBY
 
 
 def was_standby(control: Mapping[str, str]) -> bool:
@@ -58,7 +58,7 @@ def serves_readers(control: Mapping[str, str]) -> bool:
 
 def can_be_standby(control: Mapping[str, str]) -> bool:
     """Can the server start as a standby, once its replication slots are deleted?"""
-    return how_to_start(control) is not Start.PLAIN and control["wal_level setting"] != "minimal"
+    return how_to_start(control) is not StartPlan.PLAIN and control["wal_level setting"] != "minimal"
 
 
 def sizes_of_writer(control: Mapping[str, str]) -> dict[str, int]:

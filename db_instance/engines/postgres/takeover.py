@@ -13,7 +13,7 @@ from typing import Final
 import psycopg
 
 from db_instance.engines.data_folder import output_of
-from db_instance.engines.engine import Disabled
+from db_instance.engines.engine import DisabledLink
 from db_instance.engines.postgres import copies
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.sessions import Sessions, refuses_everybody
@@ -49,14 +49,14 @@ class Takeover:
         self._sessions = sessions
         self._shipping = shipping
         self._pending = self._key = ""
-        self._disabled: list[Disabled] = []
+        self._disabled: list[DisabledLink] = []
 
     @property
-    def disabled(self) -> tuple[Disabled, ...]:
+    def disabled(self) -> tuple[DisabledLink, ...]:
         """The list for status reports, which has a bound."""
         if (more := len(self._disabled) - _REPORTED_MAX) <= 0:
             return tuple(self._disabled)
-        rest = Disabled(
+        rest = DisabledLink(
             "more", str(more), advice="The writer's log names them in the events `copy.disabled`."
         )
         return (*self._disabled[:_REPORTED_MAX], rest)
@@ -85,7 +85,7 @@ class Takeover:
         self.stops_subscriptions = bool(self.new_owner) or has_gap
         self._key = f"{owner} {histories_used}"
         record = json.loads(await self._data.note(_RECORD) or "{}")
-        self._disabled = [Disabled(**each) for each in record.get(self._key, ())]
+        self._disabled = [DisabledLink(**each) for each in record.get(self._key, ())]
         return bool(owner) or _LEFT in (noted, self.new_owner)
 
     async def leave_source(self, chosen: Mapping[str, str]) -> None:
@@ -132,18 +132,19 @@ class Takeover:
             if await _rows(session, copies.HAS_CRON):
                 await self._disable(session, copies.CRON_JOBS)
 
-    async def _disable(self, session: psycopg.AsyncConnection, links: copies.Links) -> None:
+    async def _disable(self, session: psycopg.AsyncConnection, links: copies.LinkKind) -> None:
         if rows := await _rows(session, links.find):
             await self._record(
-                Disabled(links.kind, name, database, links.advice, enable) for name, database, enable in rows
+                DisabledLink(links.kind, name, database, links.advice, enable)
+                for name, database, enable in rows
             )
             await session.execute(links.disable)
 
-    async def _slots(self) -> list[Disabled]:
+    async def _slots(self) -> list[DisabledLink]:
         names = (await output_of("ls", self._data.path / "pg_replslot") or "").split()
         return [copies.deleted_slot(name) for name in names if not is_of_region(name)]
 
-    async def _record(self, found: Iterable[Disabled]) -> None:
+    async def _record(self, found: Iterable[DisabledLink]) -> None:
         """Call this before the change: after an interruption, the change could not be seen any more."""
         if new := [each for each in found if each not in self._disabled]:
             record = {self._key: [each._asdict() for each in (*self._disabled, *new)]}

@@ -8,12 +8,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from clients.rights import People
+from clients.rights import AccessClient
 from db_instance.engines.postgres.access import BIND_PREFIX
 from db_instance.engines.tokens import TokenCheck
 from runtime.callers import Caller
 from runtime.events import get_logger
-from runtime.lobby import Lobby
+from runtime.lobby import PendingConnections
 
 events = get_logger("instance")
 
@@ -28,10 +28,10 @@ _REASON_BYTES_MAX: Final = 100
 
 
 class TokenServer(TokenCheck):
-    def __init__(self, key_file: Path | None, people: People | None = None) -> None:
+    def __init__(self, key_file: Path | None, people: AccessClient | None = None) -> None:
         super().__init__(key_file, people)
         self._server: asyncio.Server | None = None
-        self._lobby = Lobby()
+        self._lobby = PendingConnections()
 
     async def port(self) -> int:
         """The first call starts the server."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from psycopg.sql import SQL, Identifier
 
-from db_instance.engines.engine import Wishes
+from db_instance.engines.engine import DesiredParameters
 from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
 from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
 from volume.options import Sibling
@@ -58,7 +58,7 @@ _UNDISTURBING: Final = "SET lock_timeout = '200ms'; SET session_replication_role
 """Clients do not queue behind this session, and users' event triggers do not fire."""
 
 
-def topology_settings(wishes: Wishes) -> dict[str, str]:
+def topology_settings(wishes: DesiredParameters) -> dict[str, str]:
     hosts = dict(wishes.siblings)
     return {
         "rds.extensions": "aurora_stat_utils",
@@ -68,7 +68,7 @@ def topology_settings(wishes: Wishes) -> dict[str, str]:
     }
 
 
-def as_next_writer(wishes: Wishes) -> Wishes:
+def as_next_writer(wishes: DesiredParameters) -> DesiredParameters:
     """What a reader tells searching drivers (searchers.py) before it restarts as the writer.
 
     It also lists its address as one number. The wrapper takes that for a new host, and so opens a new session.

@@ -13,7 +13,7 @@ from endpoints.gateway.mysql.packets import (
     OK,
     PAYLOAD_BYTES_MAX,
     Command,
-    Fields,
+    PayloadReader,
     number,
     payloads,
 )
@@ -45,7 +45,7 @@ _FIRST: Final[dict[int, _Next]] = {
 }
 
 
-class MysqlAnswer:
+class ResponseParser:
     """An incremental parser for the response to one command."""
 
     status: int | None = None
@@ -96,7 +96,7 @@ class MysqlAnswer:
 
     def _on_result(self, start: bytes) -> None:
         if start[0] == OK:
-            fields = Fields(start[1:])
+            fields = PayloadReader(start[1:])
             self.affected_rows, _ = fields.count(), fields.count()  # the second is the last insert ID
             self._end_result(fields.fixed(2), fields.fixed(2))
         elif start[0] == NULL:
@@ -130,6 +130,6 @@ class Cell(NamedTuple):
 def rows_in(answer: bytes) -> list[list[Cell]]:
     """Return the rows of the complete response to one query. Raises ValueError."""
     first, *rest = payloads(answer)
-    count = Fields(first).count()
+    count = PayloadReader(first).count()
     types = [(each[-6], bool(each[-5] & _UNSIGNED)) for each in rest[:count]]
-    return [[Cell(row.value(), *each) for each in types] for row in map(Fields, rest[count + 1 : -1])]
+    return [[Cell(row.value(), *each) for each in types] for row in map(PayloadReader, rest[count + 1 : -1])]

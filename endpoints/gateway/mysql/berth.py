@@ -8,16 +8,16 @@ from contextlib import suppress
 from typing import Final
 
 from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import PATIENCE_S, TICK_S, Footing, NoWriter, VolumeReplaced, is_same_writer
+from endpoints.gateway.gate import PATIENCE_S, TICK_S, NoWriter, PinState, VolumeReplaced, is_same_writer
 from endpoints.gateway.mysql import state, texts, tokens
 from endpoints.gateway.mysql.diagnostics import FOUND_ROWS_MAX, ROW_COUNT_MAX, RowCounts, restore_counts
-from endpoints.gateway.mysql.link import Link
+from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.login import LOGIN_S, Credentials
 from endpoints.gateway.mysql.packets import Command, Refused, refusal
 from endpoints.gateway.mysql.prepared import PreparedStatements
 from endpoints.gateway.mysql.state import SHUTTING_DOWN, CannotMove, MysqlState
-from endpoints.gateway.rules import RulesCache
-from endpoints.gateway.wire import Wire, wire_to
+from endpoints.gateway.rules import LoginRulesCache
+from endpoints.gateway.wire import Connection, wire_to
 from runtime.events import get_logger
 from runtime.transport import Transport
 from volume.endpoint import Target
@@ -37,20 +37,20 @@ _WRITER_IS_GONE_S: Final = 10.0
 _REPEATED_MAX: Final = 8
 
 
-class Berth:
+class Backend:
     """The backend of one client, which implements `GatewaySession`. `nudge` wakes the session's task."""
 
     def __init__(
         self,
-        rules: RulesCache,
+        rules: LoginRulesCache,
         tls: GatewayTls,
         transport: Transport,
-        client: Wire,
+        client: Connection,
         credentials: Credentials,
         nudge: Callable[[], None],
     ) -> None:
         self.credentials = credentials
-        self.link: Link | None = None
+        self.link: ServerConnection | None = None
         self.statements = PreparedStatements()
         self.status = 0
         """The last status flags of the previous server connection."""
@@ -179,20 +179,20 @@ class Berth:
             return
         self.link, self.has_forgotten, self._is_pinned = None, True, False
         link.close()
-        self._gate.place(self, Footing.PARKED)
+        self._gate.place(self, PinState.PARKED)
 
-    async def _learn_state(self, link: Link) -> bool:
+    async def _learn_state(self, link: ServerConnection) -> bool:
         self._counts = None
         can_move = await self._capture(link)
         await self._restore_counts(link)
         return can_move
 
-    async def _restore_counts(self, link: Link) -> None:
+    async def _restore_counts(self, link: ServerConnection) -> None:
         if self._counts is not None:
             with suppress(Refused):
                 await restore_counts(link, self._counts)
 
-    async def _capture(self, link: Link) -> bool:
+    async def _capture(self, link: ServerConnection) -> bool:
         try:
             if not self.statements.can_move:
                 raise CannotMove("a prepared statement that is in use, or too long")
@@ -215,12 +215,12 @@ class Berth:
 
     def pin(self) -> None:
         self._is_pinned = True
-        self._gate.place(self, Footing.PINNED)
+        self._gate.place(self, PinState.PINNED)
 
     def _unpin(self) -> None:
         if self._is_pinned:
             self._is_pinned = False
-            self._gate.place(self, Footing.ATTACHED)
+            self._gate.place(self, PinState.ATTACHED)
 
     def on_link_lost(self) -> None:
         """Handle the loss of an idle server connection.
@@ -232,17 +232,17 @@ class Berth:
         if self._since is None or link.last_words:
             raise ConnectionResetError("the session's state is lost")
         self.link, self.status, self.left_by_force, self.has_forgotten = None, link.status, link.target, True
-        self._gate.place(self, Footing.PARKED)
+        self._gate.place(self, PinState.PARKED)
 
-    async def attach(self) -> tuple[Link, bytes]:
+    async def attach(self) -> tuple[ServerConnection, bytes]:
         """Connect to the writer, and return the connection and the server's OK packet. Raises Refused."""
         with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE_S):
                 while True:
-                    self._gate.place(self, Footing.PARKED)
+                    self._gate.place(self, PinState.PARKED)
                     if found := await self._try(await self._serving_writer()):
                         return found
-                    self._gate.place(self, Footing.PARKED)
+                    self._gate.place(self, PinState.PARKED)
                     await self._gate.news(_AGAIN_S)
         raise refusal(SHUTTING_DOWN, "08S01", f"No writer has been available for {PATIENCE_S:.0f} s")
 
@@ -259,11 +259,11 @@ class Berth:
         self._volume = self._gate.outlook.volume or self._volume
         return writer
 
-    async def _try(self, writer: Target) -> tuple[Link, bytes] | None:
+    async def _try(self, writer: Target) -> tuple[ServerConnection, bytes] | None:
         # After the first login, a disconnected client has still left a command to run.
         if self._client.is_lost and self._writer is None:
             raise ConnectionResetError("the client has gone")
-        self._gate.place(self, Footing.ATTACHED)
+        self._gate.place(self, PinState.ATTACHED)
         try:
             async with asyncio.timeout(LOGIN_S):
                 if texts.is_token(self.credentials.password):
@@ -272,7 +272,7 @@ class Berth:
                 tls = self._tls.for_engines(verifies=not (rules and rules.is_users_own))
                 if self._gate.outlook.writer != writer:
                     return None
-                link = self.link = Link(await wire_to(writer.sql, self._client.host), writer)
+                link = self.link = ServerConnection(await wire_to(writer.sql, self._client.host), writer)
                 accepted = await link.log_in(self._login(), tls, self._nudge)
             await self._resume(link)
         except PermissionError as error:
@@ -292,7 +292,7 @@ class Berth:
         hello = self.credentials.hello
         return Credentials(hello._replace(schema=b"") if self._state else hello, self.credentials.password)
 
-    async def _resume(self, link: Link) -> None:
+    async def _resume(self, link: ServerConnection) -> None:
         assert self._since is not None
         if self.left_by_force and is_same_writer(self.left_by_force, link.target):
             raise refusal(3169, "HY000", "Session was killed")

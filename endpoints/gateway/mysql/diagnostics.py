@@ -7,7 +7,7 @@ reproduce warnings or a row count above 1. Functions raise Refused and Connectio
 
 from typing import Final, NamedTuple
 
-from endpoints.gateway.mysql.link import Link
+from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.packets import Command
 
 ROW_COUNT_MAX: Final = 1
@@ -28,7 +28,7 @@ class RowCounts(NamedTuple):
 COUNTS: Final = (b"ROW_COUNT()", b"FOUND_ROWS()")
 
 
-async def restore_counts(link: Link, counts: RowCounts) -> None:
+async def restore_counts(link: ServerConnection, counts: RowCounts) -> None:
     """Run a query that reproduces the counts. A count above its maximum is not restored."""
     found = counts.found if counts.found <= FOUND_ROWS_MAX else 0
     into = b""

@@ -6,16 +6,23 @@ from contextlib import closing, suppress
 from typing import Final
 
 from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import Gate
+from endpoints.gateway.gate import ClusterProxy
 from endpoints.gateway.mysql import handshake
-from endpoints.gateway.mysql.berth import Berth
+from endpoints.gateway.mysql.berth import Backend
 from endpoints.gateway.mysql.handshake import Greeting, ServerTraits
-from endpoints.gateway.mysql.inbox import Inbox
-from endpoints.gateway.mysql.login import LOGIN_S, Credentials, Dialogue, greeting_of, new_nonce, password_of
+from endpoints.gateway.mysql.inbox import InputBuffer
+from endpoints.gateway.mysql.login import (
+    LOGIN_S,
+    Credentials,
+    LoginExchange,
+    greeting_of,
+    new_nonce,
+    password_of,
+)
 from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, refusal
 from endpoints.gateway.mysql.session import ClientSession
-from endpoints.gateway.rules import RulesCache
-from endpoints.gateway.wire import Wire, wire_to
+from endpoints.gateway.rules import LoginRulesCache
+from endpoints.gateway.wire import Connection, wire_to
 from runtime.transport import Transport
 from volume.database import EngineName
 
@@ -26,20 +33,20 @@ lies far above those that a server reaches.
 _LOOK_S: Final = 1.0
 
 
-class MySqlFront:
+class MysqlStartupHandler:
     """The startup handler for the MySQL clients of one cluster."""
 
-    def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
+    def __init__(self, gate: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
         self._gate = gate
         self._tls = tls
         self._transport = transport
-        self._rules = RulesCache(gate, transport)
+        self._rules = LoginRulesCache(gate, transport)
         self._server: ServerTraits | None = None
         """The server properties from the writer's latest greeting."""
         self._sessions: dict[int, ClientSession] = {}
 
-    async def serve(self, client: Wire) -> None:
-        dialogue, id = Dialogue(client), _FIRST_ID + secrets.randbelow(_FIRST_ID)
+    async def serve(self, client: Connection) -> None:
+        dialogue, id = LoginExchange(client), _FIRST_ID + secrets.randbelow(_FIRST_ID)
         try:
             greeting = Greeting(self._server or await self._look(client), id, new_nonce())
             async with asyncio.timeout(LOGIN_S):
@@ -54,7 +61,7 @@ class MySqlFront:
             dialogue.send(refusal(1043, "08S01", "Bad handshake").payload)
         client.close()
 
-    async def _look(self, client: Wire) -> ServerTraits:
+    async def _look(self, client: Connection) -> ServerTraits:
         """Read the writer's greeting if it serves. A connection without a login neither waits for a writer
         nor resumes the cluster.
         """
@@ -62,10 +69,10 @@ class MySqlFront:
             with suppress(OSError, Refused, ValueError):
                 async with asyncio.timeout(_LOOK_S):
                     with closing(await wire_to(writer.sql, client.host)) as wire:
-                        self._server = (await greeting_of(Dialogue(wire))).server
+                        self._server = (await greeting_of(LoginExchange(wire))).server
         return self._server or ServerTraits()
 
-    async def _login_of(self, dialogue: Dialogue, greeting: Greeting) -> Credentials:
+    async def _login_of(self, dialogue: LoginExchange, greeting: Greeting) -> Credentials:
         payload = await dialogue.ask(greeting.payload())
         if handshake.asks_for_tls(payload):
             rules = await self._rules.refresh()
@@ -74,10 +81,10 @@ class MySqlFront:
         hello, proof = handshake.read_hello(payload, has_tls=dialogue.wire.has_tls)
         return Credentials(hello, await password_of(dialogue, hello, proof, greeting.nonce))
 
-    async def _run(self, dialogue: Dialogue, credentials: Credentials, greeting: Greeting) -> bytes:
+    async def _run(self, dialogue: LoginExchange, credentials: Credentials, greeting: Greeting) -> bytes:
         """Run one user's session, and return the result of `ClientSession.run`."""
-        client, inbox = dialogue.wire, Inbox(dialogue.wire)
-        berth = Berth(self._rules, self._tls, self._transport, client, credentials, inbox.nudge)
+        client, inbox = dialogue.wire, InputBuffer(dialogue.wire)
+        berth = Backend(self._rules, self._tls, self._transport, client, credentials, inbox.nudge)
         session = ClientSession(client, inbox, berth, self._transport, self._sessions)
         try:
             link, accepted = await berth.attach()

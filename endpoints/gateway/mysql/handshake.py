@@ -4,7 +4,7 @@ import hashlib
 from itertools import cycle
 from typing import Final, NamedTuple
 
-from endpoints.gateway.mysql.packets import AUTOCOMMIT, EOF, Fields, counted
+from endpoints.gateway.mysql.packets import AUTOCOMMIT, EOF, PayloadReader, counted
 
 WITH_SCHEMA: Final = 1 << 3
 PROTOCOL_41: Final = 1 << 9
@@ -63,13 +63,13 @@ class Greeting(NamedTuple):
 
 
 def read_greeting(payload: bytes) -> Greeting:
-    fields = Fields(payload[1:])
+    fields = PayloadReader(payload[1:])
     version, connection_id, nonce = fields.text(), fields.fixed(4), fields.take(11)[:8]
     server = ServerTraits(version, fields.fixed(1), fields.fixed(2))
     return Greeting(server, connection_id, nonce + fields.take(25)[13:])
 
 
-class Hello(NamedTuple):
+class HandshakeResponse(NamedTuple):
     """A client's handshake response, without its authentication data."""
 
     flags: int
@@ -81,7 +81,7 @@ class Hello(NamedTuple):
 
     @property
     def program(self) -> str:
-        fields, found = Fields(self.attributes), {}
+        fields, found = PayloadReader(self.attributes), {}
         while fields.left:
             name = fields.counted()
             found[name] = fields.counted()
@@ -98,7 +98,7 @@ class Hello(NamedTuple):
         return self.start() + login + counted(self.attributes)
 
 
-class FirstProof(NamedTuple):
+class AuthResponse(NamedTuple):
     """The authentication method and data in a client's handshake response."""
 
     method: bytes
@@ -106,11 +106,11 @@ class FirstProof(NamedTuple):
 
 
 def asks_for_tls(payload: bytes) -> bool:
-    return len(payload) == TLS_REQUEST_BYTES and bool(Fields(payload).fixed(4) & TLS)
+    return len(payload) == TLS_REQUEST_BYTES and bool(PayloadReader(payload).fixed(4) & TLS)
 
 
-def read_hello(payload: bytes, *, has_tls: bool) -> tuple[Hello, FirstProof]:
-    fields = Fields(payload)
+def read_hello(payload: bytes, *, has_tls: bool) -> tuple[HandshakeResponse, AuthResponse]:
+    fields = PayloadReader(payload)
     flags, packet_bytes_max, collation = fields.fixed(4) & OFFERED, fields.fixed(4), fields.take(24)[0]
     if ~flags & (PROTOCOL_41 | _SECURE):
         raise ValueError("the client is older than MySQL 4.1")
@@ -120,11 +120,13 @@ def read_hello(payload: bytes, *, has_tls: bool) -> tuple[Hello, FirstProof]:
     method = fields.text() if flags & _METHODS else NATIVE
     attributes = fields.counted() if flags & _ATTRIBUTES and fields.left else b""
     flags = flags | TLS if has_tls else flags & ~TLS
-    return Hello(flags, packet_bytes_max, collation, user, schema, attributes), FirstProof(method, proof)
+    return HandshakeResponse(flags, packet_bytes_max, collation, user, schema, attributes), AuthResponse(
+        method, proof
+    )
 
 
-def read_change_of_user(payload: bytes, before: Hello) -> Hello:
-    fields = Fields(payload[1:])
+def read_change_of_user(payload: bytes, before: HandshakeResponse) -> HandshakeResponse:
+    fields = PayloadReader(payload[1:])
     user, _, schema = fields.text(), fields.take(fields.fixed(1)), fields.text()
     collation = fields.fixed(2) if fields.left else before.collation
     if collation > 0xFF:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from endpoints.gateway.mysql.packets import HEADER_BYTES, PAYLOAD_BYTES_MAX, header, number
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.wire import Connection
 
 START_BYTES: Final = 256 * 1024
 """This size has room for the types of 65,535 parameters."""
@@ -14,10 +14,10 @@ _HALF_PACKET_S: Final = 30.0
 """MySQL's net_read_timeout. Once a command's start is forwarded, the server's own limit applies."""
 
 
-class Inbox:
+class InputBuffer:
     """The bounded input buffer of one client."""
 
-    def __init__(self, client: Wire) -> None:
+    def __init__(self, client: Connection) -> None:
         self._client = client
         self._data = bytearray()
         self._is_paused = False
@@ -62,7 +62,7 @@ class Inbox:
         """Discard the next command, which `start` must have returned in full."""
         del self._data[: HEADER_BYTES + self.size]
 
-    async def pass_command(self, server: Wire, start: bytes) -> None:
+    async def pass_command(self, server: Connection, start: bytes) -> None:
         """Forward the next command, with `start` in place of its own start."""
         size = self.size
         replaced = min(size, START_BYTES)
@@ -73,7 +73,7 @@ class Inbox:
         while size == PAYLOAD_BYTES_MAX:
             size = await self._pass_packet(server)
 
-    async def pass_file(self, server: Wire) -> None:
+    async def pass_file(self, server: Connection) -> None:
         """Forward the file of LOAD DATA LOCAL. An empty packet ends it, unless that packet only terminates a
         long one.
         """
@@ -81,14 +81,14 @@ class Inbox:
         while (size := await self._pass_packet(server)) or before == PAYLOAD_BYTES_MAX:
             before = size
 
-    async def _pass_packet(self, server: Wire) -> int:
+    async def _pass_packet(self, server: Connection) -> int:
         while len(self._data) < HEADER_BYTES:
             await self._more_for(server)
         size = self.size
         await self._pass(server, HEADER_BYTES + size)
         return size
 
-    async def _pass(self, server: Wire, size: int) -> None:
+    async def _pass(self, server: Connection, size: int) -> None:
         while size:
             while not self._data:
                 await self._more_for(server)
@@ -97,7 +97,7 @@ class Inbox:
             server.write(part)
             size -= len(part)
 
-    async def _more_for(self, server: Wire) -> None:
+    async def _more_for(self, server: Connection) -> None:
         if server.is_lost or self._client.is_at_eof:
             raise ConnectionResetError("the connection has ended within a command")
         await self.news()

@@ -5,22 +5,22 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from endpoints.gateway.mysql.answers import Cell, MysqlAnswer, rows_in
+from endpoints.gateway.mysql.answers import Cell, ResponseParser, rows_in
 from endpoints.gateway.mysql.handshake import Greeting
-from endpoints.gateway.mysql.login import Credentials, Dialogue, greeting_of, log_in
+from endpoints.gateway.mysql.login import Credentials, LoginExchange, greeting_of, log_in
 from endpoints.gateway.mysql.packets import IN_TRANSACTION, Command, Refused, packet, payloads
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.wire import Connection
 from volume.endpoint import Target
 
 _LAST_WORDS_BYTES_MAX: Final = 1024
 
 
-class Link:
+class ServerConnection:
     """A server connection, which tracks the response in progress and can run the gateway's own commands."""
 
     greeting: Greeting
 
-    def __init__(self, wire: Wire, target: Target) -> None:
+    def __init__(self, wire: Connection, target: Target) -> None:
         self.wire: Final = wire
         self.target: Final = target
         self.is_open = False
@@ -33,7 +33,7 @@ class Link:
         """The number of queries that `texts.PREPARE` matched."""
         self.last_words = b""
         """Unsolicited data from the server: its reason for closing the connection."""
-        self._answer: MysqlAnswer | None = None
+        self._answer: ResponseParser | None = None
         self._sink: Callable[[bytes], object] = wire.write
         self._news: asyncio.Future[None] | None = None
 
@@ -50,7 +50,7 @@ class Link:
             self._tell()
             on_lost()
 
-        server = Dialogue(self.wire)
+        server = LoginExchange(self.wire)
         self.greeting = await greeting_of(server)
         accepted = await log_in(server, self.greeting.nonce, credentials, tls)
         self.expect(Command.PING, len)
@@ -59,12 +59,12 @@ class Link:
         self.wire.follow(self._on_data, lose)
         return accepted
 
-    def expect(self, command: int, sink: Callable[[bytes], object]) -> MysqlAnswer:
+    def expect(self, command: int, sink: Callable[[bytes], object]) -> ResponseParser:
         """Prepare for a response, whose bytes go to `sink`. Call this before sending the command."""
-        self._answer, self._sink = MysqlAnswer(command), sink
+        self._answer, self._sink = ResponseParser(command), sink
         return self._answer
 
-    async def until_answered(self, answer: MysqlAnswer) -> None:
+    async def until_answered(self, answer: ResponseParser) -> None:
         """Wait until the response is complete or the server requests a file. Raises ConnectionError."""
         while not (answer.is_whole or answer.wants_file):
             if self.wire.is_lost:

@@ -15,20 +15,28 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from endpoints.gateway.mysql import handshake
-from endpoints.gateway.mysql.handshake import CLEAR, NATIVE, SHA2, SHA256, FirstProof, Greeting, Hello
+from endpoints.gateway.mysql.handshake import (
+    CLEAR,
+    NATIVE,
+    SHA2,
+    SHA256,
+    AuthResponse,
+    Greeting,
+    HandshakeResponse,
+)
 from endpoints.gateway.mysql.packets import (
     EOF,
     ERROR,
     HEADER_BYTES,
     MORE_DATA,
     OK,
-    Fields,
+    PayloadReader,
     Refused,
     number,
     packet,
     refusal,
 )
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.wire import Connection
 
 LOGIN_S: Final = 10.0
 _LOGIN_BYTES_MAX: Final = 80 * 1024
@@ -40,14 +48,14 @@ _OAEP: Final = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)
 class Credentials:
     """A client's handshake response and password, kept for logging in again."""
 
-    hello: Hello
+    hello: HandshakeResponse
     password: bytes = field(repr=False)
 
 
-class Dialogue:
+class LoginExchange:
     """The exchange of sequence-numbered packets during a login."""
 
-    def __init__(self, wire: Wire, sequence: int = 0) -> None:
+    def __init__(self, wire: Connection, sequence: int = 0) -> None:
         self.wire: Final = wire
         self._sequence = sequence
 
@@ -76,7 +84,7 @@ def new_nonce() -> bytes:
     return secrets.token_urlsafe(handshake.NONCE_BYTES).encode()[: handshake.NONCE_BYTES]
 
 
-def denied(hello: Hello, reason: str) -> Refused:
+def denied(hello: HandshakeResponse, reason: str) -> Refused:
     return refusal(1045, "28000", f"Access denied for user '{hello.user.decode(errors='replace')}': {reason}")
 
 
@@ -85,12 +93,14 @@ def _own_key() -> rsa.RSAPrivateKey:
     return rsa.generate_private_key(65537, 2048)
 
 
-async def password_of(client: Dialogue, hello: Hello, proof: FirstProof | None, nonce: bytes) -> bytes:
+async def password_of(
+    client: LoginExchange, hello: HandshakeResponse, proof: AuthResponse | None, nonce: bytes
+) -> bytes:
     """Obtain the client's password. Raises Refused, ValueError and ConnectionError."""
     if proof and proof.method == CLEAR and client.wire.has_tls:
         return proof.data.removesuffix(b"\0")
     if proof is None or proof.method != SHA2:
-        proof = FirstProof(SHA2, await client.ask(handshake.switch_to_sha2(nonce)))
+        proof = AuthResponse(SHA2, await client.ask(handshake.switch_to_sha2(nonce)))
     if proof.data in (b"", b"\0"):
         return b""
     sent = await client.ask(handshake.SEND_PASSWORD)
@@ -104,11 +114,11 @@ async def password_of(client: Dialogue, hello: Hello, proof: FirstProof | None, 
     raise denied(hello, "use TLS, or let the client ask for the gateway's public key")
 
 
-async def greeting_of(server: Dialogue) -> Greeting:
+async def greeting_of(server: LoginExchange) -> Greeting:
     return handshake.read_greeting(_checked(await server.receive()))
 
 
-async def log_in(server: Dialogue, nonce: bytes, credentials: Credentials, tls: ssl.SSLContext) -> bytes:
+async def log_in(server: LoginExchange, nonce: bytes, credentials: Credentials, tls: ssl.SSLContext) -> bytes:
     """Log in, and return the server's OK packet. TLS is used exactly if the client uses it, so that REQUIRE
     SSL keeps its meaning.
     """
@@ -118,7 +128,7 @@ async def log_in(server: Dialogue, nonce: bytes, credentials: Credentials, tls: 
         await server.wire.start_tls(tls)
     answer = await server.ask(hello.payload(handshake.scramble(SHA2, password, nonce)))
     if answer[0] == EOF:
-        fields = Fields(answer[1:])
+        fields = PayloadReader(answer[1:])
         method, nonce = fields.text(), fields.take(min(fields.left, handshake.NONCE_BYTES))
         if method == SHA256:
             answer = await _send_password(server, password, nonce, bytes([MORE_DATA]))
@@ -137,7 +147,7 @@ async def log_in(server: Dialogue, nonce: bytes, credentials: Credentials, tls: 
     return answer
 
 
-async def _send_password(server: Dialogue, password: bytes, nonce: bytes, send_key: bytes) -> bytes:
+async def _send_password(server: LoginExchange, password: bytes, nonce: bytes, send_key: bytes) -> bytes:
     if server.wire.has_tls or not password:
         return await server.ask(password + b"\0")
     key = serialization.load_pem_public_key(_checked(await server.ask(send_key))[1:])

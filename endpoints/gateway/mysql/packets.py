@@ -89,13 +89,13 @@ def counted(data: bytes) -> bytes:
 
 def payloads(data: bytes) -> list[bytes]:
     """Return the payloads of a sequence of complete packets."""
-    fields, found = Fields(data), []
+    fields, found = PayloadReader(data), []
     while fields.left:
         found.append(fields.take(number(fields.take(HEADER_BYTES)[:3])))
     return found
 
 
-class Fields:
+class PayloadReader:
     """A sequential reader for the fields of a payload."""
 
     def __init__(self, data: bytes) -> None:

@@ -6,11 +6,11 @@ from contextlib import suppress
 from typing import Final
 
 from endpoints.gateway.mysql import handshake, state, texts, tokens
-from endpoints.gateway.mysql.answers import MysqlAnswer
-from endpoints.gateway.mysql.berth import Berth
+from endpoints.gateway.mysql.answers import ResponseParser
+from endpoints.gateway.mysql.berth import Backend
 from endpoints.gateway.mysql.diagnostics import restore_counts
-from endpoints.gateway.mysql.inbox import START_BYTES, Inbox
-from endpoints.gateway.mysql.link import Link
+from endpoints.gateway.mysql.inbox import START_BYTES, InputBuffer
+from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.login import Credentials
 from endpoints.gateway.mysql.packets import (
     CURSOR_EXISTS,
@@ -24,7 +24,7 @@ from endpoints.gateway.mysql.packets import (
     refusal,
 )
 from endpoints.gateway.mysql.prepared import PreparedStatement, PreparedStatements, TextContext, for_server
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.wire import Connection
 from runtime.transport import Transport
 
 _UNANSWERED: Final = (Command.SEND_LONG_DATA, Command.CLOSE_STATEMENT)
@@ -54,9 +54,9 @@ class ClientSession:
 
     def __init__(
         self,
-        client: Wire,
-        inbox: Inbox,
-        berth: Berth,
+        client: Connection,
+        inbox: InputBuffer,
+        berth: Backend,
         transport: Transport,
         sessions: Mapping[int, "ClientSession"],
     ) -> None:
@@ -138,7 +138,7 @@ class ClientSession:
             return _FORGOTTEN.payload if berth.has_lost_answer_to(self._text_of(start)) else b""
         return b""
 
-    async def _pass(self, link: Link, start: bytes) -> None:
+    async def _pass(self, link: ServerConnection, start: bytes) -> None:
         berth, command = self._berth, start[0]
         if command == Command.QUERY:
             await self._query(link, start)
@@ -155,7 +155,9 @@ class ClientSession:
             await self._other(link, start)
         berth.idle_ticks = 0
 
-    async def _exchange(self, link: Link, start: bytes, parts: list[bytes] | None = None) -> MysqlAnswer:
+    async def _exchange(
+        self, link: ServerConnection, start: bytes, parts: list[bytes] | None = None
+    ) -> ResponseParser:
         """Forward one command and its response. If `parts` is given, it receives the response instead of the
         client.
         """
@@ -179,7 +181,7 @@ class ClientSession:
     def _reads_warnings(self, start: bytes) -> bool:
         return bool(texts.SHOWS_WARNINGS.match(texts.without_comments(self._text_of(start)[:1024])))
 
-    async def _query(self, link: Link, start: bytes) -> None:
+    async def _query(self, link: ServerConnection, start: bytes) -> None:
         berth, is_whole = self._berth, len(start) < START_BYTES
         if berth.statements.without_context and (not is_whole or texts.may_change_context(start[1:])):
             await self._learn_context(link, start[1:])
@@ -220,7 +222,7 @@ class ClientSession:
             return b""
         return bytes([Command.QUERY]) + text
 
-    async def _learn_context(self, link: Link, next_text: bytes) -> TextContext | None:
+    async def _learn_context(self, link: ServerConnection, next_text: bytes) -> TextContext | None:
         """Ask for the session's context, unless that could change the result of the client's next statement."""
         context, may_look_back = None, texts.EXECUTE.match(texts.without_comments(next_text))
         if self._berth.can_ask_unnoticed or not (may_look_back or texts.looks_back(next_text)):
@@ -230,7 +232,7 @@ class ClientSession:
         self._berth.statements.set_context(context)
         return context
 
-    async def _prepare(self, link: Link, start: bytes) -> None:
+    async def _prepare(self, link: ServerConnection, start: bytes) -> None:
         text, parts = start[1:], list[bytes]()
         self._berth.note_change()
         answer = await self._exchange(link, start, parts)
@@ -240,7 +242,7 @@ class ClientSession:
             whole = self._berth.statements.add(whole, text if is_short else b"", may_change)
         self._client.write(whole)
 
-    async def _use_statement(self, link: Link, start: bytes) -> None:
+    async def _use_statement(self, link: ServerConnection, start: bytes) -> None:
         command, statement = start[0], self._berth.statements.named_by(start)
         self._berth.note_change()
         if statement is not None and (statement.error or statement.may_change_context):
@@ -261,7 +263,7 @@ class ClientSession:
         elif statement is not None:
             statement.is_in_use = is_in_use
 
-    async def _answer_unprepared(self, link: Link, start: bytes, error: bytes) -> None:
+    async def _answer_unprepared(self, link: ServerConnection, start: bytes, error: bytes) -> None:
         """Answer a command about a statement that the server could not prepare."""
         parts, berth = list[bytes](), self._berth
         if len(start) < START_BYTES:
@@ -274,7 +276,7 @@ class ClientSession:
         )
         berth.has_warnings, berth.has_forgotten = True, False
 
-    async def _before_use(self, link: Link, command: int, statement: PreparedStatement) -> None:
+    async def _before_use(self, link: ServerConnection, command: int, statement: PreparedStatement) -> None:
         """Prepare a failed statement again, because its table may exist again, and capture a context that it
         may change.
         """
@@ -286,7 +288,7 @@ class ClientSession:
             if statement.error and context == statement.context:
                 await state.prepare(link, statement)
 
-    async def _other(self, link: Link, start: bytes) -> None:
+    async def _other(self, link: ServerConnection, start: bytes) -> None:
         berth, command = self._berth, start[0]
         if command == Command.INIT_DB and berth.statements.without_context:
             await self._learn_context(link, b"")
@@ -305,7 +307,7 @@ class ClientSession:
             )
             berth.credentials = Credentials(hello._replace(flags=flags), berth.credentials.password)
 
-    async def _pipe(self, link: Link) -> None:
+    async def _pipe(self, link: ServerConnection) -> None:
         """Forward a replication stream without parsing it, until one side disconnects."""
         ended = asyncio.Event()
         self._berth.pin()

@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 from clients.mysql_gateway import inspect_session
 from endpoints.gateway.mysql.answers import Cell
 from endpoints.gateway.mysql.diagnostics import COUNTS, RowCounts
-from endpoints.gateway.mysql.link import Link
+from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.packets import Command, Refused
 from endpoints.gateway.mysql.prepared import PreparedStatement, PreparedStatements, TextContext, id_in
 from runtime.transport import Transport
-from volume.database import SessionFacts
+from volume.database import SessionDetails
 
 SHUTTING_DOWN: Final = 1053
 
@@ -51,14 +51,16 @@ class MysqlState(NamedTuple):
     """The characteristics that SET TRANSACTION chose for the next transaction."""
 
 
-async def context_of(link: Link) -> tuple[TextContext, RowCounts]:
+async def context_of(link: ServerConnection) -> tuple[TextContext, RowCounts]:
     """Return the session's context, and the row counts that this query overwrites."""
     names = b"DATABASE()", b"@@sql_mode", b"@@character_set_client", b"@@collation_connection"
     affected, found, *context = await link.values(*COUNTS, *names)
     return TextContext(*context), RowCounts(int(affected), int(found))
 
 
-async def inspect(link: Link, transport: Transport, *, only_transaction: bool = False) -> SessionFacts:
+async def inspect(
+    link: ServerConnection, transport: Transport, *, only_transaction: bool = False
+) -> SessionDetails:
     """Have the instance inspect the session, without using the session's connection. Raises CannotMove."""
     id = link.greeting.connection_id
     facts = await inspect_session(transport, link.target.address, id, only_transaction=only_transaction)
@@ -67,7 +69,9 @@ async def inspect(link: Link, transport: Transport, *, only_transaction: bool = 
     return facts
 
 
-async def capture(link: Link, facts: SessionFacts, statements: PreparedStatements) -> MysqlState:
+async def capture(
+    link: ServerConnection, facts: SessionDetails, statements: PreparedStatements
+) -> MysqlState:
     """Capture all but the next transaction's characteristics. Only the last statement's diagnostics are lost.
 
     Raises CannotMove.
@@ -89,7 +93,9 @@ async def capture(link: Link, facts: SessionFacts, statements: PreparedStatement
     return MysqlState(tuple(identity), sys.intern(facts.variables), tuple(assignments), b"")
 
 
-async def with_next_transaction(state: MysqlState, link: Link, transport: Transport) -> MysqlState:
+async def with_next_transaction(
+    state: MysqlState, link: ServerConnection, transport: Transport
+) -> MysqlState:
     """Add the characteristics from SET TRANSACTION. Only a transaction reveals them, and it consumes them."""
     await link.run(Command.QUERY, b"START TRANSACTION")
     chosen = (await inspect(link, transport, only_transaction=True)).transaction
@@ -98,7 +104,7 @@ async def with_next_transaction(state: MysqlState, link: Link, transport: Transp
     return state
 
 
-async def _choose_next_transaction(link: Link, state: MysqlState) -> None:
+async def _choose_next_transaction(link: ServerConnection, state: MysqlState) -> None:
     """Replay SET TRANSACTION, after rolling back the gateway's own transaction, which is open without
     autocommit.
     """
@@ -106,7 +112,7 @@ async def _choose_next_transaction(link: Link, state: MysqlState) -> None:
     await link.run(Command.QUERY, b"SET TRANSACTION " + state.next_transaction)
 
 
-async def _user_variable(link: Link, name: str) -> bytes:
+async def _user_variable(link: ServerConnection, name: str) -> bytes:
     if not name.isascii():
         raise CannotMove("a user variable whose name is not ASCII")
     variable = b"@`%b`" % name.encode().replace(b"`", b"``")
@@ -128,7 +134,7 @@ def _number(typed: Cell, text: bytes) -> bytes:
     return b"CAST('%b' AS DOUBLE)" % text if typed.type == _DOUBLE else b""
 
 
-async def restore(link: Link, state: MysqlState, statements: PreparedStatements) -> None:
+async def restore(link: ServerConnection, state: MysqlState, statements: PreparedStatements) -> None:
     """Restore the state on a new connection that has no default schema. Raises CannotMove if the result
     differs.
     """
@@ -146,13 +152,13 @@ async def restore(link: Link, state: MysqlState, statements: PreparedStatements)
     await _choose_next_transaction(link, state)
 
 
-async def _use(link: Link, schema: bytes) -> None:
+async def _use(link: ServerConnection, schema: bytes) -> None:
     if schema:
         await link.run(Command.QUERY, b"SET NAMES utf8mb4")
         await link.run(Command.INIT_DB, schema)
 
 
-async def _prepare_again(link: Link, statements: PreparedStatements) -> None:
+async def _prepare_again(link: ServerConnection, statements: PreparedStatements) -> None:
     """Prepare all statements again.
 
     Those without a default schema come first, because USE cannot unset it.
@@ -170,7 +176,7 @@ async def _prepare_again(link: Link, statements: PreparedStatements) -> None:
             await prepare(link, each)
 
 
-async def prepare(link: Link, statement: PreparedStatement) -> None:
+async def prepare(link: ServerConnection, statement: PreparedStatement) -> None:
     """Prepare the statement in the session's current context."""
     with _noting_error(statement):
         if statement.server_id:
@@ -194,7 +200,7 @@ def _noting_error(statement: PreparedStatement) -> Iterator[None]:
         statement.error = error.payload
 
 
-async def _set_variables(link: Link, wanted: dict[str, str | None]) -> None:
+async def _set_variables(link: ServerConnection, wanted: dict[str, str | None]) -> None:
     """Set the variables in several passes, because one may change another, as a character set changes the
     collation.
     """

@@ -4,22 +4,22 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from endpoints.gateway.gate import PATIENCE_S, Footing, NoWriter, VolumeReplaced
+from endpoints.gateway.gate import PATIENCE_S, NoWriter, PinState, VolumeReplaced
 from endpoints.gateway.postgres.clues import READS_SEQUENCES
-from endpoints.gateway.postgres.commons import Commons
-from endpoints.gateway.postgres.exchange import SHUTDOWNS, TOO_LARGE, Exchange
+from endpoints.gateway.postgres.commons import SharedState
+from endpoints.gateway.postgres.exchange import SHUTDOWNS, TOO_LARGE, ProtocolState
 from endpoints.gateway.postgres.login import (
     TOO_MANY,
     ClientLogin,
+    LoginResult,
     SessionRefused,
-    Welcome,
     note_parameter,
     read_message,
 )
 from endpoints.gateway.postgres.messages import SYNC, Startup, fatal, field, first_value
 from endpoints.gateway.postgres.state import (
+    InternalQuery,
     Prepared,
-    Question,
     SessionState,
     asking,
     asking_for_statements,
@@ -32,7 +32,7 @@ from endpoints.gateway.postgres.state import (
     state_of,
     statements_of,
 )
-from endpoints.gateway.wire import Wire, wire_to
+from endpoints.gateway.wire import Connection, wire_to
 from volume.endpoint import Target
 
 _AGAIN_S: Final = 0.05
@@ -40,7 +40,7 @@ _FULL_S: Final = 5.0
 """How long a new client waits for idle sessions to release a connection slot."""
 
 
-class Answer(NamedTuple):
+class QueryResult(NamedTuple):
     """The result of one of the gateway's own queries: a value or an ErrorResponse."""
 
     value: bytes
@@ -53,10 +53,10 @@ class Backend:
     """
 
     def __init__(
-        self, client: Wire, startup: Startup, commons: Commons, place: Callable[[Footing], None]
+        self, client: Connection, startup: Startup, commons: SharedState, place: Callable[[PinState], None]
     ) -> None:
-        self.exchange: Final = Exchange()
-        self.wire: Wire | None = None
+        self.exchange: Final = ProtocolState()
+        self.wire: Connection | None = None
         self.writer: Target | None = None
         self.key = b""
         self.known: SessionState | None = SessionState()
@@ -80,7 +80,7 @@ class Backend:
         self._carried = SessionState()
         """The last captured state. Its sequences include those of earlier servers."""
 
-    async def attach(self, who: str, *, is_first: bool) -> Welcome | None:
+    async def attach(self, who: str, *, is_first: bool) -> LoginResult | None:
         """Log in at the writer, and restore the captured state. Return None if the session must be passed
         through.
 
@@ -101,7 +101,7 @@ class Backend:
             words = f"no writer accepted this session within {PATIENCE_S:.0f} s: see `sixfold status`"
             raise SessionRefused(fatal("57P03" if is_first else "08006", words)) from None
 
-    async def _keep_trying(self, who: str, is_first: bool) -> Welcome | None:
+    async def _keep_trying(self, who: str, is_first: bool) -> LoginResult | None:
         gate, clock, full_s = self._commons.gate, asyncio.get_running_loop().time, 0.0
         # After the first login, the session itself cancels this step if the client no longer needs it.
         while not (is_first and self._client.is_lost):
@@ -122,12 +122,12 @@ class Backend:
             await gate.news(_AGAIN_S)
         raise SessionRefused(b"")
 
-    async def _try(self, writer: Target, is_first: bool) -> Welcome | None:
+    async def _try(self, writer: Target, is_first: bool) -> LoginResult | None:
         async with self._commons.logins:
             rules = await self._commons.refresh() if is_first else self._commons.rules
             if rules is None or self._commons.gate.holds or self._commons.gate.outlook.writer != writer:
                 raise ConnectionRefusedError("the writer is not responding, or a failover is in progress")
-            self._place(Footing.ATTACHED)
+            self._place(PinState.ATTACHED)
             self.writer, self.wire = writer, await wire_to(writer.sql, self._client.host)
             if self._commons.gate.outlook.writer != writer:
                 raise ConnectionRefusedError("the writer has changed")
@@ -147,7 +147,7 @@ class Backend:
         if wire is not None:
             wire.unfollow()
             wire.close()
-        self._place(Footing.PARKED)
+        self._place(PinState.PARKED)
 
     async def _restore(self) -> None:
         state = self.known
@@ -156,7 +156,7 @@ class Backend:
             await self._insist(question)
         await self._prepare(state.statements)
         if self.exchange.unnamed:  # if this fails, its next use fails, too
-            await self._ask(Question(self.exchange.unnamed + SYNC, 1))
+            await self._ask(InternalQuery(self.exchange.unnamed + SYNC, 1))
         self._client.write(b"".join(self._parameters.values()))
         self.owes_sequences = self.exchange.lacks_sequences = bool(state.sequences)
 
@@ -171,7 +171,7 @@ class Backend:
             await self._insist(preparing(placeholder_for(it, errors.get(it.name, b"")) for it in stale))
         self.exchange.has_placeholders, self.retries_stale = bool(stale), False
 
-    async def _insist(self, question: Question) -> bytes:
+    async def _insist(self, question: InternalQuery) -> bytes:
         """Run one of the gateway's own queries, and close the session if it fails."""
         answer = await self._ask(question)
         if answer.error:
@@ -236,7 +236,7 @@ class Backend:
             raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
         self.exchange.lacks_sequences = answer.value != b"t"
 
-    async def _ask(self, question: Question) -> Answer:
+    async def _ask(self, question: InternalQuery) -> QueryResult:
         """Run one of the gateway's own queries. Of the server's messages, only notifications reach the
         client.
         """
@@ -258,4 +258,4 @@ class Backend:
                     raise SessionRefused(whole)
                 case b"E":
                     error = error or whole
-        return Answer(value, error)
+        return QueryResult(value, error)

@@ -18,7 +18,7 @@ _DISCARDS: Final = re.compile(rb"(?:^|;)\s*discard\s+(?:all|sequences)\b")
 READS_SEQUENCES: Final = re.compile(rb"currval|lastval", re.IGNORECASE)
 
 
-class Clues:
+class SqlHints:
     """The SQL hints of one session.
 
     Missing a name is safe: the session is then found to have an unknown setting, and is pinned.

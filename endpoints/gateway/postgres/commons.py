@@ -7,9 +7,9 @@ from typing import Final
 
 from clients.instance import ask_login
 from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import Footing, Gate
+from endpoints.gateway.gate import ClusterProxy, PinState
 from endpoints.gateway.postgres.messages import CANCEL, OPENING
-from endpoints.gateway.rules import RulesCache
+from endpoints.gateway.rules import LoginRulesCache
 from endpoints.gateway.wire import wire_to
 from runtime.transport import Transport
 from volume.endpoint import Target
@@ -25,12 +25,12 @@ _LOGINS_MAX: Final = 32
 """The limit on concurrent logins, each of which makes the writer start a process."""
 
 
-class Commons(RulesCache):
+class SharedState(LoginRulesCache):
     """The shared state of one cluster's sessions: login rules, cancel keys and the writer's
     connection usage.
     """
 
-    def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
+    def __init__(self, gate: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
         super().__init__(gate, transport)
         self.tls: Final = tls
         self.logins: Final = asyncio.Semaphore(_LOGINS_MAX)
@@ -53,7 +53,7 @@ class Commons(RulesCache):
         self._refused_s = asyncio.get_running_loop().time()
 
     def is_crowded(self, now_s: float) -> bool:
-        used = self.gate.count(Footing.ATTACHED) + self.gate.count(Footing.PINNED)
+        used = self.gate.count(PinState.ATTACHED) + self.gate.count(PinState.PINNED)
         return now_s < self._refused_s + _FRESH_S or bool(
             self.rules and used > _CROWDED * self.rules.max_connections
         )

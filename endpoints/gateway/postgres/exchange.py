@@ -6,7 +6,7 @@ A *request* ends with Query, Sync or FunctionCall. The server ends each response
 from collections import deque
 from typing import Final
 
-from endpoints.gateway.postgres.clues import Clues
+from endpoints.gateway.postgres.clues import SqlHints
 from endpoints.gateway.postgres.messages import (
     HEAD,
     WHOLE_BYTES_MAX,
@@ -38,11 +38,11 @@ TOO_LARGE: Final = b"?"
 """Stands for an unnamed statement that was not kept."""
 
 
-class Exchange:
+class ProtocolState:
     """The protocol state of one session, derived from the messages in both directions."""
 
     def __init__(self) -> None:
-        self.clues: Final = Clues()
+        self.clues: Final = SqlHints()
         self.status = IDLE
         self.waiting = 0
         """The number of requests without a complete response."""

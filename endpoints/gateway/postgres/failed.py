@@ -25,7 +25,7 @@ class FailedTransaction:
     """A state machine that responds to a client as a server does in an aborted transaction."""
 
     def __init__(self, waiting: int, is_open: bool) -> None:
-        """The arguments are those of the Exchange when the writer was lost."""
+        """The arguments are those of the ProtocolState when the writer was lost."""
         unknown = error("08007", UNKNOWN)
         self.first_words: Final = (unknown + ready(b"E")) * waiting + unknown * is_open
         self.is_over = False

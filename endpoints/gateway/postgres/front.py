@@ -6,9 +6,9 @@ import asyncio
 from typing import Final
 
 from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import PATIENCE_S, Gate
-from endpoints.gateway.piped import Piped
-from endpoints.gateway.postgres.commons import Commons, send_cancel
+from endpoints.gateway.gate import PATIENCE_S, ClusterProxy
+from endpoints.gateway.piped import PassthroughSession
+from endpoints.gateway.postgres.commons import SharedState, send_cancel
 from endpoints.gateway.postgres.login import CLIENT_S
 from endpoints.gateway.postgres.messages import (
     ASKS_FOR_GSS,
@@ -21,8 +21,8 @@ from endpoints.gateway.postgres.messages import (
     fatal,
     startup_of,
 )
-from endpoints.gateway.postgres.session import MovingSession
-from endpoints.gateway.wire import Wire, wire_to
+from endpoints.gateway.postgres.session import PostgresSession
+from endpoints.gateway.wire import Connection, wire_to
 from runtime.tls_layer import FIRST_BYTE
 from runtime.transport import Transport
 from volume.database import EngineName
@@ -30,14 +30,14 @@ from volume.database import EngineName
 _ALWAYS_QUIET: Final = "pg_isready"
 
 
-class PostgresFront:
+class PostgresStartupHandler:
     """The startup handler for the PostgreSQL clients of one cluster."""
 
-    def __init__(self, gate: Gate, tls: GatewayTls, transport: Transport) -> None:
+    def __init__(self, gate: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
         self._gate = gate
-        self._commons = Commons(gate, tls, transport)
+        self._commons = SharedState(gate, tls, transport)
 
-    async def serve(self, client: Wire) -> None:
+    async def serve(self, client: Connection) -> None:
         try:
             async with asyncio.timeout(CLIENT_S):
                 packet = await self._first_packet(client)
@@ -48,12 +48,12 @@ class PostgresFront:
                 client.close()
             else:
                 startup = startup_of(packet)
-                MovingSession(client, startup, self._commons, self._who(startup, client)).begin()
+                PostgresSession(client, startup, self._commons, self._who(startup, client)).begin()
         except BadMessage as problem:
             client.write(fatal("08P01", str(problem)))
             client.close()
 
-    async def _first_packet(self, client: Wire) -> bytes | None:
+    async def _first_packet(self, client: Connection) -> bytes | None:
         """Negotiate encryption, and return the next packet. Return None if only the writer itself can
         negotiate with the client.
         """
@@ -79,10 +79,10 @@ class PostgresFront:
             if accepts:
                 await client.start_tls(await self._commons.tls.for_clients(EngineName.POSTGRES, rules))
 
-    async def _pass_through(self, client: Wire) -> None:
+    async def _pass_through(self, client: Connection) -> None:
         async with asyncio.timeout(PATIENCE_S):
             writer = await self._gate.writer(f"a client with TLS (from {client.host})")
-        Piped(self._gate, client, await wire_to(writer.sql, client.host), writer)
+        PassthroughSession(self._gate, client, await wire_to(writer.sql, client.host), writer)
 
     async def _cancel(self, key: bytes, host: str) -> None:
         """Forward a cancel request. An unknown key may belong to a pass-through session."""
@@ -91,7 +91,7 @@ class PostgresFront:
         elif (writer := self._gate.outlook.writer) and writer.serves:
             await send_cancel(writer, key, host)
 
-    def _who(self, startup: Startup, client: Wire) -> str:
+    def _who(self, startup: Startup, client: Connection) -> str:
         if startup.application in (_ALWAYS_QUIET, *self._gate.outlook.quiet_clients):
             return ""
         return f"{startup.application[:63] or 'a client'} (user {startup.user[:63]}, from {client.host})"

@@ -6,7 +6,7 @@ import asyncio
 import secrets
 from typing import Final, NamedTuple
 
-from endpoints.gateway.postgres.commons import Commons
+from endpoints.gateway.postgres.commons import SharedState
 from endpoints.gateway.postgres.messages import (
     ASKS_FOR_TLS,
     HEAD,
@@ -19,8 +19,8 @@ from endpoints.gateway.postgres.messages import (
     field,
     message,
 )
-from endpoints.gateway.postgres.scram import BOUND, PLAIN, ClientCheck, Proof, ScramKeys, ServerLogin
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.postgres.scram import BOUND, PLAIN, Proof, ScramClient, ScramKeys, ScramServer
+from endpoints.gateway.wire import Connection
 from runtime.addresses import is_loopback
 from volume.endpoint import Target
 
@@ -39,7 +39,7 @@ class SessionRefused(Exception):
         self.words = words
 
 
-class Welcome(NamedTuple):
+class LoginResult(NamedTuple):
     """The result of a successful login."""
 
     messages: bytes
@@ -50,7 +50,7 @@ class Welcome(NamedTuple):
     """The ParameterStatus messages, by name."""
 
 
-async def read_message(wire: Wire, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
+async def read_message(wire: Connection, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
     length = HEAD.unpack(await wire.peek(HEAD.size))[1]
     if not 4 <= length <= bytes_max:
         raise BadMessage(f"invalid message length {length}")
@@ -64,7 +64,7 @@ def note_parameter(parameters: dict[bytes, bytes], whole: bytes) -> None:
 class ClientLogin:
     """The authentication of one session. It keeps the SCRAM keys for logging in at later writers."""
 
-    def __init__(self, client: Wire, startup: Startup, commons: Commons) -> None:
+    def __init__(self, client: Connection, startup: Startup, commons: SharedState) -> None:
         self._client = client
         self._startup = startup
         self._commons = commons
@@ -72,7 +72,7 @@ class ClientLogin:
         self._keys: ScramKeys | None = None
         self._is_in = False
 
-    async def greet(self, server: Wire, *, verifies: bool = True) -> None:
+    async def greet(self, server: Connection, *, verifies: bool = True) -> None:
         """Send the startup message. TLS is used exactly if the client uses it, so that the server's
         authentication rules mean the same as without a gateway.
         """
@@ -84,7 +84,7 @@ class ClientLogin:
                 raise SessionRefused(fatal("08004", "the writer does not accept TLS"))
         server.write(self._startup.packet)
 
-    async def enter(self, server: Wire, writer: Target) -> Welcome | None:
+    async def enter(self, server: Connection, writer: Target) -> LoginResult | None:
         """Authenticate, after `greet`.
 
         Returns None if the server requires a method that only the client can answer, and leaves the server's
@@ -112,9 +112,9 @@ class ClientLogin:
                 note_parameter(parameters, whole)
             elif kind == b"Z":
                 self._is_in = True
-                return Welcome(said, key, parameters)
+                return LoginResult(said, key, parameters)
 
-    async def _from_server(self, server: Wire) -> bytes:
+    async def _from_server(self, server: Connection) -> bytes:
         whole = await read_message(server)
         if whole[:1] != b"E":
             return whole
@@ -122,9 +122,9 @@ class ClientLogin:
             raise ConnectionRefusedError("the writer is starting or shutting down")
         raise SessionRefused(whole)
 
-    async def _scram(self, server: Wire, writer: Target, said: bytes) -> bytes:
+    async def _scram(self, server: Connection, writer: Target, said: bytes) -> bytes:
         """Run the SCRAM exchange. `said` and the result are the messages not yet sent to the client."""
-        login = ServerLogin(_nonce())
+        login = ScramClient(_nonce())
         server.write(message(b"p", login.initial))
         salting = login.salting((await self._from_server(server))[HEAD.size + 4 :])
         if self._proof is None:
@@ -144,7 +144,7 @@ class ClientLogin:
         )
         mechanisms = b"\0".join([BOUND, PLAIN] if certificate else [PLAIN])
         initial = await self._ask_client(said + message(b"R", _SASL + mechanisms + b"\0\0"))
-        check = ClientCheck(initial, salting, _nonce(), certificate)
+        check = ScramServer(initial, salting, _nonce(), certificate)
         return check.proof(await self._ask_client(message(b"R", _SASL_GOES_ON + check.challenge)))
 
     async def _ask_client(self, question: bytes) -> bytes:

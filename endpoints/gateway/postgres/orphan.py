@@ -3,23 +3,23 @@
 import asyncio
 from typing import Final
 
-from endpoints.gateway.postgres.exchange import Exchange
+from endpoints.gateway.postgres.exchange import ProtocolState
 from endpoints.gateway.postgres.failed import FailedTransaction
 from endpoints.gateway.postgres.messages import TERMINATE, WHOLE_BYTES_MAX, BadMessage, fatal, whole_messages
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.wire import Connection
 
 _LIFE_S: Final = 600.0
 _ENDED: Final = fatal("08006", "the writer was lost, and with it this session and its transaction")
 
 
-class Orphan:
+class LostTransaction:
     """A session whose transaction was lost.
 
     The session is closed when the client ends the transaction, because the transaction may have taken an
     advisory lock, which a rollback does not release.
     """
 
-    def __init__(self, client: Wire, exchange: Exchange, unsent: bytes) -> None:
+    def __init__(self, client: Connection, exchange: ProtocolState, unsent: bytes) -> None:
         self._client = client
         self._transaction = FailedTransaction(exchange.waiting, exchange.is_open)
         self._unanswered = b""

@@ -48,7 +48,7 @@ class Proof(NamedTuple):
         return b"v=" + b64encode(_sign(keys.server, self.transcript))
 
 
-class ClientCheck:
+class ScramServer:
     """The server side of a SCRAM exchange, towards the client. Raises BadMessage."""
 
     def __init__(self, initial: bytes, salting: bytes, nonce: bytes, certificate: bytes) -> None:
@@ -71,7 +71,7 @@ class ClientCheck:
         return Proof(b",".join((self._first, self.challenge, found[1])), b64decode(found[4]))
 
 
-class ServerLogin:
+class ScramClient:
     """The client side of a SCRAM exchange, towards PostgreSQL."""
 
     def __init__(self, nonce: bytes) -> None:

@@ -10,10 +10,10 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from endpoints.gateway.gate import Footing, is_same_writer
-from endpoints.gateway.piped import Piped
+from endpoints.gateway.gate import PinState, is_same_writer
+from endpoints.gateway.piped import PassthroughSession
 from endpoints.gateway.postgres.backend import Backend
-from endpoints.gateway.postgres.commons import Commons, send_cancel
+from endpoints.gateway.postgres.commons import SharedState, send_cancel
 from endpoints.gateway.postgres.exchange import (
     FAILED,
     IDLE,
@@ -34,9 +34,9 @@ from endpoints.gateway.postgres.messages import (
     field,
     ready,
 )
-from endpoints.gateway.postgres.orphan import Orphan
+from endpoints.gateway.postgres.orphan import LostTransaction
 from endpoints.gateway.postgres.state import error_behind
-from endpoints.gateway.wire import Wire
+from endpoints.gateway.wire import Connection
 from runtime.events import get_logger
 from volume.endpoint import Target
 
@@ -49,10 +49,10 @@ HALF_MESSAGE_S: Final = 30.0
 _CANCELLED: Final = error("57014", "canceling statement due to user request") + ready(b"I")
 
 
-class MovingSession:
+class PostgresSession:
     """A PostgreSQL session that can move between writers. It implements `GatewaySession`."""
 
-    def __init__(self, client: Wire, startup: Startup, commons: Commons, who: str) -> None:
+    def __init__(self, client: Connection, startup: Startup, commons: SharedState, who: str) -> None:
         """`who` names the client when it resumes the cluster. It is empty for a quiet client."""
         self._client = client
         self._startup = startup
@@ -63,7 +63,7 @@ class MovingSession:
         self._exchange = self._backend.exchange
         self._key = b""
         self._unsent = self._unreceived = b""
-        self._flows_to: Wire | None = None
+        self._flows_to: Connection | None = None
         self._step: asyncio.Task[None] | None = None
         self._is_over = False
         self._pin = ""
@@ -89,7 +89,7 @@ class MovingSession:
         self._client.write(welcome.messages if welcome else b"")
         if welcome is None or self._startup.replicates:
             self._leave()
-            Piped(self._gate, self._client, server, writer)
+            PassthroughSession(self._gate, self._client, server, writer)
             return
         self._key = welcome.key
         self._commons.cancellers[self._key] = self._cancel
@@ -119,7 +119,7 @@ class MovingSession:
         if pin and pin != self._pin:
             events.info("gateway.pinned", cluster=self._gate.cluster, user=self._startup.user, reason=pin)
         self._pin = pin
-        self._place(Footing.PINNED if pin else Footing.ATTACHED)
+        self._place(PinState.PINNED if pin else PinState.ATTACHED)
 
     # Forwarding
 
@@ -251,7 +251,7 @@ class MovingSession:
         self._backend.detach()
         self._client.resume()
 
-    def _place(self, footing: Footing) -> None:
+    def _place(self, footing: PinState) -> None:
         if not self._is_over:
             self._gate.place(self, footing)
 
@@ -260,7 +260,7 @@ class MovingSession:
     def on_hold(self) -> None:
         if not self._is_asked:
             self._pin = ""
-            self._place(Footing.ATTACHED)
+            self._place(PinState.ATTACHED)
         self._advance()
 
     def on_writer(self, writer: Target) -> None:
@@ -309,7 +309,7 @@ class MovingSession:
         else:
             self._leave()
             self._client.unread[:0] = self._unsent
-            Piped(self._gate, self._client, server, writer)
+            PassthroughSession(self._gate, self._client, server, writer)
 
     def _on_server_lost(self) -> None:
         exchange = self._exchange
@@ -332,7 +332,7 @@ class MovingSession:
             )
         elif exchange.status != IDLE and not exchange.client_left:
             self._leave()
-            Orphan(self._client, exchange, self._unsent)
+            LostTransaction(self._client, exchange, self._unsent)
         elif not exchange.is_quiet:
             self._end(fatal("08007", UNKNOWN, detail))
         else:

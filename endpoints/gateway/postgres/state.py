@@ -53,7 +53,7 @@ _NAMES_NOTHING: Final = (b"\0C42", b"\0C3F")
 _BORROWS_COLUMNS: Final = re.compile(rb"\s*(?:execute|fetch)\b", re.IGNORECASE)
 
 
-class Question(NamedTuple):
+class InternalQuery(NamedTuple):
     """One of the gateway's own queries: its messages, and the number of ReadyForQuery responses to expect."""
 
     messages: bytes
@@ -107,9 +107,9 @@ class SessionState:
         return replace(self, sequences={}, last_sequence="")
 
 
-def asking(names: Iterable[bytes]) -> Question:
+def asking(names: Iterable[bytes]) -> InternalQuery:
     """Build the query that captures the state. `names` may be custom settings."""
-    return Question(run(_OWN, _ASK, b",".join(names)) + _CLEAN_UP, 2)
+    return InternalQuery(run(_OWN, _ASK, b",".join(names)) + _CLEAN_UP, 2)
 
 
 def state_of(answer: bytes, user: str) -> SessionState:
@@ -134,8 +134,8 @@ def state_of(answer: bytes, user: str) -> SessionState:
     )
 
 
-def asking_for_statements() -> Question:
-    return Question(run(_OWN, _OWN_PATH) + run(_OWN, _STATEMENTS) + _CLEAN_UP, 2)
+def asking_for_statements() -> InternalQuery:
+    return InternalQuery(run(_OWN, _OWN_PATH) + run(_OWN, _STATEMENTS) + _CLEAN_UP, 2)
 
 
 def statements_of(answer: bytes) -> tuple[Prepared, ...]:
@@ -158,7 +158,7 @@ def _prepared(row: list[Any]) -> Prepared:
     return found._replace(results=None) if _BORROWS_COLUMNS.match(bare_text(found.text.encode())) else found
 
 
-def restoring(state: SessionState) -> Question | None:
+def restoring(state: SessionState) -> InternalQuery | None:
     """Build the query that restores all but the prepared statements.
 
     The role comes first, because the capture has shown that this role may apply all the settings.
@@ -166,15 +166,15 @@ def restoring(state: SessionState) -> Question | None:
     if not state.encoding:
         return None
     settings = [*state.identity, *state.settings.items(), ("client_encoding", state.encoding)]
-    return Question(b"".join(_set(name, value) for name, value in settings) + SYNC, 1)
+    return InternalQuery(b"".join(_set(name, value) for name, value in settings) + SYNC, 1)
 
 
-def preparing(statements: Iterable[Prepared]) -> Question:
+def preparing(statements: Iterable[Prepared]) -> InternalQuery:
     """Build the query that prepares the statements, replacing any of the same name, up to the
     first failure.
     """
     steps = (close(each.name.encode()) + _prepare(each) for each in statements)
-    return Question(run(_OWN, _IN_UTF8) + b"".join(steps) + _CLEAN_UP, 2)
+    return InternalQuery(run(_OWN, _IN_UTF8) + b"".join(steps) + _CLEAN_UP, 2)
 
 
 def stale_among(wanted: Iterable[Prepared], present: Iterable[Prepared]) -> list[Prepared]:
@@ -212,6 +212,6 @@ def _prepare(statement: Prepared) -> bytes:
     return parse(statement.name.encode(), statement.text.encode(), statement.types)
 
 
-def giving_sequences(values: Mapping[str, int | None], last: str) -> Question:
+def giving_sequences(values: Mapping[str, int | None], last: str) -> InternalQuery:
     """Build the query that restores currval and lastval. It returns `t` if the server accepted all values."""
-    return Question(run(_OWN, _GIVE, json.dumps(values).encode(), last.encode()) + _CLEAN_UP, 2)
+    return InternalQuery(run(_OWN, _GIVE, json.dumps(values).encode(), last.encode()) + _CLEAN_UP, 2)

@@ -7,7 +7,7 @@ import pytest
 from api.data import mysql_types, passwords, postgres_types
 from api.data.parameters import Parameter, read_parameters
 from api.data.placeholders import for_mysql, for_postgres
-from api.data.postgres_types import Source
+from api.data.postgres_types import ColumnSource
 from api.data.results import MAX_ROW_BYTES, Result, Rows, answer
 from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
@@ -89,16 +89,16 @@ def _answer(source, text, **request):
 @pytest.mark.parametrize(
     ("source", "text", "field"),
     [
-        (Source("int8"), None, {"isNull": True}),
-        (Source("float8"), b"-Infinity", {"doubleValue": "-Infinity"}),
-        (Source("numeric"), b"0.00000010", {"stringValue": "0.00000010"}),
-        (Source("numeric"), b"NaN", {"stringValue": "NaN"}),
-        (Source("oid"), b"26", {"stringValue": "26"}),
-        (Source("timestamptz"), b"2025-01-01 05:30:00+05:30", {"stringValue": "2025-01-01 00:00:00"}),
-        (Source("_int4", "int4"), b"{}", {"arrayValue": {"longValues": []}}),
-        (Source("_int4", "int4"), b"[0:1]={1,NULL}", {"arrayValue": {"longValues": [1, None]}}),
+        (ColumnSource("int8"), None, {"isNull": True}),
+        (ColumnSource("float8"), b"-Infinity", {"doubleValue": "-Infinity"}),
+        (ColumnSource("numeric"), b"0.00000010", {"stringValue": "0.00000010"}),
+        (ColumnSource("numeric"), b"NaN", {"stringValue": "NaN"}),
+        (ColumnSource("oid"), b"26", {"stringValue": "26"}),
+        (ColumnSource("timestamptz"), b"2025-01-01 05:30:00+05:30", {"stringValue": "2025-01-01 00:00:00"}),
+        (ColumnSource("_int4", "int4"), b"{}", {"arrayValue": {"longValues": []}}),
+        (ColumnSource("_int4", "int4"), b"[0:1]={1,NULL}", {"arrayValue": {"longValues": [1, None]}}),
         (
-            Source("_text", "text"),
+            ColumnSource("_text", "text"),
             rb'{"NULL","{a,\"",""}',
             {"arrayValue": {"stringValues": ["NULL", '{a,"', ""]}},
         ),
@@ -111,7 +111,7 @@ def test_values_become_fields(source, text, field):
 @pytest.mark.parametrize(("text", "field"), [(b"12", {"longValue": 12}), (b"12.0", {"doubleValue": 12.0})])
 def test_decimals_become_numbers_on_request(text, field):
     options = {"decimalReturnType": "DOUBLE_OR_LONG"}
-    assert _answer(Source("numeric"), text, resultSetOptions=options)["records"] == [[field]]
+    assert _answer(ColumnSource("numeric"), text, resultSetOptions=options)["records"] == [[field]]
 
 
 def test_rows_past_a_limit_are_not_kept():

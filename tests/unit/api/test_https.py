@@ -7,7 +7,7 @@ from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
-from api.plane import Plane
+from api.plane import ControlClient
 from api.web_server import serve_until
 from runtime.aws_signature import ensure_key_pair, read_key_pair
 from runtime.certificates import found_cluster
@@ -28,7 +28,7 @@ async def test_https_beside_http(tmp_path):
     ensure_key_pair(tmp_path / "keys")
     tls, stopping, listener = Tls.load(tmp_path), asyncio.Event(), socket.create_server(("127.0.0.1", 0))
     address = listener.getsockname()
-    plane = Plane(SocketTransport(tls), f"127.0.0.1:{address[1]}", tmp_path)
+    plane = ControlClient(SocketTransport(tls), f"127.0.0.1:{address[1]}", tmp_path)
     serving = asyncio.create_task(
         serve_until(stopping, listener, plane, read_key_pair(tmp_path / "keys"), tls)
     )

@@ -8,9 +8,9 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from api import web_server
-from api.plane import Plane
+from api.plane import ControlClient
 from runtime import lobby, metrics
-from runtime.aws_signature import KeyPair
+from runtime.aws_signature import AccessKey
 from runtime.certificates import found_cluster
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls
@@ -30,8 +30,8 @@ async def _api(folder, *, has_tls):
     found_cluster(folder, "m1", ["127.0.0.1"])
     tls = Tls.load(folder) if has_tls else None
     stopping, listener = asyncio.Event(), socket.create_server(("127.0.0.1", 0))
-    plane = Plane(SocketTransport(tls), f"127.0.0.1:{listener.getsockname()[1]}", folder)
-    serving = asyncio.create_task(web_server.serve_until(stopping, listener, plane, KeyPair("a", "b"), tls))
+    plane = ControlClient(SocketTransport(tls), f"127.0.0.1:{listener.getsockname()[1]}", folder)
+    serving = asyncio.create_task(web_server.serve_until(stopping, listener, plane, AccessKey("a", "b"), tls))
     try:
         yield listener.getsockname()
     finally:

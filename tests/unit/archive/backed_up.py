@@ -4,12 +4,12 @@ import asyncio
 import random
 
 from archive.recipes import recipe_at
-from archive.store import Archive
-from control_plane.backup.backups import Backups
-from control_plane.backup.edge import BackupEdge
-from control_plane.decisions.backups import Pace
+from archive.store import BackupStore
+from control_plane.backup.backups import BackupController
+from control_plane.backup.edge import BackupHandlers
+from control_plane.decisions.backups import BackupSchedule
 from runtime.keyring import Keyring
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from storage_node.layers.layer_file import LayerReader
 from storage_node.layers.page_search import PageSearch
 from tests.simulation.process import Process
@@ -21,8 +21,8 @@ from volume.page import checksum
 from volume.redo_record import apply_records, lsn_of
 
 GROUP_PAGES = 4096
-PLACE = Access("/backup")
-_PACE = Pace(piece_bytes=500, base_pieces=3, base_pause_s=10)
+PLACE = ObjectStoreAccess("/backup")
+_PACE = BackupSchedule(piece_bytes=500, base_pieces=3, base_pause_s=10)
 
 
 class MemoryStore:
@@ -74,7 +74,7 @@ class BackedUp:
     def __init__(self, world: World) -> None:
         self.world = world
         self.store = MemoryStore()
-        self.archive = Archive(self.store)
+        self.archive = BackupStore(self.store)
         self.pages: dict[int, bytes] = {}
         self.ledger: dict[int, dict[int, bytes]] = {}
         """By time: all pages."""
@@ -83,7 +83,7 @@ class BackedUp:
 
     def start_uploader(self) -> None:
         world, keyring = self.world, Keyring(None, lambda _: self.store)
-        self.backups = Backups(
+        self.backups = BackupController(
             world.metadata, world.agents, self._host, keyring, SimClock(), world.dice, _PACE
         )
         world.volumes.windows.archived_up_to = self.backups.floor
@@ -100,7 +100,7 @@ class BackedUp:
         await self.until_caught_up()
 
     async def status(self):
-        return await BackupEdge(self.backups).status_of("main")
+        return await BackupHandlers(self.backups).status_of("main")
 
     async def until_caught_up(self) -> None:
         for _ in range(120):

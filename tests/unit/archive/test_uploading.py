@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from archive.checking import ArchiveCheck
-from archive.contents import Mark
-from archive.drafts import PieceDraft
+from archive.checking import BackupVerifier
+from archive.contents import LogPosition
+from archive.drafts import ChunkBuilder
 from archive.pieces import decode_piece, encode_piece
-from control_plane.decisions.backups import Pace, volumes_to_archive
+from control_plane.decisions.backups import BackupSchedule, volumes_to_archive
 from control_plane.decisions.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
 from tests.unit.archive.backed_up import GROUP_PAGES, PLACE, BackedUp, backed_up
@@ -46,7 +46,7 @@ async def test_a_conflict_that_stores_nothing_leaves_no_hole(it: BackedUp) -> No
     await it.write(20)
     await it.check()
     assert not it.store.conflicts
-    assert not (await ArchiveCheck(it.archive).run(await it.archive.index())).problems
+    assert not (await BackupVerifier(it.archive).run(await it.archive.index())).problems
 
 
 @backed_up
@@ -249,7 +249,7 @@ def test_a_piece_without_one_groups_log_is_refused() -> None:
         record = encode_record(RedoRecord(lsn, before, 0, 1 + group * GROUP_PAGES, 0, 0, b"x"))
         return seal_frame(1, group, 1, [record], 0)
 
-    draft = PieceDraft(Mark(0, 0, EMPTY_TIMELINE, ()), EMPTY_TIMELINE)
+    draft = ChunkBuilder(LogPosition(0, 0, EMPTY_TIMELINE, ()), EMPTY_TIMELINE)
     assert not draft.add(0, frame(0, 3, 1))
     assert draft.add(0, frame(0, 1, 0) + frame(0, 3, 1))
     with pytest.raises(CorruptRecord, match="2 of the 3"):
@@ -258,6 +258,6 @@ def test_a_piece_without_one_groups_log_is_refused() -> None:
 
 
 def test_a_base_follows_the_end_of_a_load_at_once() -> None:
-    assert Pace().wants_base(20 * MIB, 2, last_round_bytes=1000, since_s=4)
-    assert not Pace().wants_base(200 * MIB, 20, last_round_bytes=50 * MIB, since_s=4)
-    assert not Pace().wants_base(MIB, 2, last_round_bytes=0, since_s=4000)
+    assert BackupSchedule().wants_base(20 * MIB, 2, last_round_bytes=1000, since_s=4)
+    assert not BackupSchedule().wants_base(200 * MIB, 20, last_round_bytes=50 * MIB, since_s=4)
+    assert not BackupSchedule().wants_base(MIB, 2, last_round_bytes=0, since_s=4000)

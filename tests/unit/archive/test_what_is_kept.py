@@ -6,13 +6,22 @@ from dataclasses import replace
 
 import pytest
 
-from archive.contents import ArchiveIndex, Base, BaseEntry, Facts, KeptSnapshot, Mark, Span, index_name
+from archive.contents import (
+    BackupIndex,
+    BackupSnapshot,
+    BaseBackup,
+    BaseBackupEntry,
+    ClusterProperties,
+    LogPosition,
+    Span,
+    index_name,
+)
 from archive.envelope import unwrap, wrap
 from archive.joining import runs_to_join, with_joined
 from archive.pieces import encode_piece
 from archive.retention import trimmed, unused
 from archive.snapshots import with_snapshot, without_snapshot
-from archive.store import Archive
+from archive.store import BackupStore
 from archive.tidying import delete_unused, join_old_pieces
 from tests.simulation.sim_objects import SimObjects
 from volume.errors import ArchiveDamaged, StoreUnavailable
@@ -21,18 +30,23 @@ from volume.timeline import EMPTY_TIMELINE
 from volume.typed_json import as_json
 
 
-def _base(second: int) -> BaseEntry:
-    return BaseEntry(f"bases/0/1-{second:016x}-00", second, second * 10**6)
+def _base(second: int) -> BaseBackupEntry:
+    return BaseBackupEntry(f"bases/0/1-{second:016x}-00", second, second * 10**6)
 
 
 def _span(number: int, since_s: int, *bases: int) -> Span:
     return Span(
-        number, number, since_s * 10**6, Mark(0, 0, EMPTY_TIMELINE, ()), Facts(0), tuple(map(_base, bases))
+        number,
+        number,
+        since_s * 10**6,
+        LogPosition(0, 0, EMPTY_TIMELINE, ()),
+        ClusterProperties(0),
+        tuple(map(_base, bases)),
     )
 
 
-def _index(*spans: Span) -> ArchiveIndex:
-    return ArchiveIndex("id", "main", spans=spans)
+def _index(*spans: Span) -> BackupIndex:
+    return BackupIndex("id", "main", spans=spans)
 
 
 @pytest.mark.parametrize(
@@ -75,14 +89,14 @@ def test_runs_end_at_bases_and_at_their_largest_size() -> None:
 
 
 def test_a_name_that_is_used_again_loses_no_snapshot_and_a_deleted_one_stays_away() -> None:
-    old, new = (KeptSnapshot("nightly", _base(second), Facts(0)) for second in (1, 2))
+    old, new = (BackupSnapshot("nightly", _base(second), ClusterProperties(0)) for second in (1, 2))
     index = with_snapshot(with_snapshot(_index(), 5, old), 6, new)
     assert index.snapshots == (replace(old, name="nightly~1"), new)
     assert with_snapshot(without_snapshot(index, old), 5, old).snapshots == (new,)
 
 
 async def test_an_empty_listing_does_not_make_a_backup_look_free() -> None:
-    archive = Archive(store := SimObjects(random.Random(1), way_s=0))
+    archive = BackupStore(store := SimObjects(random.Random(1), way_s=0))
     await archive.claim("id", "main")
     for _ in range(20):
         await archive.change("id", lambda index: replace(index, generation=index.generation + 1))
@@ -91,12 +105,12 @@ async def test_an_empty_listing_does_not_make_a_backup_look_free() -> None:
         await archive.claim("another", "main")
 
 
-async def _with_small_pieces() -> tuple[Archive, SimObjects]:
-    archive, span = Archive(store := SimObjects(random.Random(1), way_s=0)), _span(1, 0, 0, 10)
+async def _with_small_pieces() -> tuple[BackupStore, SimObjects]:
+    archive, span = BackupStore(store := SimObjects(random.Random(1), way_s=0)), _span(1, 0, 0, 10)
     await archive.claim("id", "main")
     await archive.change("id", lambda index: index.with_span(span))
     for base in span.bases:
-        await store.put(base.name, wrap(Base(span.start, ())))
+        await store.put(base.name, wrap(BaseBackup(span.start, ())))
     for lsn in range(10):
         await store.put(span.piece_name(lsn), encode_piece(lsn, replace(span.start, lsn=lsn + 1), 0, []))
     return archive, store
@@ -125,4 +139,4 @@ async def test_small_pieces_stay_while_their_joined_piece_is_missing() -> None:
 def test_an_index_of_format_1_opens_without_options() -> None:
     old = json.loads(as_json(index := _index(_span(1, 0, 10))))
     del old["spans"][0]["facts"]["options"]
-    assert unwrap(ArchiveIndex, wrap(old, 1), "index") == index
+    assert unwrap(BackupIndex, wrap(old, 1), "index") == index

@@ -7,7 +7,7 @@ from tests.chaos.faults import FAULTS
 from tests.chaos.history import Sample
 from tests.chaos.judgement import Finding
 from tests.chaos.machine import Exit
-from tests.chaos.mischief import Story
+from tests.chaos.mischief import FaultRecord
 from tests.chaos.report import Run, commits_by_second, markdown
 from tests.checkers.history import Outcome
 
@@ -16,7 +16,7 @@ SAMPLES = [
     Sample("bank", 101.0, 101.5, Outcome.OK),
     Sample("lists", 101.0, 103.0, Outcome.UNKNOWN, "08007: in doubt"),
 ]
-STORIES = [Story("node_dies", 101.0, 102.0, "s1", True), Story("node_dies", 103.0, 103.1)]
+STORIES = [FaultRecord("node_dies", 101.0, 102.0, "s1", True), FaultRecord("node_dies", 103.0, 103.1)]
 
 
 def _run(*violations: str) -> Run:

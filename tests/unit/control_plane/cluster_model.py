@@ -16,9 +16,9 @@ from control_plane.decisions.health import answers
 from control_plane.decisions.membership import (
     Begin,
     Finish,
-    Joined,
-    Patience,
-    RepairFacts,
+    MembershipAck,
+    RepairInputs,
+    RepairTimeouts,
     Revert,
     Step,
     plan_membership,
@@ -34,11 +34,11 @@ from control_plane.decisions.model import (
 )
 from control_plane.decisions.placement import place
 from control_plane.decisions.reconcile import plan_segments
-from control_plane.decisions.refusals import Refusals
-from control_plane.decisions.status import Seen
+from control_plane.decisions.refusals import NodesOutOfSpace
+from control_plane.decisions.status import AgedReport
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.repairs import Repairs
+from control_plane.repairs import RepairController
 from volume import quorum_set
 from volume.errors import DeadlineExceeded, PeerUnavailable, SegmentFailed, StaleMembership, UnknownSegment
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId, VolumeId
@@ -47,7 +47,7 @@ from volume.quorum_set import QuorumSet
 from volume.segment_state import SegmentState
 from volume_client.writing.durable_frontier import DurableFrontier, SentCommit
 
-PATIENCE: Final = Patience(unreachable_s=3.5, failed_s=1.0)
+PATIENCE: Final = RepairTimeouts(unreachable_s=3.5, failed_s=1.0)
 ROUND_S: Final = 0.5
 
 
@@ -72,7 +72,7 @@ class Segment:
             return SegmentState.REMOVED
         return SegmentState.FILLING if own.filling else SegmentState.OK
 
-    def join(self, members: QuorumSet, promised: int) -> Joined:
+    def join(self, members: QuorumSet, promised: int) -> MembershipAck:
         if self.failed:
             raise SegmentFailed(f"join {self.node}")
         if members.epoch < self.members.epoch:
@@ -80,7 +80,7 @@ class Segment:
         if members.epoch > self.members.epoch:
             self.members = members
         self.promised = max(self.promised, promised)
-        return Joined(Lsn(self.scl), Epoch(self.timeline), Epoch(self.promised))
+        return MembershipAck(Lsn(self.scl), Epoch(self.timeline), Epoch(self.promised))
 
 
 @dataclass(eq=False)
@@ -223,8 +223,8 @@ class Cluster:
         self.machines = {NodeId(n): Machine(Node(NodeId(n), az, f"{n}:1")) for n, az in zones.items()}
         self.logs = {GroupId(id): Log() for id in range(groups)}
         self.metadata = Metadata(SqliteStore(Path(":memory:")))
-        self.repairs: Repairs
-        self.second: Repairs | None = None
+        self.repairs: RepairController
+        self.second: RepairController | None = None
         """Another control plane that believes to be the only one."""
         self.unreliable = 0.0
         """The chance that a request is lost, and that its answer is."""
@@ -233,7 +233,7 @@ class Cluster:
         self.hidden_from_control: set[NodeId] = set()
         self.hidden_from: dict[int, set[NodeId]] = {}
         """By the epoch of a writer: nodes that it does not reach."""
-        self._refusals = Refusals()
+        self._refusals = NodesOutOfSpace()
         self.openings: list[Opening] = []
         self.unheard: Collection[str] = ()
         self.late: list[tuple[str, Any]] = []
@@ -268,9 +268,11 @@ class Cluster:
     def monotonic(self) -> float:
         return self.now_s
 
-    def node_reports(self) -> dict[NodeId, Seen[NodeReport]]:
+    def node_reports(self) -> dict[NodeId, AgedReport[NodeReport]]:
         seen = {id: machine.seen for id, machine in self.machines.items()}
-        return {id: Seen(each[0], self.now_s - each[1]) for id, each in seen.items() if each is not None}
+        return {
+            id: AgedReport(each[0], self.now_s - each[1]) for id, each in seen.items() if each is not None
+        }
 
     def answering(self) -> frozenset[NodeId]:
         return frozenset(id for id, seen in self.node_reports().items() if answers(seen.ago_s))
@@ -305,7 +307,7 @@ class Cluster:
         nodes: Mapping[NodeId, Node],
         promised: Epoch,
         lease_left_s: float = 0.0,
-    ) -> Joined:
+    ) -> MembershipAck:
         await asyncio.sleep(0)
         request = ("join", (member.node, group.id, self.members_of(group), promised))
         machine = self._arrives(member.node, request)
@@ -373,15 +375,15 @@ class Cluster:
         self.second = self.second or self._repairs()
         await asyncio.gather(self.repairs.act(), self.second.act())
 
-    def _repairs(self) -> Repairs:
+    def _repairs(self) -> RepairController:
         itself = cast(Any, self)
-        return Repairs(self.metadata, itself, itself, itself, PATIENCE, lambda *_: False)
+        return RepairController(self.metadata, itself, itself, itself, PATIENCE, lambda *_: False)
 
     def refusing(self) -> frozenset[NodeId]:
         """What control_plane/observer.py says."""
         return self._refusals.current(self.now_s)
 
-    def planned(self, volumes: Any, facts: RepairFacts, patience: Patience) -> list[Step]:
+    def planned(self, volumes: Any, facts: RepairInputs, patience: RepairTimeouts) -> list[Step]:
         """In place of `plan_membership`: the plan is looked at, and its steps come in any order, if they come."""
         volumes = list(volumes)
         steps = plan_membership(volumes, facts, patience)
@@ -393,7 +395,7 @@ class Cluster:
         self.dice.shuffle(steps)
         return [step for step in steps if self.dice.random() >= self.skipped]
 
-    def _check(self, step: Step, facts: RepairFacts) -> None:
+    def _check(self, step: Step, facts: RepairInputs) -> None:
         match step:
             case Begin(_, group, slot, target):
                 holds = next((member for member in group.members if member.node == target), None)

@@ -11,14 +11,14 @@ from clients.address_claims import claim_addresses
 from clients.machines import MACHINES
 from control_plane import address_conflicts
 from control_plane.address_conflicts import AddressConflicts
-from control_plane.audit import Audit
+from control_plane.audit import AuditLog
 from control_plane.decisions.machine_model import Machine
-from control_plane.guard import Guard
-from control_plane.machine_edge import MachineEdge
+from control_plane.guard import AuthInterceptor
+from control_plane.machine_edge import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.certificates import found_cluster
 from runtime.clock import RealClock
 from runtime.socket_transport import SocketTransport
@@ -39,8 +39,8 @@ async def control_port(folder, machines):
     await metadata.change(lambda state: replace(state, machines=rows))
     names = {each.name for each in rows}
     conflicts = AddressConflicts(metadata, lambda: names, ConflictFiles(folder), tls, clock)
-    guard = Guard(metadata, Audit(metadata, clock, CollectorRegistry()), None, clock)
-    handlers = MACHINES.answered_by(MachineEdge(metadata, None, None, clock, conflicts))
+    guard = AuthInterceptor(metadata, AuditLog(metadata, clock, CollectorRegistry()), None, clock)
+    handlers = MACHINES.answered_by(MachineHandlers(metadata, None, None, clock, conflicts))
     server = await SocketTransport(tls).serve("127.0.0.1:0", guard.before(handlers), guard)
     try:
         yield server.address, conflicts
@@ -53,7 +53,7 @@ async def control_port(folder, machines):
     ("is_provisional", "machines", "claimant"), [(True, 1, "127.0.0.1"), (False, 1, ""), (True, 2, "")]
 )
 async def test_a_claim_stops_only_a_provisional_deployment(tmp_path, is_provisional, machines, claimant):
-    files = ConflictFiles(folder := ClusterFolder(tmp_path))
+    files = ConflictFiles(folder := DataDirectory(tmp_path))
     if is_provisional:
         files.mark_provisional()
     async with control_port(folder, machines) as (address, conflicts):
@@ -66,7 +66,7 @@ async def test_a_claim_stops_only_a_provisional_deployment(tmp_path, is_provisio
 
 async def test_a_deployment_is_established_after_it_has_run_for_a_while(tmp_path, monkeypatch):
     monkeypatch.setattr(address_conflicts, "PROVISIONAL_S", 0.0)
-    files = ConflictFiles(folder := ClusterFolder(tmp_path))
+    files = ConflictFiles(folder := DataDirectory(tmp_path))
     files.mark_provisional()
     async with control_port(folder, 1) as (address, conflicts), asyncio.timeout(30):
         running = asyncio.create_task(conflicts.run())

@@ -1,9 +1,13 @@
 """Which volume a time means, after any number of backtracks."""
 
 from control_plane.decisions.fork_points import volume_at
-from control_plane.decisions.model import Past
+from control_plane.decisions.model import EarlierVolume
 
-_PAST = (Past("main~200", "main", 200.0), Past("main~100", "main", 100.0), Past("dev~150", "dev", 150.0))
+_PAST = (
+    EarlierVolume("main~200", "main", 200.0),
+    EarlierVolume("main~100", "main", 100.0),
+    EarlierVolume("dev~150", "dev", 150.0),
+)
 
 
 def test_a_time_means_the_volume_that_clients_used_then() -> None:

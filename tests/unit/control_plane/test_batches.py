@@ -1,6 +1,6 @@
 import asyncio
 
-from control_plane.batches import Batches
+from control_plane.batches import ChangeBatcher
 from control_plane.decisions import rules
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -9,7 +9,7 @@ from volume.errors import InvalidRequest
 
 async def test_changes_of_one_moment_share_a_write_and_a_refusal_hits_only_its_own(tmp_path):
     store = SqliteStore(tmp_path / "metadata.db")
-    batches = Batches(Metadata(store))
+    batches = ChangeBatcher(Metadata(store))
 
     def create(name, size):
         return batches.change(lambda state: rules.create_volume(state, name, size))

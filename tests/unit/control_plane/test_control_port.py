@@ -11,7 +11,7 @@ import pytest
 from clients.control import CONTROL
 from control_plane.decisions import joining
 from control_plane.decisions.machine_model import Machine
-from control_plane.decisions.trust import Trust
+from control_plane.decisions.trust import Pki
 from control_plane.standby import Standby
 from proto import control_pb2 as pb
 from runtime import lobby, stream_server
@@ -27,7 +27,7 @@ from tests.harness.ports import free_ports
 from tests.unit.control_plane.test_guard import Port
 from tests.unit.runtime.test_tls import OURS, World
 from volume.errors import InvalidRequest, NotAllowed, NotTrusted
-from volume.rights import Right
+from volume.rights import AccessRole
 
 FAILOVER = CONTROL.method(pb.FailoverRequest)
 CALLS = "/sixfold.runtime.Streams/Calls"
@@ -41,9 +41,9 @@ class Leader(World):
         self.port, self.tls = Port(self.folder, None), self.machine("m1")
         self.stack.push_async_callback(self.port.metadata.close)
         machines = tuple(Machine(name, "az1", name, 0, name != "m3") for name in ("m1", "m2", "m3"))
-        trust = Trust(OURS.certificate, OURS.key, False)
+        trust = Pki(OURS.certificate, OURS.key, False)
         await self.port.metadata.change(lambda state: replace(state, machines=machines, trust=trust))
-        self.jane = f"{await self.port.token('jane', Right.OPERATE)}.{authority_hash(OURS.certificate)}"
+        self.jane = f"{await self.port.token('jane', AccessRole.OPERATE)}.{authority_hash(OURS.certificate)}"
         handlers = self.port.guard.before(Handlers({FAILOVER: self.port.handle}))
         server = await SocketTransport(self.tls).serve("127.0.0.1:0", handlers, self.port.guard)
         self.stack.push_async_callback(server.stop)

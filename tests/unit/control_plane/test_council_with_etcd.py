@@ -10,14 +10,14 @@ from dataclasses import replace
 import pytest
 
 from clients.council import COUNCIL
-from control_plane.council import CouncilKeeper
+from control_plane.council import EtcdMembershipController
 from control_plane.decisions.joining import change_machine
 from control_plane.decisions.machine_model import CONTROL_PORT, Machine
 from control_plane.decisions.rules import create_volume
 from control_plane.leadership import Leadership
 from control_plane.metadata.metadata import Metadata
 from launcher.etcd import hold_seat
-from launcher.etcd_folder import EtcdFolder
+from launcher.etcd_folder import EtcdFiles
 from runtime import certificates
 from runtime.clock import RealClock
 from runtime.socket_transport import SocketTransport
@@ -42,7 +42,7 @@ class Machines:
 
     async def run_etcd(self, name):
         while True:
-            await hold_seat(EtcdFolder(self.path / name), Tls.load(self.path / name / "tls"), self.control)
+            await hold_seat(EtcdFiles(self.path / name), Tls.load(self.path / name / "tls"), self.control)
 
     async def run_control(self, name):
         while True:
@@ -63,7 +63,7 @@ class Machines:
         try:
             metadata = Metadata(await leadership.open(asyncio.Event()))
             await metadata.change(lambda it: replace(it, machines=it.machines or tuple(self.all.values())))
-            keeper = CouncilKeeper(
+            keeper = EtcdMembershipController(
                 metadata, leadership, lambda: self.all.keys() - self.down, list, RealClock()
             )
             leadership.free_address()
@@ -126,7 +126,7 @@ async def test_members_come_go_and_are_replaced(tmp_path):
 
         machines.down = {"m1", "m2", "m3"}
         await machines.follow()
-        EtcdFolder(tmp_path / "m4").alone.touch()
+        EtcdFiles(tmp_path / "m4").alone.touch()
         await machines.end((machines.run_etcd, "m4"))
         await machines.until_voters("m4")
 
@@ -141,7 +141,7 @@ async def test_members_come_go_and_are_replaced(tmp_path):
 @pytest.mark.skipif("ETCD_3_5" not in os.environ, reason="ETCD_3_5 must name an etcd 3.5 executable")
 async def test_members_are_upgraded_one_by_one_and_never_go_back(tmp_path):
     machines, newer = Machines(tmp_path), os.environ["ETCD_3_5"]
-    folders = {name: EtcdFolder(tmp_path / name) for name in machines.all}
+    folders = {name: EtcdFiles(tmp_path / name) for name in machines.all}
 
     async def until_version(minor, *names):
         await machines.until(lambda _: all(folders[name].cluster_minor() == minor for name in names))

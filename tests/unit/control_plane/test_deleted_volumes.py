@@ -19,14 +19,14 @@ from control_plane.decisions.machine_model import Machine
 from control_plane.decisions.memos import put_memos
 from control_plane.decisions.model import (
     RESTORING,
+    ApiRecord,
     Group,
     Instance,
-    Memo,
     Node,
     NodeReport,
     Origin,
-    Restored,
-    RestoreWish,
+    RestoreSpec,
+    RestoreState,
     SegmentReport,
     SlotHolder,
 )
@@ -54,7 +54,7 @@ def restored(state, name):
     state = rules.create_volume(state, name + RESTORING, 1)
     record = state.record(name + RESTORING)
     volume = replace(
-        record.volume, restored=Restored(RestoreWish(name, "/backup"), f"{record.volume.id}", 1, 1)
+        record.volume, restored=RestoreState(RestoreSpec(name, "/backup"), f"{record.volume.id}", 1, 1)
     )
     return replace(state, records={**state.records, volume.id: replace(record, volume=volume)})
 
@@ -83,7 +83,7 @@ async def test_create_and_delete_cycles_leave_the_metadata_as_small_as_it_began(
         instance = Instance(f"{name}-db1", "az1", "127.0.1.11:1", cluster=name)
         endpoints = endpoints_at("127.0.1.1:5440", name)
         state = rules.begin_cluster(forked(state, "main", name + "+"), name + "+", name, instance, endpoints)
-        return put_memos(state, [Memo(name, "{}", cluster=name)])
+        return put_memos(state, [ApiRecord(name, "{}", cluster=name)])
 
     def delete(state, name):
         return prune_records(rules.delete_volume(rules.remove_instance(state, f"{name}-db1"), name))

@@ -7,14 +7,14 @@ from dataclasses import replace
 
 import pytest
 
-from archive.contents import Base, Facts, Mark
-from archive.recipes import Recipe
+from archive.contents import BaseBackup, ClusterProperties, LogPosition
+from archive.recipes import RestorePlan
 from control_plane.decisions.backups import facts_of
-from control_plane.decisions.model import Appointment, Instance, RestoreWish
+from control_plane.decisions.model import Instance, RestoreSpec, WriterTerm
 from control_plane.decisions.restoring import begin_restore
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.volume_edge import VolumeEdge
+from control_plane.volume_edge import VolumeHandlers
 from proto import control_pb2 as pb
 from tests.unit.volume_client.volume_world import in_world
 from volume.database import EngineName
@@ -27,7 +27,7 @@ async def _create(world, name, source="", engine=""):
     report = pb.ReportMachineRequest(machine="m", az="az1", host="h", process=running)
     await world.clusters._machines.report_machine(report)
     request = pb.CreateClusterRequest(fork=pb.ForkVolumeRequest(volume=source, name=name), engine=engine)
-    await VolumeEdge(world.metadata, world.observer, world.clusters).create_cluster(request)
+    await VolumeHandlers(world.metadata, world.observer, world.clusters).create_cluster(request)
     return {
         each.instance: each.engine for each in (await world.clusters._machines.report_machine(report)).wanted
     }
@@ -45,10 +45,10 @@ def test_one_control_plane_has_clusters_of_both_engines():
             "dev-db1": "postgres",
         }
 
-        await world.metadata.appoint("shop", Appointment(1, "shop-db1", "the first writer", 0.0))
+        await world.metadata.appoint("shop", WriterTerm(1, "shop-db1", "the first writer", 0.0))
         await world.forks.fork("shop", "shop+1")
         await world.metadata.replace_volume("shop", "shop+1", "shop~1", 1.0)
-        listed = await VolumeEdge(world.metadata, world.observer, world.clusters).get_clusters(None)
+        listed = await VolumeHandlers(world.metadata, world.observer, world.clusters).get_clusters(None)
         engines = {each.volume.name: each.volume.engine for each in listed.cluster}
         assert engines == {"main": "postgres", "dev": "postgres"} | dict.fromkeys(
             ["shop", "shop~1", "copy"], "mysql"
@@ -81,13 +81,19 @@ def test_a_wrong_request_makes_no_cluster():
 def test_a_backup_keeps_the_engine_and_only_its_settings():
     async def scene(world):
         shop = await world.metadata.create_volume("shop", 1 << 20, EngineName.MYSQL)
-        state, configured = await world.metadata.state(), Facts(0, settings=("work_mem=8MB",))
+        state, configured = await world.metadata.state(), ClusterProperties(0, settings=("work_mem=8MB",))
         assert facts_of(state, state.volume("main").id, configured).settings == configured.settings
         facts = facts_of(state, shop.id, configured)
         assert (facts.engine, facts.settings) == ("mysql", ())
 
-        mark = Mark(1, 1, Timeline(1, ()), (1,))
-        arguments = RestoreWish("new", "/b"), "", Recipe(mark, facts, Base(mark, ())), world.observer.fit(), 1
+        mark = LogPosition(1, 1, Timeline(1, ()), (1,))
+        arguments = (
+            RestoreSpec("new", "/b"),
+            "",
+            RestorePlan(mark, facts, BaseBackup(mark, ())),
+            world.observer.fit(),
+            1,
+        )
         assert begin_restore(state, *arguments).volumes()[-1].engine == "mysql"
         with pytest.raises(InvalidRequest, match="is of MySQL, but the instances of new run PostgreSQL"):
             begin_restore(replace(state, instances=(Instance("db1", "az1", "", cluster="new"),)), *arguments)

@@ -14,14 +14,14 @@ from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.store import Conflict
-from control_plane.prolonged_leases import ProlongedLeases
-from launcher.etcd_folder import EtcdFolder
+from control_plane.prolonged_leases import ExtendedLeases
+from launcher.etcd_folder import EtcdFiles
 from proto import etcd_pb2 as pb
 from runtime import certificates
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from runtime.keyring import Keyring
-from runtime.object_access import Access
+from runtime.object_access import ObjectStoreAccess
 from tests.harness.etcd import LONG_LEASE_S, certified, connect, one_etcd
 from tests.harness.ports import free_ports
 from volume.errors import PeerUnavailable, VolumeBusy
@@ -124,13 +124,13 @@ async def test_a_new_leader_waits_only_for_leases_that_were_prolonged(seat):
     old, _ = await leader_on(seat)
     metadata = Metadata(old)
     await metadata.change(lambda state: replace(state, council=replace(state.council, in_etcd=True)))
-    await (leases := ProlongedLeases(metadata, RealClock())).prolong(1)
+    await (leases := ExtendedLeases(metadata, RealClock())).prolong(1)
     await leases.forget_ended()
     await depose(old)
     new = Metadata((await leader_on(seat))[0])
     with pytest.raises(VolumeBusy):
         await leases.prolong(1)
-    (inherited := ProlongedLeases(new, RealClock())).inherit(await new.state())
+    (inherited := ExtendedLeases(new, RealClock())).inherit(await new.state())
     assert inherited.left_s(1) > 0 == inherited.left_s(2)
 
 
@@ -189,9 +189,11 @@ async def control_plane(machine, name="control"):
 
 async def test_a_crash_at_any_step_of_the_move_leaves_one_store_in_charge(seat, tmp_path, monkeypatch):
     """After each crash the metadata changes, so that a copy that is left in etcd is wrong."""
-    steps = [(EtcdStore, "lead"), (EtcdStore, "read"), (EtcdStore, "write"), (EtcdFolder, "put_in_charge")]
+    steps = [(EtcdStore, "lead"), (EtcdStore, "read"), (EtcdStore, "write"), (EtcdFiles, "put_in_charge")]
     leadership, metadata = await control_plane(tmp_path)
-    Keyring(tmp_path / "control/backup").remember(access := Access("s3://bucket", {"key": "secret"}))
+    Keyring(tmp_path / "control/backup").remember(
+        access := ObjectStoreAccess("s3://bucket", {"key": "secret"})
+    )
     for number, (owner, method) in enumerate(steps):
         await metadata.put_nodes([Node(f"s{number}", "az1", f"127.0.0.1:{number + 1}")], [])
         before, step = await metadata.state(), getattr(owner, method)

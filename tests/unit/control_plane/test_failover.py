@@ -10,15 +10,15 @@ import pytest
 
 from clients.instance import INSTANCE
 from clients.storage import STORAGE
-from control_plane.address_book import AddressBook
-from control_plane.agents import Agents
+from control_plane.address_book import RoutingTable
+from control_plane.agents import RpcClients
 from control_plane.decisions.model import Instance, Node, NodeId, SlotHolder
-from control_plane.failover import Failover
+from control_plane.failover import FailoverController
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
-from control_plane.own_machine import OwnMachine
-from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
+from control_plane.observer import NodePoller
+from control_plane.own_machine import LoopbackMachine
+from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.transport import Handlers, Server, Stream
@@ -121,17 +121,17 @@ class Network:
 
 
 class Cluster:
-    def __init__(self, folder: Path, local: OwnMachine | None = None) -> None:
+    def __init__(self, folder: Path, local: LoopbackMachine | None = None) -> None:
         self.network = Network()
         self._local = local or no_machines()
         self.metadata = Metadata(SqliteStore(folder / "metadata.db"))
         self.failover = self._new_failover()
         self.running: asyncio.Task[None] | None = None
 
-    def _new_failover(self) -> Failover:
-        agents, clock = Agents(self.network), RealClock()
-        observer, self.directory = Observer(agents, self.metadata, clock), AddressBook(self.metadata)
-        return Failover(agents, self.metadata, observer, self._local, clock, self.directory)
+    def _new_failover(self) -> FailoverController:
+        agents, clock = RpcClients(self.network), RealClock()
+        observer, self.directory = NodePoller(agents, self.metadata, clock), RoutingTable(self.metadata)
+        return FailoverController(agents, self.metadata, observer, self._local, clock, self.directory)
 
     async def add(self, id: str, tier: int = 1) -> FakeInstance:
         self.network.instances[id] = FakeInstance(id)
@@ -330,9 +330,9 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_ap
 async def test_it_goes_on_after_an_error(tmp_path: Path) -> None:
     """Here, the list of processes is missing for a moment."""
     control = ProcessSpec("control", "control", "", "127.0.0.1:1", "127.0.0.1:2")
-    folder = ClusterFolder(tmp_path)
-    folder.save(ClusterSpec("main", 1 << 20, 5440, "127.0.0.1:5440", (control,)))
-    cluster = Cluster(tmp_path, OwnMachine(folder, RealClock(), random.Random(1)))
+    folder = DataDirectory(tmp_path)
+    folder.save(DeploymentSpec("main", 1 << 20, 5440, "127.0.0.1:5440", (control,)))
+    cluster = Cluster(tmp_path, LoopbackMachine(folder, RealClock(), random.Random(1)))
     await cluster.metadata.create_volume(MAIN_VOLUME, 1 << 20)
     await cluster.add("db1")
     missing = folder.spec_file.rename(tmp_path / "elsewhere")

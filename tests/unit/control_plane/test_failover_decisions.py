@@ -7,18 +7,18 @@ import pytest
 from control_plane.decisions.choosing_writer import (
     PAUSE_S_MAX,
     AddInstance,
-    Appoint,
     Candidate,
-    Sight,
-    Stay,
+    Liveness,
+    NoChange,
+    Promote,
     decide,
     failures_in_a_row,
     pause_s,
     promotion_order,
 )
-from control_plane.decisions.model import Appointment
+from control_plane.decisions.model import WriterTerm
 
-_LOST, _UNKNOWN = Sight.LOST, Sight.UNKNOWN
+_LOST, _UNKNOWN = Liveness.LOST, Liveness.UNKNOWN
 _NOW_S = 1000.0
 
 
@@ -45,10 +45,10 @@ def test_only_those_that_are_well_are_promoted() -> None:
     assert [each.id for each in order] == ["c"]
 
 
-def _wrote(*writers: tuple[str, float, float | None]) -> list[Appointment]:
+def _wrote(*writers: tuple[str, float, float | None]) -> list[WriterTerm]:
     """(writer, when its predecessor was lost, when it began to serve), the oldest first; as `decide` wants them."""
     return [
-        Appointment(term, writer, "", lost_at_s, served_at_s)
+        WriterTerm(term, writer, "", lost_at_s, served_at_s)
         for term, (writer, lost_at_s, served_at_s) in enumerate(writers, 1)
     ][::-1]
 
@@ -63,38 +63,38 @@ _STEADY = _wrote(("db1", 0.0, 1.0))
             "the first writer need not answer yet",
             [],
             [Candidate("db2"), Candidate("db1", _UNKNOWN)],
-            Appoint("db1", "the first writer"),
+            Promote("db1", "the first writer"),
         ),
-        ("a writer that is well stays", _STEADY, [Candidate("db1"), Candidate("db2", tier=0)], Stay()),
+        ("a writer that is well stays", _STEADY, [Candidate("db1"), Candidate("db2", tier=0)], NoChange()),
         (
             "one that was not seen yet stays",
             _STEADY,
             [Candidate("db1", _UNKNOWN), Candidate("db2")],
-            Stay(),
+            NoChange(),
         ),
         (
             "a lost one is followed by a reader",
             _STEADY,
             [Candidate("db1", _LOST, why="killed", lost_s=0.5), Candidate("db2")],
-            Appoint("db2", "db1: killed", 0.5),
+            Promote("db2", "db1: killed", 0.5),
         ),
         (
             "readers that may be well are waited for",
             _STEADY,
             [Candidate("db1", _LOST, why="killed"), Candidate("db2", _UNKNOWN)],
-            Stay("db1: killed; the others have not answered yet"),
+            NoChange("db1: killed; the others have not answered yet"),
         ),
         (
             "without any reader it is awaited itself",
             _STEADY,
             [Candidate("db1", _LOST, why="killed"), Candidate("db2", _LOST)],
-            Appoint("db1", "db1: killed"),
+            Promote("db1", "db1: killed"),
         ),
         (
             "and not again and again",
             _wrote(("db1", 0.0, 1.0), ("db1", 999.0, None)),
             [Candidate("db1", _LOST, why="killed")],
-            Stay("no instance can be promoted to writer; db1: killed"),
+            NoChange("no instance can be promoted to writer; db1: killed"),
         ),
         (
             "what operators have ended does not come back",
@@ -106,14 +106,17 @@ _STEADY = _wrote(("db1", 0.0, 1.0))
             "one that was removed is lost",
             _STEADY,
             [Candidate("db2")],
-            Appoint("db2", "db1: it was removed"),
+            Promote("db2", "db1: it was removed"),
         ),
-        ("there is no instance at all", _STEADY, [], Stay("there is no instance")),
+        ("there is no instance at all", _STEADY, [], NoChange("there is no instance")),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_decisions(
-    why: str, history: list[Appointment], instances: list[Candidate], expected: Appoint | AddInstance | Stay
+    why: str,
+    history: list[WriterTerm],
+    instances: list[Candidate],
+    expected: Promote | AddInstance | NoChange,
 ) -> None:
     assert decide(history, instances, _NOW_S) == expected
 
@@ -123,10 +126,10 @@ def test_a_crash_loop_slows_down() -> None:
     loop = _wrote(("db1", 0.0, 1.0), ("db2", 997.0, None), ("db1", 998.0, None), ("db2", 999.0, None))
     lost = [Candidate("db1"), Candidate("db2", _LOST, why="killed", lost_s=0.5)]
     decision = decide(loop, lost, _NOW_S)
-    assert isinstance(decision, Stay)
+    assert isinstance(decision, NoChange)
     assert decision.why.startswith("3 writers failed in a row, most recently db2: killed")
     later = [lost[0], Candidate("db2", _LOST, why="killed", lost_s=1.0)]
-    assert decide(loop, later, _NOW_S) == Appoint("db1", "db2: killed", 1.0)
+    assert decide(loop, later, _NOW_S) == Promote("db1", "db2: killed", 1.0)
 
 
 def test_who_has_served_for_long_was_no_failure() -> None:

@@ -4,7 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.decisions.fork_points import Found, durable_point, end_of_log, members_of_fork, origin_of
+from control_plane.decisions.fork_points import (
+    CommitLookup,
+    durable_point,
+    end_of_log,
+    members_of_fork,
+    origin_of,
+)
 from control_plane.decisions.model import Group, NodeId, PlacedVolume, Reason, SlotHolder
 from volume.errors import QuorumLost
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
@@ -23,8 +29,8 @@ def _tail(slot: int, scl: int, group: GroupId = GROUP, known_vdl: int = 10) -> S
     return SegmentTail(group, slot, Lsn(scl), Lsn(known_vdl), THREE, runs, cpls, Lsn(10))
 
 
-def _found(slot: int, end: int, *, scl: int = 99, epoch: int = 3, promised: int = 3) -> Found:
-    return Found(slot, Lsn(scl), Epoch(epoch), Epoch(promised), NO_COMMIT, Lsn(end), retained=True)
+def _found(slot: int, end: int, *, scl: int = 99, epoch: int = 3, promised: int = 3) -> CommitLookup:
+    return CommitLookup(slot, Lsn(scl), Epoch(epoch), Epoch(promised), NO_COMMIT, Lsn(end), retained=True)
 
 
 @pytest.mark.parametrize(
@@ -64,7 +70,7 @@ def test_two_of_six_cannot_tell_how_far_the_log_goes() -> None:
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_the_end_is_a_moment_once_no_writer_can_annul_it(
-    why: str, found: list[Found], end: int | None
+    why: str, found: list[CommitLookup], end: int | None
 ) -> None:
     log_end = replace(end_of_log([_tail(slot, 15) for slot in range(3)], [GROUP]), group_ends={})
     point = durable_point(log_end, {GROUP: found})

@@ -9,10 +9,10 @@ import pytest
 
 from control_plane.clusters import Clusters
 from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound
-from control_plane.decisions.membership import Patience
-from control_plane.decisions.model import Appointment, Instance, NodeId
-from control_plane.failover import Failover
-from control_plane.repairs import Repairs
+from control_plane.decisions.membership import RepairTimeouts
+from control_plane.decisions.model import Instance, NodeId, WriterTerm
+from control_plane.failover import FailoverController
+from control_plane.repairs import RepairController
 from control_plane.volume_edge import facts_of
 from storage_node.layers import coverage
 from tests.simulation.sim_clock import SimClock
@@ -43,8 +43,8 @@ async def _flush(world: World) -> None:
 
 async def _supervise(world: World, seconds: float) -> None:
     """What the control plane does in the background."""
-    repairs = Repairs(
-        world.metadata, world.agents, world.observer, SimClock(), Patience(), world.volumes.is_asking
+    repairs = RepairController(
+        world.metadata, world.agents, world.observer, SimClock(), RepairTimeouts(), world.volumes.is_asking
     )
     for _ in range(int(seconds)):
         await asyncio.sleep(1.0)
@@ -314,12 +314,12 @@ async def _clusters(world: World) -> AsyncIterator[tuple[Clusters, list[str]]]:
     """Those of a control plane that runs, and the name of each one whose Failover was started."""
     started: list[str] = []
 
-    def begin(*around: Any) -> Failover:
+    def begin(*around: Any) -> FailoverController:
         started.append(around[-1])
-        return Failover(*around)
+        return FailoverController(*around)
 
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("control_plane.clusters.Failover", begin)
+        patched.setattr("control_plane.clusters.FailoverController", begin)
         running = asyncio.create_task(world.clusters.run())
         await asyncio.sleep(1.0)
         yield world.clusters, started
@@ -380,7 +380,7 @@ def test_a_backtrack_that_fails_leaves_no_fork() -> None:
     async def scene(world: World) -> None:
         source = await world.open("w1")
         await _write(source, "something")
-        await world.metadata.appoint("main", Appointment(1, "w1", "the first writer", 0.0))
+        await world.metadata.appoint("main", WriterTerm(1, "w1", "the first writer", 0.0))
         async with _clusters(world) as (clusters, _):
             time_us = int(1e6 * SimClock().now())
             await clusters.backtrack("main", time_us)

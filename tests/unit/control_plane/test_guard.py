@@ -16,13 +16,13 @@ from clients.clusters import CLUSTERS
 from clients.control import CONTROL
 from clients.rights import RIGHTS
 from clients.service import Service
-from control_plane.audit import Attempt, Audit
+from control_plane.audit import AuditedRequest, AuditLog
 from control_plane.decisions import tokens
-from control_plane.decisions.audit_lines import LINES_MAX, AuditLine, Room, with_lines
+from control_plane.decisions.audit_lines import LINES_MAX, AuditCategory, AuditEntry, with_lines
 from control_plane.decisions.machine_model import Machine
 from control_plane.decisions.state import State
-from control_plane.decisions.trust import Trust
-from control_plane.guard import Guard
+from control_plane.decisions.trust import Pki
+from control_plane.guard import AuthInterceptor
 from control_plane.guard_callers import local_owners, who_is
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -33,7 +33,7 @@ from runtime.clock import RealClock
 from runtime.socket_transport import SocketTransport
 from runtime.transport import Handlers
 from volume.errors import InvalidRequest, NotAllowed
-from volume.rights import METHODS, Act, Right, Who, may
+from volume.rights import METHODS, AccessRole, Action, Principal, may
 
 _AT_OTHER_PORTS = {"Storage", "Instance", "Streams"}
 _OWN = frozenset({os.geteuid()})
@@ -54,12 +54,19 @@ def test_every_method_of_the_control_port_has_an_action():
 
 def test_each_right_includes_the_lower_ones():
     def actions(who):
-        return {each.name for each in Act if may(who, each)} - {"GREET", "JOIN"}
+        return {each.name for each in Action if may(who, each)} - {"GREET", "JOIN"}
 
-    assert actions(Who("")) == set()
-    assert actions(Who("a", Right.LOOK)) == {"LOOK"}
-    assert actions(Who("a", Right.OPERATE)) == {"LOOK", "USE", "MEET", "OPERATE"}
-    assert actions(Who("a", Right.ADMINISTER)) == {"LOOK", "USE", "MEET", "OPERATE", "INSPECT", "ADMINISTER"}
+    assert actions(Principal("")) == set()
+    assert actions(Principal("a", AccessRole.LOOK)) == {"LOOK"}
+    assert actions(Principal("a", AccessRole.OPERATE)) == {"LOOK", "USE", "MEET", "OPERATE"}
+    assert actions(Principal("a", AccessRole.ADMINISTER)) == {
+        "LOOK",
+        "USE",
+        "MEET",
+        "OPERATE",
+        "INSPECT",
+        "ADMINISTER",
+    }
 
 
 class Port:
@@ -67,8 +74,8 @@ class Port:
 
     def __init__(self, folder, owners):
         self.metadata, self.registry = Metadata(SqliteStore(folder / "metadata.db")), CollectorRegistry()
-        self.audit = Audit(self.metadata, RealClock(), self.registry)
-        self.guard = Guard(self.metadata, self.audit, owners, RealClock())
+        self.audit = AuditLog(self.metadata, RealClock(), self.registry)
+        self.guard = AuthInterceptor(self.metadata, self.audit, owners, RealClock())
         self.reached, self.address = [], ""
 
     async def handle(self, request):
@@ -109,8 +116,14 @@ async def serving(folder, owners=_OWN):
 
 async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
     async with serving(tmp_path, owners=frozenset()) as port:
-        looker, old = await port.token("lea", Right.LOOK), await port.token("old", Right.ADMINISTER, 601)
-        gone, admin = await port.token("gone", Right.OPERATE), await port.token("ada", Right.ADMINISTER)
+        looker, old = (
+            await port.token("lea", AccessRole.LOOK),
+            await port.token("old", AccessRole.ADMINISTER, 601),
+        )
+        gone, admin = (
+            await port.token("gone", AccessRole.OPERATE),
+            await port.token("ada", AccessRole.ADMINISTER),
+        )
         await port.ask(pb.RevokeTokenRequest(name="gone"), admin)
         cases = [
             ("", _STATUS, "belongs to another user"),
@@ -173,7 +186,9 @@ async def test_a_flood_of_refusals_takes_few_lines(tmp_path):
     async with serving(tmp_path) as port:
         storing = asyncio.create_task(port.audit.run())
         for number in range(2000):
-            port.audit.refuse(Attempt(Who(""), f"10.0.0.{number % 200}", "", "connect"), "no certificate")
+            port.audit.refuse(
+                AuditedRequest(Principal(""), f"10.0.0.{number % 200}", "", "connect"), "no certificate"
+            )
         while not (stored := (await port.metadata.state()).audit):
             await asyncio.sleep(0.005)
         storing.cancel()
@@ -182,19 +197,22 @@ async def test_a_flood_of_refusals_takes_few_lines(tmp_path):
 
 def test_a_flood_pushes_out_only_its_own_lines():
     def line(room, who):
-        return AuditLine(0, room, who, "", "", "", "", "")
+        return AuditEntry(0, room, who, "", "", "", "", "")
 
-    first = {1: line(Room.CHANGES, "jane"), 2: line(Room.REFUSALS, "lea")}
-    flood = {n: line(Room.CHANGES, "bot") if n % 2 else line(Room.STRANGERS, str(n)) for n in range(3, 4100)}
+    first = {1: line(AuditCategory.CHANGES, "jane"), 2: line(AuditCategory.REFUSALS, "lea")}
+    flood = {
+        n: line(AuditCategory.CHANGES, "bot") if n % 2 else line(AuditCategory.STRANGERS, str(n))
+        for n in range(3, 4100)
+    }
     kept = with_lines(first, flood)
     assert first.keys() < kept.keys() and 4099 in kept
-    assert len(kept) == LINES_MAX[Room.CHANGES] + LINES_MAX[Room.STRANGERS] + 1
+    assert len(kept) == LINES_MAX[AuditCategory.CHANGES] + LINES_MAX[AuditCategory.STRANGERS] + 1
 
 
 def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
     assert local_owners("0.0.0.0:5450", tmp_path) is None and 0 in local_owners("127.0.0.1:5450", tmp_path)
-    secure = State(trust=Trust("", ""), machines=(Machine("m2", "az2", "", 0, removed=True),))
-    mixed, plain = replace(secure, trust=Trust("", "", accepts_plain=True)), Caller("10.0.0.1:1")
+    secure = State(trust=Pki("", ""), machines=(Machine("m2", "az2", "", 0, removed=True),))
+    mixed, plain = replace(secure, trust=Pki("", "", accepts_plain=True)), Caller("10.0.0.1:1")
     tls = replace(plain, is_encrypted=True)
 
     def right(caller, state):
@@ -209,8 +227,8 @@ def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
 def test_tokens_have_limits():
     for name, lifetime_s in (("", 1), ("a b", 1), ("a", 0), ("a", tokens.LIFETIME_S_MAX + 1)):
         with pytest.raises(InvalidRequest):
-            tokens.new_token("s", name, Right.LOOK, lifetime_s, 0)
-    full = tuple(tokens.new_token(str(n), "a", Right.LOOK, 9, 0) for n in range(tokens.TOKENS_MAX))
+            tokens.new_token("s", name, AccessRole.LOOK, lifetime_s, 0)
+    full = tuple(tokens.new_token(str(n), "a", AccessRole.LOOK, 9, 0) for n in range(tokens.TOKENS_MAX))
     with pytest.raises(InvalidRequest, match="revoke one"):
-        tokens.with_token(full, tokens.new_token("s", "b", Right.LOOK, 9, 8))
-    assert len(tokens.with_token(full, tokens.new_token("s", "b", Right.LOOK, 9, 9))) == len(full)
+        tokens.with_token(full, tokens.new_token("s", "b", AccessRole.LOOK, 9, 8))
+    assert len(tokens.with_token(full, tokens.new_token("s", "b", AccessRole.LOOK, 9, 9))) == len(full)

@@ -5,8 +5,8 @@ import pytest
 from control_plane.decisions.health import (
     SUSPECT_AFTER_S,
     Health,
-    NodeFacts,
     NodeHealth,
+    NodeObservations,
     node_facts,
     node_health,
     process_detail,
@@ -22,12 +22,12 @@ from control_plane.decisions.model import (
     SegmentReport,
     SlotHolder,
 )
-from launcher.plan import ProcessFacts, Wanted
+from launcher.plan import DesiredState, ProcessStatus
 from proto.instance_pb2 import NodeSeen
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 
-RUNNING, PAUSED, KILLED = Wanted.RUNNING, Wanted.PAUSED, Wanted.KILLED
+RUNNING, PAUSED, KILLED = DesiredState.RUNNING, DesiredState.PAUSED, DesiredState.KILLED
 OLD, LONG = 1000.0, SUSPECT_AFTER_S + 1
 
 
@@ -49,7 +49,7 @@ OLD, LONG = 1000.0, SUSPECT_AFTER_S + 1
 )  # fmt: skip
 def test_state_of_a_process(
     why: str,
-    wanted: Wanted,
+    wanted: DesiredState,
     pid: int | None,
     paused: bool,
     age_s: float,
@@ -57,12 +57,12 @@ def test_state_of_a_process(
     answered_ago_s: float | None,
     expected: str,
 ) -> None:
-    facts = ProcessFacts("s1", "storage", "az1", "", wanted, pid, paused, age_s, crashes)
+    facts = ProcessStatus("s1", "storage", "az1", "", wanted, pid, paused, age_s, crashes)
     assert process_state(facts, answered_ago_s) == expected
 
 
 def test_a_crashed_process_says_how_and_when_again() -> None:
-    facts = ProcessFacts(
+    facts = ProcessStatus(
         "s1", "storage", "az1", "", RUNNING, crashes=2, restart_in_s=0.42, last_exit="exited with status 1"
     )
     assert process_detail(facts, "ok") == "exited with status 1, restarting in 0.4 s"
@@ -73,8 +73,8 @@ def test_a_crashed_process_says_how_and_when_again() -> None:
 _IO = "hot log: [Errno 5] Input/output error"
 
 
-def _facts(silent_s: float = 0.1, answered: bool = True, **more: Any) -> NodeFacts:
-    return NodeFacts(silent_s, answered, **more)
+def _facts(silent_s: float = 0.1, answered: bool = True, **more: Any) -> NodeObservations:
+    return NodeObservations(silent_s, answered, **more)
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def _facts(silent_s: float = 0.1, answered: bool = True, **more: Any) -> NodeFac
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
 def test_health_of_a_node_among_five_that_are_well(
-    why: str, facts: NodeFacts, expected: Health, told: str
+    why: str, facts: NodeObservations, expected: Health, told: str
 ) -> None:
     others = {NodeId(f"s{number}"): _facts(sync_us=4_000, read_us=2_000) for number in range(2, 7)}
     found = node_health({NodeId("s1"): facts, **others}, gone_after_s=30.0)
@@ -142,6 +142,6 @@ def test_what_is_known_of_nodes_comes_from_reports_metadata_and_the_writer() -> 
     writer = InstanceReport(node=[NodeSeen(node="s1", read_us=700)])
     reports = {NodeId("s1"): NodeReport((damaged, failed), 1, 400)}
     assert node_facts(nodes, [volume], reports, {NodeId("s1"): 0.5, NodeId("s2"): 9.0}, [writer]) == {
-        "s1": NodeFacts(0.5, True, True, 2, _IO, 400, 700),
-        "s2": NodeFacts(9.0, False),
+        "s1": NodeObservations(0.5, True, True, 2, _IO, 400, 700),
+        "s2": NodeObservations(9.0, False),
     }

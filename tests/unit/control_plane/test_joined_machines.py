@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from control_plane.decisions.model import Instance
-from control_plane.joined_machines import JoinedMachines
+from control_plane.joined_machines import ContainerMachines
 from proto import control_pb2 as pb
 from volume.endpoint import Endpoint
 from volume.errors import VolumeBusy
@@ -13,7 +13,7 @@ from volume.errors import VolumeBusy
 
 async def test_instances_spread_over_the_zones_of_machines_that_answer() -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0)
-    machines, placed = JoinedMachines(clock), []
+    machines, placed = ContainerMachines(clock), []
     running = [pb.MachineProcess(id="dev-db1", pid=7)]
     reports = [
         pb.ReportMachineRequest(machine=f"m{n}", az=f"az{n}", host=f"h{n}", process=running) for n in (1, 2)

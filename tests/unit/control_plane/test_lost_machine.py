@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from control_plane.fleet import Fleet
-from control_plane.machine_edge import MachineEdge
+from control_plane.fleet import MachineRegistry
+from control_plane.machine_edge import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from proto import machines_pb2 as pb
@@ -24,8 +24,8 @@ class HurriedClock(PassingClock):
 async def control(tmp_path):
     metadata, clock = Metadata(SqliteStore(tmp_path / "metadata.db")), HurriedClock()
     await metadata.change(lambda _: joined(first(), "az2", "az2"))
-    fleet = Fleet(metadata, clock, "10.0.0.1:5450")
-    yield MachineEdge(metadata, fleet, tmp_path, clock), fleet, clock
+    fleet = MachineRegistry(metadata, clock, "10.0.0.1:5450")
+    yield MachineHandlers(metadata, fleet, tmp_path, clock), fleet, clock
     await metadata.close()
 
 

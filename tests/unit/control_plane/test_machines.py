@@ -14,15 +14,15 @@ from control_plane.decisions.machine_model import Machine, SharedSettings
 from control_plane.decisions.machine_places import endpoints_for, port_of, with_node
 from control_plane.decisions.machine_processes import hold, processes_of, release, targets_of
 from control_plane.decisions.machine_status import add_machines
-from control_plane.decisions.membership import Begin, Patience, RepairFacts, plan_membership
+from control_plane.decisions.membership import Begin, RepairInputs, RepairTimeouts, plan_membership
 from control_plane.decisions.model import Node, NodeReport, SegmentReport, segments_by_node
 from control_plane.decisions.placement import place
 from control_plane.decisions.state import State
-from control_plane.decisions.status import Seen
+from control_plane.decisions.status import AgedReport
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.own_machine import endpoints_at
 from launcher.local_instances import next_instance
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from proto.status_pb2 import ClusterStatus
 from sixfold.layout import cluster_spec, with_readers
 from volume.endpoint import Endpoint
@@ -82,8 +82,10 @@ def reports_of(state):
 def settled(state):
     """Every move that the planner begins succeeds at once."""
     for _ in range(50):
-        facts = RepairFacts(0, state.nodes, {}, reports_of(state))
-        moves = [it for it in plan_membership(state.volumes(), facts, Patience()) if isinstance(it, Begin)]
+        facts = RepairInputs(0, state.nodes, {}, reports_of(state))
+        moves = [
+            it for it in plan_membership(state.volumes(), facts, RepairTimeouts()) if isinstance(it, Begin)
+        ]
         for it in moves:
             group, epoch = it.group.id, it.group.membership_epoch
             state = rules.begin_change(state, "main", group, epoch, it.slot, it.target, it.reason)
@@ -99,7 +101,7 @@ def settled(state):
 
 def shown(state, silent=()):
     reports = {
-        node.id: Seen(
+        node.id: AgedReport(
             NodeReport(tuple(it for key, it in reports_of(state).items() if key[2] == node.id), 0), 0
         )
         for node in state.nodes
@@ -230,8 +232,8 @@ def test_faults_reach_processes_zones_and_machines_but_no_control_plane():
     assert targets_of(state, "api") == {"api@m1": "m1", "api@m2": "m2"}
     assert set(targets_of(state, "az2")) == {"s7", "s8", "db2"}
     assert "control@m1" not in targets_of(state, "m1")
-    killed = tidy(hold(state, targets_of(state, "m2"), Wanted.KILLED))
-    assert {each.wanted for each in processes_of(killed, "m2")} == {Wanted.KILLED}
+    killed = tidy(hold(state, targets_of(state, "m2"), DesiredState.KILLED))
+    assert {each.wanted for each in processes_of(killed, "m2")} == {DesiredState.KILLED}
     assert release(killed, "m1") == killed and release(killed, "m2") == state
 
 

@@ -16,10 +16,10 @@ from control_plane.decisions.membership import (
     EndLoss,
     Fence,
     Finish,
-    Joined,
     Key,
-    Patience,
-    RepairFacts,
+    MembershipAck,
+    RepairInputs,
+    RepairTimeouts,
     Revert,
     Step,
     Tell,
@@ -95,7 +95,7 @@ class Scene:
         nodes = [
             Node(NodeId(name), az, f"{name}:1", name in self.draining) for name, az in self.zones.items()
         ]
-        facts = RepairFacts(
+        facts = RepairInputs(
             _NOW_S,
             nodes,
             {node.id: self.silent_s.get(node.id, 0.1) for node in nodes},
@@ -106,7 +106,7 @@ class Scene:
             {NodeId(node) for node in self.refusing},
         )
         volume = PlacedVolume(_VOLUME, "main", 1 << 20, Epoch(1), "w1", tuple(self.groups))
-        return plan_membership([volume], facts, Patience())
+        return plan_membership([volume], facts, RepairTimeouts())
 
 
 def scene(*words: str, epoch: int = 1, loss_accepted: bool = False, **zones: str) -> Scene:
@@ -484,11 +484,11 @@ def test_repairs_are_not_held_back_by_moves() -> None:
 
 # What the members had when they learned the epoch
 
-Told = dict[NodeId, Joined]
+Told = dict[NodeId, MembershipAck]
 
 
 def _told_by(nodes: str, scl: int = 7, timeline: int = 2, promised: int = 3) -> Told:
-    return {NodeId(node): Joined(Lsn(scl), Epoch(timeline), Epoch(promised)) for node in nodes}
+    return {NodeId(node): MembershipAck(Lsn(scl), Epoch(timeline), Epoch(promised)) for node in nodes}
 
 
 def test_three_that_vote_make_a_fence() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.decisions.kept_history import Moment
+from control_plane.decisions.kept_history import VdlSample
 from control_plane.decisions.model import (
     WINDOW_S,
     Group,
@@ -364,7 +364,7 @@ async def test_a_source_stays_until_its_forks_have_its_layers(store: Metadata) -
 
 async def test_of_older_moments_the_newest_is_kept(store: Metadata) -> None:
     for time_s in range(10):
-        await store.note_moment("main", Moment(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5)
+        await store.note_moment("main", VdlSample(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5)
     assert [moment.lsn for moment in await store.moments("main")] == [50, 60, 70, 80, 90]
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from control_plane.decisions.metering import DELETED_MAX, MONTHS_MAX, OTHERS, Metering, Reading
 from control_plane.decisions.usage import DAY_S, MeterState, VolumeDay, backup_bytes
-from control_plane.meter_history import Figures, MeterHistory, SeriesName
-from volume.counts import SCALED, Counts
+from control_plane.meter_history import MeterHistory, Sample, SeriesName
+from volume.counts import SCALED, UsageCounts
 from volume.limits import GIB
 from volume.typed_json import as_json, typed
 
@@ -19,7 +19,7 @@ MAIN = ("2026-03", "main")
 def look(meter, at_s, started_s=0, size="", cluster="main", **counts):
     meter.pass_time(START + at_s)
     meter.hold({cluster: {"size_bytes": GIB, "high_water_bytes": 2 * GIB, "keep_s": DAY_S}})
-    meter.count(Reading("db1", cluster, size, Counts(START + started_s, at_s - started_s, **counts), 2))
+    meter.count(Reading("db1", cluster, size, UsageCounts(START + started_s, at_s - started_s, **counts), 2))
 
 
 def restarted(saved):
@@ -57,10 +57,10 @@ def test_a_crash_is_no_start_but_a_stop_and_another_size_are(meter):
 def test_an_elastic_cluster_costs_its_acu_seconds_and_no_minimum():
     meter = Metering(MeterState())
     for at_s, paused, counts in (
-        (10, False, Counts(START, 10, acu_s=5)),
-        (30, True, Counts(START, 30, acu_s=85)),
-        (1000, False, Counts(START, 30, acu_s=85)),
-        (1004, False, Counts(START + 1000, 4, acu_s=2)),
+        (10, False, UsageCounts(START, 10, acu_s=5)),
+        (30, True, UsageCounts(START, 30, acu_s=85)),
+        (1000, False, UsageCounts(START, 30, acu_s=85)),
+        (1004, False, UsageCounts(START + 1000, 4, acu_s=2)),
     ):
         meter = restarted(meter.state())
         meter.pass_time(START + at_s)
@@ -153,10 +153,10 @@ def test_a_snapshot_costs_once_it_is_older_than_the_window_or_its_cluster_is_gon
 
 
 def test_a_minute_has_the_means_and_sums_of_its_samples():
-    history, empty = MeterHistory(), Figures(*[0.0] * len(Figures._fields))
+    history, empty = MeterHistory(), Sample(*[0.0] * len(Sample._fields))
     for at_s, seconds, connections in ((60, 2, 10), (65, 6, 2), (120, 5, 1)):
         sample = empty._replace(time_s=at_s, seconds=seconds, connections=connections, writes=3)
         history.add(SeriesName("main", "db1", "postgres"), sample)
     ((_, rows),) = history.rows(fine=False)
-    minutes = [Figures(*row) for row in rows]
+    minutes = [Sample(*row) for row in rows]
     assert [(each.time_s, each.connections, each.writes) for each in minutes] == [(60, 4, 6), (120, 1, 3)]

@@ -9,14 +9,14 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.decisions.health import Health, NodeHealth
 from control_plane.decisions.model import Node, NodeId, SlotHolder
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from control_plane.server import ControlServer, own_facts
-from control_plane.supervisor import Supervisor
+from control_plane.supervisor import StorageController
 from proto import control_pb2 as pb
 from proto import storage_pb2
 from runtime.clock import RealClock
@@ -89,7 +89,7 @@ def server(store: Metadata, agents: Any, local: Any = None) -> ControlServer:
         store,
         nothing,
         nothing,
-        cast(Agents, agents),
+        cast(RpcClients, agents),
         nothing,
         local or no_machines(),
         lambda: None,
@@ -211,8 +211,8 @@ class ScriptedObserver:
 
 async def test_a_change_of_a_nodes_health_is_told_once() -> None:
     observer, nothing = ScriptedObserver(), cast(Any, None)
-    supervisor = Supervisor(
-        cast(Observer, observer), nothing, nothing, no_machines(), nothing, 1, RealClock(), random.Random(1)
+    supervisor = StorageController(
+        cast(NodePoller, observer), nothing, nothing, no_machines(), nothing, 1, RealClock(), random.Random(1)
     )
     seen = [
         {"s1": NodeHealth(Health.UNKNOWN), "s2": NodeHealth(Health.OK)},

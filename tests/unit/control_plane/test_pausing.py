@@ -8,11 +8,11 @@ import pytest
 from control_plane.decisions import pausing, profiles, rules
 from control_plane.decisions.event_log import with_events
 from control_plane.decisions.group_rules import put_members
-from control_plane.decisions.model import Appointment, Instance, InstanceReport
+from control_plane.decisions.model import Instance, InstanceReport, WriterTerm
 from control_plane.decisions.state import State
-from control_plane.gateway_watch import GatewayWatch
+from control_plane.gateway_watch import GatewayRegistry
 from control_plane.own_machine import endpoints_at
-from control_plane.planned_gap import PlannedGap
+from control_plane.planned_gap import SwitchoverHold
 from runtime.clock import RealClock
 from sixfold.capacity import check_first_wish, wish_of
 from sixfold.errors import CommandFailed
@@ -24,7 +24,7 @@ _INSTANCES = [Instance(id, "az1", id, f"{id}:5440") for id in ("db1", "db2")]
 IN_CONTAINERS = rules.appoint(
     rules.put_nodes(rules.create_volume(State(), "main", 1), (), _INSTANCES),
     "main",
-    Appointment(1, "db1", "", 0),
+    WriterTerm(1, "db1", "", 0),
 )
 PLAIN = rules.put_endpoints(IN_CONTAINERS, endpoints_at("127.0.0.1:5440", "main"))
 PAUSED = pausing.pause(pausing.set_capacity(PLAIN, "main", PAUSES, 0), "main", 1)
@@ -99,8 +99,8 @@ def report(gateways, id, **sessions):
 
 async def test_a_hold_waits_for_each_gateway_and_lasts_until_the_next_writer_serves():
     asked = asyncio.Event()
-    gateways = GatewayWatch(RealClock(), asked.set)
-    gap = PlannedGap(gateways, RealClock(), "main")
+    gateways = GatewayRegistry(RealClock(), asked.set)
+    gap = SwitchoverHold(gateways, RealClock(), "main")
 
     async def change_writer():
         async with gap.holding(wanted=True):
@@ -122,7 +122,7 @@ async def test_a_hold_waits_for_each_gateway_and_lasts_until_the_next_writer_ser
 
 
 async def test_a_client_or_a_silent_gateway_calls_a_pause_off():
-    gateways = GatewayWatch(RealClock(), lambda: None)
+    gateways = GatewayRegistry(RealClock(), lambda: None)
     with gateways.asking("a"):
         assert not await gateways.hold("main", 0.01, pausing=True)
         report(gateways, "a", in_use=True)

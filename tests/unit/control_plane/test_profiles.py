@@ -4,26 +4,26 @@ from dataclasses import replace
 
 import pytest
 
-from archive.contents import Base, Facts, Mark
-from archive.recipes import Recipe
+from archive.contents import BaseBackup, ClusterProperties, LogPosition
+from archive.recipes import RestorePlan
 from control_plane.decisions import profiles, rules
 from control_plane.decisions.backups import facts_of
-from control_plane.decisions.choosing_writer import Candidate, Sight, decide
+from control_plane.decisions.choosing_writer import Candidate, Liveness, decide
 from control_plane.decisions.deleting import begin_deletion, is_due
 from control_plane.decisions.event_log import EVENTS_KEPT, with_events
 from control_plane.decisions.memos import JSON_LENGTH_MAX, put_memos
-from control_plane.decisions.model import Appointment, Instance, Memo, Origin, RestoreWish
+from control_plane.decisions.model import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
 from control_plane.decisions.restoring import begin_restore, give_name
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.own_machine import endpoints_at
 from volume.errors import InvalidRequest, Protected, RecordChanged
-from volume.options import Admin, Options
-from volume.regions import Charter, Reign, Standing
+from volume.options import Admin, ClusterParameters
+from volume.regions import GlobalTopology, PrimaryTerm, RegionState
 from volume.timeline import EMPTY_TIMELINE
 
 MAIN = rules.create_volume(State(), "main", 1)
-OPTIONS = Options(0, (("work_mem", "8MB"),), Admin("boss", "shop", "verifier"))
+OPTIONS = ClusterParameters(0, (("work_mem", "8MB"),), Admin("boss", "shop", "verifier"))
 
 
 def forked(state, source, name):
@@ -64,7 +64,7 @@ def test_a_copy_with_an_end_ends_no_later_than_its_source():
 
 
 def test_a_protected_cluster_outlives_its_end_and_passes_on_neither():
-    record = Memo("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
+    record = ApiRecord("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
     state = backtracked(put_memos(profiles.set_end(DEV, "dev", 10, 1000), [record]), "dev")
     with pytest.raises(Protected, match="dev --no-deletion-protection"):
         begin_deletion(state, "dev")
@@ -76,17 +76,19 @@ def test_a_protected_cluster_outlives_its_end_and_passes_on_neither():
 
 def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
     state = backtracked(rules.change_profile(DEV, "dev", options=OPTIONS), "dev")
-    mark = Mark(1, 1, EMPTY_TIMELINE, ())
-    recipe = Recipe(mark, facts_of(state, state.volume("dev~1").id, Facts(0)), Base(mark, ()))
-    following = Standing("west", Charter("id", (), (Reign(1, "id", "east", 0),), "sixfold"))
-    for standing, options in ((Standing(), OPTIONS), (following, Options())):
-        state = begin_restore(State(standing=standing), RestoreWish("main", "/b"), "", recipe, (), 1)
+    mark = LogPosition(1, 1, EMPTY_TIMELINE, ())
+    recipe = RestorePlan(
+        mark, facts_of(state, state.volume("dev~1").id, ClusterProperties(0)), BaseBackup(mark, ())
+    )
+    following = RegionState("west", GlobalTopology("id", (), (PrimaryTerm(1, "id", "east", 0),), "sixfold"))
+    for standing, options in ((RegionState(), OPTIONS), (following, ClusterParameters())):
+        state = begin_restore(State(standing=standing), RestoreSpec("main", "/b"), "", recipe, (), 1)
         assert give_name(state, "main").profile("main").options == options
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():
     before = profiles.set_options(profiles.set_end(DEV, "dev", 100, 0), "dev", OPTIONS)
-    before = put_memos(cloned(before, "dev", "child"), [Memo("k", "{}", cluster="dev")])
+    before = put_memos(cloned(before, "dev", "child"), [ApiRecord("k", "{}", cluster="dev")])
     state = backtracked(before, "dev")
     assert not state.profile("dev~1").is_over(200)
     assert forked(state, "dev~1", "early").profile("early").options.admin == OPTIONS.admin
@@ -133,23 +135,27 @@ def test_what_was_chosen_for_an_instance_outlives_its_configuration():
 
 
 def test_the_first_instance_after_the_last_one_is_appointed_before_it_answers():
-    history = [Appointment(1, "gone", "the first writer", 0.0)]
-    assert decide(history, [Candidate("new", Sight.UNKNOWN)], 1.0).writer == "new"
+    history = [WriterTerm(1, "gone", "the first writer", 0.0)]
+    assert decide(history, [Candidate("new", Liveness.UNKNOWN)], 1.0).writer == "new"
 
 
 def test_memos_need_their_version_and_go_with_what_they_describe():
-    wishes = [Memo("c", "1", cluster="dev"), Memo("i", "2", instance="dev-db1"), Memo("free", "3")]
+    wishes = [
+        ApiRecord("c", "1", cluster="dev"),
+        ApiRecord("i", "2", instance="dev-db1"),
+        ApiRecord("free", "3"),
+    ]
     state = put_memos(DEV, wishes)
     with pytest.raises(RecordChanged):
-        put_memos(state, [Memo("free", "4")])
+        put_memos(state, [ApiRecord("free", "4")])
     for wrong in (
-        Memo("x", "1", cluster="no"),
-        Memo("x", "1", instance="no"),
-        Memo("x", "1" * (JSON_LENGTH_MAX + 1)),
+        ApiRecord("x", "1", cluster="no"),
+        ApiRecord("x", "1", instance="no"),
+        ApiRecord("x", "1" * (JSON_LENGTH_MAX + 1)),
     ):
         with pytest.raises(InvalidRequest):
             put_memos(state, [wrong])
-    assert encode_changes(state, put_memos(state, [Memo("free", "", 1)])) == {"memo/free": None}
+    assert encode_changes(state, put_memos(state, [ApiRecord("free", "", 1)])) == {"memo/free": None}
     assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").memos) == ["free"]
 
 
@@ -160,14 +166,14 @@ def test_events_are_read_off_the_changes():
     assert told(MAIN, DEV) == [("cluster", "dev", "creation"), ("instance", "dev-db1", "creation")]
     assert told(DEV, forked(DEV, "dev", "unfinished+")) == told(DEV, backtracked(DEV, "dev")) == []
     assert told(DEV, forked(DEV, "dev", "kept")) == [("snapshot", "kept", "creation")]
-    first = rules.appoint(DEV, "dev", Appointment(1, "dev-db1", "the first writer", 0.0))
+    first = rules.appoint(DEV, "dev", WriterTerm(1, "dev-db1", "the first writer", 0.0))
     for reason, category in (("dev-db1: no answer", "failover"), ("backtrack to noon", "backtrack")):
-        second = rules.appoint(first, "dev", Appointment(2, "other", reason, 0.0))
+        second = rules.appoint(first, "dev", WriterTerm(2, "other", reason, 0.0))
         assert told(first, second) == [("cluster", "dev", category)]
 
 
 def test_the_event_log_is_bounded_and_all_is_stored():
-    state = put_memos(profiles.set_options(DEV, "dev", OPTIONS), [Memo("volume/1", "{}")])
+    state = put_memos(profiles.set_options(DEV, "dev", OPTIONS), [ApiRecord("volume/1", "{}")])
     for number in range(EVENTS_KEPT + 1):
         before = state
         state = with_events(before, profiles.restart_instance(before, "dev-db1"), float(number))

@@ -1,7 +1,7 @@
 """A node that had no room is left alone for a while, or until it has room again."""
 
 from control_plane.decisions.model import NodeId, NodeReport, SegmentReport
-from control_plane.decisions.refusals import REFUSED_S, Refusals
+from control_plane.decisions.refusals import REFUSED_S, NodesOutOfSpace
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 
@@ -27,7 +27,7 @@ def _report(free_bytes: int, state: SegmentState = SegmentState.OK) -> NodeRepor
 
 
 def test_a_node_that_could_make_no_segment_is_left_alone_until_it_makes_one() -> None:
-    refusals = Refusals()
+    refusals = NodesOutOfSpace()
     refusals.note(_NODE, 10.0)
     refusals.note_report(_NODE, _report(1000), 11.0)
     assert refusals.current(9.9 + REFUSED_S) == {_NODE}
@@ -38,7 +38,7 @@ def test_a_node_that_could_make_no_segment_is_left_alone_until_it_makes_one() ->
 
 def test_a_node_that_was_full_and_is_not_any_more_is_asked_again() -> None:
     for refused in (True, False):
-        refusals = Refusals()
+        refusals = NodesOutOfSpace()
         if refused:
             refusals.note(_NODE, 10.0)
             refusals.note_report(_NODE, _report(1000), 10.5)
@@ -52,7 +52,7 @@ def test_a_node_that_was_full_and_is_not_any_more_is_asked_again() -> None:
 
 
 def test_more_room_that_is_not_enough_is_no_room() -> None:
-    refusals = Refusals()
+    refusals = NodesOutOfSpace()
     for free_bytes in (10, 1000, 100_000):
         refusals.note_report(_NODE, _report(free_bytes, SegmentState.LACKS_ROOM), 10.0)
     assert refusals.current(10.0) == {_NODE}

@@ -13,22 +13,22 @@ from sixfold.errors import CommandFailed
 from sixfold.region_urls import parse_region
 from sixfold.regions import parse_limit
 from volume.errors import InvalidRequest
-from volume.regions import Progress, Region, Standing
+from volume.regions import Progress, Region, RegionState
 
 
-def _regions(names: str) -> list[Standing]:
+def _regions(names: str) -> list[RegionState]:
     first, *others = (Region(name, f"{name}:1", f"{name}:2") for name in names)
     standing = rules.founded(first, "user", "id", 1.0)
     for each in others:
         standing = rules.joined(standing, each, first)
-    return [Standing(name, standing.charter) for name in names]
+    return [RegionState(name, standing.charter) for name in names]
 
 
-def _begun(standing: Standing, parting: str = "") -> Standing:
+def _begun(standing: RegionState, parting: str = "") -> RegionState:
     return rules.served(standing, standing.charter.mark, parting, "user")
 
 
-def _promoted(standing: Standing, complete_s: float, now_s: float) -> Standing:
+def _promoted(standing: RegionState, complete_s: float, now_s: float) -> RegionState:
     return rules.promoted(standing, Progress(True, complete_s=complete_s), f"at {now_s}", now_s)
 
 

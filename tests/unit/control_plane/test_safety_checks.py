@@ -11,20 +11,20 @@ import pytest
 from control_plane.decisions import memos, profiles, rules
 from control_plane.decisions.deleting import begin_deletion, is_due
 from control_plane.decisions.memos import put_memos
-from control_plane.decisions.model import Memo, Node
+from control_plane.decisions.model import ApiRecord, Node
 from control_plane.decisions.state import State
-from control_plane.decisions.trust import Trust
+from control_plane.decisions.trust import Pki
 from control_plane.guard_callers import who_is
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from launcher import pids
 from runtime.callers import Caller
-from runtime.master_key import ClusterKey
+from runtime.master_key import DataKey
 from volume.errors import InvalidRequest, Protected
 
 DEV = profiles.set_end(rules.create_volume(rules.create_volume(State(), "main", 1), "dev", 1), "dev", 1, 1)
 ARN = "arn:aws:rds:us-west-2:000000000000:cluster:dev"
-PROTECTED = Memo(ARN, '{"DeletionProtection": true}', cluster="dev")
+PROTECTED = ApiRecord(ARN, '{"DeletionProtection": true}', cluster="dev")
 
 
 @pytest.mark.parametrize(
@@ -34,8 +34,8 @@ PROTECTED = Memo(ARN, '{"DeletionProtection": true}', cluster="dev")
         [replace(PROTECTED, json="[]")],
         [replace(PROTECTED, json="[" * 100_000)],
         [replace(PROTECTED, cluster="")],
-        [Memo("a note:cluster:dev", "{}", cluster="dev"), PROTECTED],
-        [Memo(ARN.replace("us-west-2", "eu-west-1"), "{}", cluster="dev"), PROTECTED],
+        [ApiRecord("a note:cluster:dev", "{}", cluster="dev"), PROTECTED],
+        [ApiRecord(ARN.replace("us-west-2", "eu-west-1"), "{}", cluster="dev"), PROTECTED],
     ],
 )
 def test_a_cluster_that_may_be_protected_is_not_deleted(records):
@@ -51,15 +51,15 @@ def test_only_the_clusters_own_record_protects_it():
 
 
 def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):
-    state = put_memos(DEV, [Memo("a", "1" * 100), Memo("b", "1" * 100)])
+    state = put_memos(DEV, [ApiRecord("a", "1" * 100), ApiRecord("b", "1" * 100)])
     monkeypatch.setattr(memos, "TOTAL_LENGTH_MAX", 50)
     with pytest.raises(InvalidRequest, match="all API records"):
-        put_memos(state, [Memo("c", "1")])
-    assert put_memos(state, [Memo("a", "", version=1)]).memos.keys() == {"b"}
+        put_memos(state, [ApiRecord("c", "1")])
+    assert put_memos(state, [ApiRecord("a", "", version=1)]).memos.keys() == {"b"}
 
 
 async def test_encrypted_metadata_refuses_a_plaintext_value(tmp_path):
-    path, key = tmp_path / "metadata.db", ClusterKey(bytes(32), tmp_path)
+    path, key = tmp_path / "metadata.db", DataKey(bytes(32), tmp_path)
     await (metadata := Metadata(SqliteStore(path), key=key)).put_nodes([Node("s1", "az1", "h:1")], [])
     await metadata.close()
     with closing(sqlite3.connect(path)) as db, db:
@@ -80,6 +80,6 @@ def test_a_process_that_cannot_be_inspected_does_not_count_as_exited():
 
 
 def test_a_revoked_certificate_has_no_role_even_before_the_policy_file_says_so():
-    state = State(trust=Trust("", "", names=("new", "old"), revoked=("old",)))
+    state = State(trust=Pki("", "", names=("new", "old"), revoked=("old",)))
     new, old = (who_is(Caller(name=name, is_encrypted=True), state, None, 0) for name in ("new", "old"))
     assert new.right is not None and old.right is None

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from clients.storage import STORAGE
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.clusters import Clusters
 from control_plane.decisions.model import Instance, Node, NodeId, Reason
 from control_plane.forks import Forks
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from control_plane.server import ControlServer, own_facts
 from control_plane.volumes import Volumes
 from proto import control_pb2 as pb
@@ -61,8 +61,8 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     metadata = Metadata(SqliteStore(tmp_path / "metadata.db"))
     nodes = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", storage.address) for i in range(6)]
     await metadata.put_nodes(nodes, [Instance("w1", "az1", "127.0.0.1:1")])
-    agents = Agents(transport)
-    observer = Observer(agents, metadata, RealClock())
+    agents = RpcClients(transport)
+    observer = NodePoller(agents, metadata, RealClock())
     volumes = Volumes(metadata, agents, observer, RealClock())
     await observer.look(1.0)
     await volumes.create_main(1 << 20)

@@ -18,8 +18,8 @@ from control_plane.decisions.model import (
     SegmentReport,
     SlotHolder,
 )
-from control_plane.decisions.status import Seen, StatusSources, describe
-from launcher.plan import ProcessFacts, Wanted
+from control_plane.decisions.status import AgedReport, StatusSources, describe
+from launcher.plan import DesiredState, ProcessStatus
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 
@@ -61,9 +61,9 @@ def instance_report(state: str = "ok") -> InstanceReport:
 
 
 def view(instance_ago_s: float = 0.1, state: str = "ok") -> StatusSources:
-    own = ProcessFacts("control", "control", "", "h:5450", Wanted.RUNNING, pid=1)
-    paused = ProcessFacts("s5", "storage", "az3", "h:4", Wanted.PAUSED, pid=2, paused=True)
-    dead = ProcessFacts("s6", "storage", "az3", "h:5", Wanted.KILLED)
+    own = ProcessStatus("control", "control", "", "h:5450", DesiredState.RUNNING, pid=1)
+    paused = ProcessStatus("s5", "storage", "az3", "h:4", DesiredState.PAUSED, pid=2, paused=True)
+    dead = ProcessStatus("s6", "storage", "az3", "h:5", DesiredState.KILLED)
     return StatusSources(
         "main",
         [volume(created=5)],
@@ -71,13 +71,13 @@ def view(instance_ago_s: float = 0.1, state: str = "ok") -> StatusSources:
         [Instance("w1", "az1", "h:5460")],
         [own, paused, dead],
         {
-            NodeId("s1"): Seen(node_report(0, 99), 0.1),
-            NodeId("s2"): Seen(node_report(1, 90, SegmentState.BEHIND), 0.1),
-            NodeId("s3"): Seen(node_report(2, 99), SILENT),
-            NodeId("s4"): Seen(NodeReport((), 0), 0.1),
-            NodeId("s5"): Seen(node_report(4, 99), 0.1),
+            NodeId("s1"): AgedReport(node_report(0, 99), 0.1),
+            NodeId("s2"): AgedReport(node_report(1, 90, SegmentState.BEHIND), 0.1),
+            NodeId("s3"): AgedReport(node_report(2, 99), SILENT),
+            NodeId("s4"): AgedReport(NodeReport((), 0), 0.1),
+            NodeId("s5"): AgedReport(node_report(4, 99), 0.1),
         },
-        {"w1": Seen(instance_report(state), instance_ago_s)},
+        {"w1": AgedReport(instance_report(state), instance_ago_s)},
     )
 
 
@@ -170,7 +170,7 @@ def wide_view(*replacements: SlotHolder, silent: tuple[str, ...] = (), **more: A
         for member in changed.members
     }
     seen = {
-        node.id: Seen(reports.get(node.id, NodeReport((), 1)), 99.0 if node.id in silent else 0.1)
+        node.id: AgedReport(reports.get(node.id, NodeReport((), 1)), 99.0 if node.id in silent else 0.1)
         for node in [*NODES, *SPARES]
     }
     view = StatusSources("main", [replace(volume(), groups=(changed,))], [*NODES, *SPARES], [], [], seen)
@@ -191,9 +191,9 @@ def test_a_change_says_from_where_to_where_why_and_how_far() -> None:
     view = wide_view(SlotHolder(2, NodeId("s8"), True, Reason.MOVE))
     (report,) = view.node_reports[NodeId("s8")].report.segments
     filling = NodeReport((replace(report, fill=Fill("s4", 300, 1_000, 70)),), 1)
-    (change,) = shown(replace(view, node_reports={**view.node_reports, NodeId("s8"): Seen(filling, 0.1)}))[
-        "changes"
-    ]
+    (change,) = shown(
+        replace(view, node_reports={**view.node_reports, NodeId("s8"): AgedReport(filling, 0.1)})
+    )["changes"]
     assert change == {
         "group": 0,
         "slot": 2,

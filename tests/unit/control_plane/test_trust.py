@@ -17,14 +17,14 @@ from control_plane.decisions.trust import RegionToken
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.trust import RegionTransport, adopt_authority, certify, is_open_to_all, renewed
-from control_plane.trust_edge import TrustEdge
+from control_plane.trust_edge import PkiHandlers
 from db_instance.engines.identity import Identity
 from endpoints.gateway.certificate import GatewayTls
 from proto import trust_pb2 as pb
 from runtime.callers import caller
 from runtime.certificates import LIFE_S, found_cluster, make_key, make_request
 from runtime.clock import RealClock
-from runtime.door import Doorkeeper
+from runtime.door import AdmissionPolicy
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy, write_whole
 from runtime.transport import Handlers
@@ -51,7 +51,7 @@ class Cluster:
     async def start_control(self, tls):
         await adopt_authority(self.metadata, tls)
         transport = self.transport(tls)
-        edge = TrustEdge(self.metadata, transport, RealClock(), is_local=False)
+        edge = PkiHandlers(self.metadata, transport, RealClock(), is_local=False)
         self.control = await self.serve(transport, TRUST.answered_by(edge))
 
     async def start_node(self, id, tls):
@@ -227,7 +227,7 @@ async def test_another_region_is_called_with_its_token(cluster):
 
     found_cluster(cluster.folder / "west", "m1", [])
     west, handlers = Tls.load(cluster.folder / "west"), Handlers({"who": token_of_caller})
-    keeper = Doorkeeper()
+    keeper = AdmissionPolicy()
     keeper.admits_strangers = True
     with_tls = await cluster.serve(cluster.transport(west), handlers, keeper=keeper)
     abroad, token = RegionTransport(cluster.metadata), f"secret.{authority_hash(west.authority)}"

@@ -9,12 +9,12 @@ from prometheus_client import CollectorRegistry
 
 from clients.instance import INSTANCE
 from clients.storage import STORAGE
-from control_plane.agents import Agents
-from control_plane.decisions.model import Appointment, Node, NodeId, Reason, SlotHolder
+from control_plane.agents import RpcClients
+from control_plane.decisions.model import Node, NodeId, Reason, SlotHolder, WriterTerm
 from control_plane.gauges import Gauges
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from control_plane.volumes import FIRST_NODES_S, Volumes
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
@@ -85,8 +85,8 @@ class Cluster:
         self.clock = StandingClock()
         self.storage = StorageNodes()
         self.metadata = Metadata(SqliteStore(path))
-        agents = Agents(self.storage)
-        self.observer = Observer(agents, self.metadata, RealClock())
+        agents = RpcClients(self.storage)
+        self.observer = NodePoller(agents, self.metadata, RealClock())
         self.volumes = Volumes(self.metadata, agents, self.observer, self.clock)
 
     async def begin(self) -> None:
@@ -182,13 +182,13 @@ async def test_a_writer_that_is_replaced_while_segments_are_made_gets_no_epoch(c
     cluster.storage.down = {"h:3", "h:4", "h:5"}
     await cluster.begin()
     cluster.storage.down, cluster.storage.slow = set(), {"h:3", "h:4", "h:5"}
-    await cluster.metadata.appoint("main", Appointment(1, "w1", "the first writer", 0.0))
+    await cluster.metadata.appoint("main", WriterTerm(1, "w1", "the first writer", 0.0))
     opening = asyncio.create_task(cluster.volumes.open("main", "w1"))
     main = (await cluster.metadata.volume("main")).id
     async with asyncio.timeout(10):
         while not cluster.volumes.is_asking(main, GroupId(0), NodeId("s4")):
             await asyncio.sleep(0)
-    await cluster.metadata.appoint("main", Appointment(2, "w2", "w1 is lost", 0.0))
+    await cluster.metadata.appoint("main", WriterTerm(2, "w2", "w1 is lost", 0.0))
     cluster.storage.hurry.set()
     with pytest.raises(StaleEpoch, match="w2 writes it, not w1"):
         await opening

@@ -6,7 +6,7 @@ import pytest
 
 from control_plane.decisions.kept_history import (
     NO_HISTORY,
-    Moment,
+    VdlSample,
     forkable_from,
     is_cut_short,
     is_due,
@@ -20,7 +20,7 @@ from volume.timeline import Timeline
 GROUP = GroupId(0)
 SIX = tuple(SlotHolder(slot, NodeId(f"s{slot + 1}"), created=True) for slot in range(6))
 MAIN = PlacedVolume(VolumeId(1), "main", 1 << 20, Epoch(1), "w", (Group(GROUP, Epoch(1), SIX),), window_s=100)
-MOMENTS = [Moment(time_s, Lsn(lsn)) for time_s, lsn in ((1000, 10), (1050, 20), (1100, 30), (1150, 40))]
+MOMENTS = [VdlSample(time_s, Lsn(lsn)) for time_s, lsn in ((1000, 10), (1050, 20), (1100, 30), (1150, 40))]
 
 
 def _fork(lsn: int, made: int) -> PlacedVolume:
@@ -60,7 +60,7 @@ def test_where_a_window_begins(
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_when_a_moment_is_noted(
-    why: str, moments: list[Moment], window_s: int, now_s: float, vdl: int, due: bool
+    why: str, moments: list[VdlSample], window_s: int, now_s: float, vdl: int, due: bool
 ) -> None:
     assert is_due(moments, window_s, now_s, Lsn(vdl)) == due
 

@@ -5,30 +5,30 @@ from dataclasses import replace
 import pytest
 
 from control_plane.decisions import group_rules, rules
-from control_plane.decisions.model import Appointment, GroupMember, WriterGroup
+from control_plane.decisions.model import GroupMember, WriterGroup, WriterTerm
 from control_plane.decisions.state import State
 from control_plane.decisions.writer_group import (
     COPY_PAUSE_S,
     Admit,
     Copy,
-    Excuse,
-    Heard,
+    MemberReport,
     NextGeneration,
+    StopCounting,
     Wait,
     next_step,
 )
 from control_plane.metadata.encoding import decode, encode_changes
-from volume.writer_group import Founding, MemberState
+from volume.writer_group import GroupBootstrap, MemberState
 
 _NOW_S = 10 * COPY_PAUSE_S
-_FOUNDED = Founding("run a", ())
+_FOUNDED = GroupBootstrap("run a", ())
 _ADDRESSES = {"db1": "h:1", "db2": "h:2", "db3": "h:3"}
 
 
 def _heard(id, state="unknown", counts=True, copied_at_s=0.0, **fields):
     member = GroupMember(id, id, counts=counts, copied_at_s=copied_at_s)
     said = {} if state == "unknown" else {"run": f"run {id}", "position": f"has {id}"}
-    return Heard(member, state=MemberState(state), **said | fields)
+    return MemberReport(member, state=MemberState(state), **said | fields)
 
 
 def _step(founding, *members):
@@ -39,7 +39,7 @@ def test_the_member_with_most_founds_and_fetches_from_all_that_count():
     step = _step(
         None, _heard("a", "waiting"), _heard("b", "waiting", transactions=9), _heard("c", counts=False)
     )
-    assert step == Founding("run b", (("a", "has a"), ("b", "has b")))
+    assert step == GroupBootstrap("run b", (("a", "has a"), ("b", "has b")))
 
 
 @pytest.mark.parametrize("state", ["unknown", "joining", "cut off"])
@@ -70,7 +70,7 @@ def test_a_generation_is_founded_only_once(founder, other, expected):
         (_heard("b", has_volume=False, counts=False), _heard("c", "waiting"), Copy("b")),
         (_heard("b", "waiting", outdated=True), _heard("c"), Copy("b")),
         (_heard("b", "waiting", outdated=True, copied_at_s=_NOW_S - 1), _heard("c"), Admit("b", "run b")),
-        (_heard("b", is_dead=True), _heard("c"), Excuse("b")),
+        (_heard("b", is_dead=True), _heard("c"), StopCounting("b")),
         (_heard("b", is_dead=True, counts=False), _heard("c", "waiting"), Admit("c", "run c")),
     ],
 )
@@ -91,7 +91,7 @@ def test_nobody_is_admitted_while_the_group_has_not_noticed_an_ended_engine(gone
 
 def _group():
     state = rules.create_volume(State(), "main", 1 << 20)
-    state = rules.appoint(state, "main", Appointment(1, "db2", "the first writer", 0.0, 1.0))
+    state = rules.appoint(state, "main", WriterTerm(1, "db2", "the first writer", 0.0, 1.0))
     state = group_rules.put_members(state, _ADDRESSES, 2.0)
     for member in state.writer_group.members[::2]:
         state = group_rules.give_volume(
@@ -101,7 +101,7 @@ def _group():
 
 
 def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
-    state = group_rules.note_founding(_group(), Founding("run", (("db2", "text"),)))
+    state = group_rules.note_founding(_group(), GroupBootstrap("run", (("db2", "text"),)))
     found = [(each.volume, each.counts) for each in state.seated()]
     assert found == [("main@db1", False), ("main", True), ("main@db3", False)]
     assert state.writer_group.generation > 1  # instances ignore orders of an older term

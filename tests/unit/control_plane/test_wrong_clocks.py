@@ -8,7 +8,7 @@ import pytest
 from archive.recipes import recipe_at
 from control_plane.decisions.clock_history import PROBATION_S, ClockHistory, stored_history, with_history
 from control_plane.decisions.fork_points import ANY_LSN, Bound
-from control_plane.decisions.model import Profile
+from control_plane.decisions.model import ClusterSpec
 from control_plane.decisions.state import State
 from control_plane.deployment_clock import DeploymentClock
 from control_plane.server import clock_status
@@ -171,7 +171,7 @@ def test_many_jumps_take_bounded_room_and_none_is_forgotten():
 )
 def test_a_jump_delays_the_end_of_a_time_to_live_that_it_skips(created_s, expires_s, delay_s):
     profile, jumped = (
-        Profile(created_s=created_s, expires_s=expires_s),
+        ClusterSpec(created_s=created_s, expires_s=expires_s),
         ClockHistory(1000).advanced(1000 + MONTH, 0),
     )
     assert jumped.advanced(jumped.now_s, 0).delays_end(profile) == bool(delay_s)

@@ -3,15 +3,15 @@
 import pytest
 
 from db_instance.capacity.cgroup import Cgroup, Pressure
-from db_instance.capacity.home import Home
-from db_instance.capacity.rule import Demand, Rule
+from db_instance.capacity.home import ParentCgroup
+from db_instance.capacity.rule import CapacityPolicy, Demand
 from volume.limits import GIB
 
 IDLE = Demand(0.0)
 
 
 def course(loads, least=0.5, most=16):
-    rule = Rule()
+    rule = CapacityPolicy()
     rule.set_range(least, most)
     found = []
     for second, load in enumerate(loads):
@@ -46,7 +46,7 @@ def test_capacity_stays_above_the_memory_that_cannot_be_taken_back():
 
 
 def test_a_new_range_counts_at_once_and_a_cluster_that_pauses_has_half_an_acu():
-    rule = Rule()
+    rule = CapacityPolicy()
     for least, most, acus in ((4, 8, 4), (0, 2, 2), (0, 0.5, 0.5)):
         rule.set_range(least, most)
         assert rule.acus == acus
@@ -55,7 +55,7 @@ def test_a_new_range_counts_at_once_and_a_cluster_that_pauses_has_half_an_acu():
 def test_the_files_of_version_2(tmp_path):
     for name in ("ours-1", "theirs-1"):
         (tmp_path / name).mkdir()
-    group = Cgroup(Home(tmp_path, 2, has_memory=True), "ours")
+    group = Cgroup(ParentCgroup(tmp_path, 2, has_memory=True), "ours")
     assert set(tmp_path.iterdir()) == {group.folder, tmp_path / "theirs-1"}
     files = {
         **dict.fromkeys(("cpu.max", "memory.high", "cgroup.procs"), ""),

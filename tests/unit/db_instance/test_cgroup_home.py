@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from db_instance.capacity.home import SERVICES, Home, NoCgroup, find_home, prepare_home
+from db_instance.capacity.home import SERVICES, NoCgroup, ParentCgroup, find_home, prepare_home
 from db_instance.capacity.own_processes import is_ours, names_sixfold
 
 
@@ -52,7 +52,7 @@ def test_controllers_that_are_handed_down_are_taken_as_they_are_also_from_the_le
     proc, own = version_2(tmp_path, subtree_control=controllers, procs="1")
     for path in ("own", f"own/{SERVICES}"):
         (proc / "cgroup").write_text(f"0::/{path}\n")
-        assert prepare_home(proc) == Home(own, 2, "memory" in controllers)
+        assert prepare_home(proc) == ParentCgroup(own, 2, "memory" in controllers)
 
 
 def test_own_processes_move_into_the_leaf_and_then_the_controllers_are_handed_down(tmp_path, ours):

@@ -5,7 +5,7 @@ import pytest
 from db_instance.config import setting_of
 from db_instance.engines.engine import Activity
 from db_instance.engines.postgres.start import serves_readers
-from db_instance.following import Following
+from db_instance.following import ReplicationWatch
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,7 @@ from db_instance.following import Following
     ],
 )
 def test_silence_counts_only_while_one_writer_serves(served, silent_s, follows) -> None:
-    following = Following()
+    following = ReplicationWatch()
     for term, times in served.items():
         for now_s in times:
             following.note_writer_serves(term, now_s)

@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
-from db_instance.capacity.governor import Governor
-from db_instance.capacity.home import Home
+from db_instance.capacity.governor import CapacityController
+from db_instance.capacity.home import ParentCgroup
 from volume.capacity import Capacity
 from volume.limits import GIB
 
@@ -23,7 +23,7 @@ class Run:
     def __init__(self, folder):
         self.serves, self._now_s, self._folder = True, 0.0, folder
         self._sleeps = asyncio.Queue()
-        self.governor = Governor(find=lambda: Home(folder, 2, has_memory=True))
+        self.governor = CapacityController(find=lambda: ParentCgroup(folder, 2, has_memory=True))
         self.governor.take(Capacity(min_acu=0.5, max_acu=4))
         self.task = asyncio.create_task(self.governor.govern(lambda: self.serves, self))
 

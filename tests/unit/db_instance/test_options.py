@@ -3,7 +3,7 @@
 import pytest
 
 from db_instance.engines.engine import EngineError
-from db_instance.engines.postgres.access import Logins, tightened
+from db_instance.engines.postgres.access import HbaRules, tightened
 from db_instance.log_files import list_logs, read_log
 from db_instance.tuning import sort_out
 from volume.database import EngineName
@@ -65,7 +65,7 @@ def test_only_the_bad_settings_are_left_out():
 def test_options_tighten_a_users_rules_and_open_no_address():
     kept = "local all all trust\nhost all all 10.0.0.9/32 reject\n# host all all all trust\nhost all joe all md5\n"
     rule = "host shop all 10.0.0.0 255.0.0.0 trust"
-    text = tightened(kept + rule, Logins(('su"per',), "boss", bind_port=9))
+    text = tightened(kept + rule, HbaRules(('su"per',), "boss", bind_port=9))
     assert text.removeprefix(kept).replace(" 10.0.0.0 255.0.0.0", "").splitlines() == [
         'host shop "su""per" trust',
         'host shop "boss" scram-sha-256',

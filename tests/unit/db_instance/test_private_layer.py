@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.private_layer import PrivateLayer
+from db_instance.private_layer import LocalOverlay
 from volume.ids import PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 
@@ -37,8 +37,8 @@ def view() -> ViewInMemory:
 
 
 @pytest.fixture
-def layer(view: ViewInMemory, tmp_path: Path) -> Iterator[PrivateLayer]:
-    made = PrivateLayer(view, tmp_path)
+def layer(view: ViewInMemory, tmp_path: Path) -> Iterator[LocalOverlay]:
+    made = LocalOverlay(view, tmp_path)
     yield made
     made.close()
 
@@ -46,7 +46,7 @@ def layer(view: ViewInMemory, tmp_path: Path) -> Iterator[PrivateLayer]:
 _ONE, _TWO, _BEYOND = PageNumber(1), PageNumber(2), PageNumber(11)
 
 
-async def test_its_own_pages_hide_those_of_the_view(layer: PrivateLayer) -> None:
+async def test_its_own_pages_hide_those_of_the_view(layer: LocalOverlay) -> None:
     assert layer.get(_ONE) is None
     assert await layer.read([_ONE, _TWO]) == [_page(b"view 1"), _page(b"view 2")]
     layer.commit({_TWO: _page(b"own")})
@@ -57,21 +57,21 @@ async def test_its_own_pages_hide_those_of_the_view(layer: PrivateLayer) -> None
     assert layer.size_bytes == PAGE_SIZE_BYTES
 
 
-async def test_what_is_written_while_others_are_read_counts(layer: PrivateLayer) -> None:
+async def test_what_is_written_while_others_are_read_counts(layer: LocalOverlay) -> None:
     reading = asyncio.create_task(layer.read([_ONE, _TWO]))
     await asyncio.sleep(0)
     layer.commit({_TWO: _page(b"own")})
     assert await reading == [_page(b"view 1"), _page(b"own")]
 
 
-async def test_beyond_the_view_are_zeros(layer: PrivateLayer) -> None:
+async def test_beyond_the_view_are_zeros(layer: LocalOverlay) -> None:
     assert layer.get(_BEYOND) == bytes(PAGE_SIZE_BYTES)
     assert await layer.read([_BEYOND]) == [bytes(PAGE_SIZE_BYTES)]
     await layer.grow(20)
     assert layer.size_pages == 20
 
 
-async def test_every_commit_is_durable_at_once(layer: PrivateLayer) -> None:
+async def test_every_commit_is_durable_at_once(layer: LocalOverlay) -> None:
     called: list[str] = []
     lsn = layer.commit({_ONE: _page(b"own")})
     layer.when_durable(lsn, lambda: called.append("durable"))

@@ -3,7 +3,7 @@
 import pytest
 
 from db_instance.engines.engine import Activity
-from db_instance.tally import Tally
+from db_instance.tally import UsageCounters
 from runtime.clock import RealClock
 
 
@@ -17,7 +17,7 @@ class SteppedClock(RealClock):
 @pytest.mark.parametrize(("connections", "cores", "measured"), [(0, 0.001, 4), (1, 0.001, 20), (0, 0.5, 20)])
 def test_only_an_idle_instance_measures_rarely(connections, cores, measured):
     clock, seen = SteppedClock(), set()
-    tally = Tally(clock, lambda: cores * clock.now_s)
+    tally = UsageCounters(clock, lambda: cores * clock.now_s)
     for _ in range(20):
         clock.now_s += 2
         tally.take(None, Activity(connections, 0), follows=False)

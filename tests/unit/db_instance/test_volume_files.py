@@ -8,7 +8,7 @@ import pytest
 
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT
-from db_instance.private_layer import PrivateLayer
+from db_instance.private_layer import LocalOverlay
 from db_instance.volume_files import LocalPages, VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock
@@ -17,14 +17,14 @@ from tests.unit.volume_client.volume_world import World, in_world, page
 from volume.errors import StaleEpoch
 from volume.ids import Lsn
 from volume_client.local.cache import LocalCache
-from volume_client.view import View
+from volume_client.view import ReadSnapshot
 
 
 class EmptyView(ViewInMemory):
     size_pages = 0
 
 
-class Store(PrivateLayer):
+class Store(LocalOverlay):
     awaited = Lsn(0)
 
     async def durable(self, lsn: Lsn) -> None:
@@ -57,13 +57,13 @@ def test_a_read_that_waits_sees_a_write_that_overtakes_it(
         ino = await files.call(files.tree.names.create, ROOT, b"file", stat.S_IFREG | 0o600, 0, 0)
         await files.call(files.tree.write, ino, 0, 4 * old)
         await files.flush()
-        view = await View.open(
+        view = await ReadSnapshot.open(
             world.control_of("r")[0], SimClock(), world.dice, volume.read_point(), "az1", 1 << 20
         )
         local = LocalCache(SimCacheFiles(world.dice, fault_rate=0.0), 1 << 26)
         view.use(local)
         await until_checked(local)
-        layer = PrivateLayer(view, tmp_path)
+        layer = LocalOverlay(view, tmp_path)
         files = VolumeFiles(layer, SimClock(), LocalPages(tmp_path), FILE_NAMES)
         await files.open(0, 0)
         await files.call(files.tree.read, ino, 0, 1)

@@ -6,10 +6,10 @@ from pathlib import Path
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineKilled
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.life import Surroundings
-from db_instance.orders import Orders
-from db_instance.tally import Tally
-from db_instance.tuning import Tuning
+from db_instance.life import InstanceContext
+from db_instance.orders import Assignment
+from db_instance.tally import UsageCounters
+from db_instance.tuning import ParameterApplier
 from db_instance.writer import Writer
 from tests.simulation.log_server import LogServer, Site
 from tests.simulation.process import Process
@@ -40,7 +40,7 @@ def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
     )
     process = Process("w1")
     host, lease = world.network.host("w1", process), LeaseFile(tmp_path / "lease")
-    around = Surroundings(
+    around = InstanceContext(
         config,
         host,
         SimClock(),
@@ -50,11 +50,11 @@ def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
         site.mount,
         lease,
         LocalCache(SimCacheFiles(world.dice), 1 << 20),
-        Tally(SimClock(), lambda: 0.0),
+        UsageCounters(SimClock(), lambda: 0.0),
         lambda: None,
-        Tuning(lambda _: None, SimClock(), lambda: None),
+        ParameterApplier(lambda _: None, SimClock(), lambda: None),
     )  # type: ignore[arg-type]
-    orders = Orders(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))
+    orders = Assignment(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))
     process.spawn(Writer(around, orders).run)
     return process
 

@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from endpoints.cancelling import UNEVEN_MAX, Opening, Session, awaited_first
+from endpoints.cancelling import UNEVEN_MAX, Session, StartupParser, awaited_first
 from volume.endpoint import Target
 
 _TLS = struct.pack("!II", 8, 80877103)
@@ -30,7 +30,7 @@ _HELLO = b"\x16\x03\x01" + bytes(20)
 def test_only_a_cancel_request_is_held_back(
     passed: bytes, cancel: bytes, is_encrypted: bool, piece: int
 ) -> None:
-    opening, sent, found = Opening(), passed + cancel, b""
+    opening, sent, found = StartupParser(), passed + cancel, b""
     for at in range(0, len(sent), piece):
         data = sent[at : at + piece]
         found += data if opening.is_over else opening.receive(data)

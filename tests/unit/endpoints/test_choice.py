@@ -3,7 +3,7 @@
 import pytest
 
 from endpoints.choice import in_order
-from volume.endpoint import Endpoint, Spread, Target
+from volume.endpoint import BalancingPolicy, Endpoint, Target
 
 _ALL = (
     Target("db1", "", writes=True, serves=True),
@@ -26,10 +26,10 @@ _ANY = Endpoint("reader", "")
         ("only those named", Endpoint("", "", only=("db3",)), _ALL, {}, ["db3"]),
         ("all but those named", Endpoint("", "", besides=("db1", "db2")), _ALL, {}, ["db3"]),
         ("its own cluster's", Endpoint("reader", "", cluster="dev"), [*_ALL, _OF_CLONE], {}, ["dev-db1"]),
-        ("never the writer", Endpoint("", "", spread=Spread.READERS), _ALL, {}, ["db2", "db3"]),
+        ("never the writer", Endpoint("", "", spread=BalancingPolicy.READERS), _ALL, {}, ["db2", "db3"]),
         (
             "the writer like a reader",
-            Endpoint("", "", spread=Spread.ALL),
+            Endpoint("", "", spread=BalancingPolicy.ALL),
             _ALL,
             {"db2": 1},
             ["db1", "db3", "db2"],

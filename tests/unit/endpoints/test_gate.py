@@ -6,7 +6,7 @@ import pytest
 
 from clients.control import Routes
 from endpoints.gateway.gate import NoWriter, VolumeReplaced
-from endpoints.gateway.gateways import Gateways
+from endpoints.gateway.gateways import Gateway
 from runtime.socket_transport import SocketTransport
 from volume.endpoint import WRITER_ENDPOINT, ClusterRoute, Endpoint, Target
 
@@ -20,7 +20,7 @@ def _routes(volume, targets=(_WRITER,), **more):
 
 @pytest.fixture
 def gateways():
-    return Gateways(SocketTransport(), "127.0.0.1:1", "local", None)
+    return Gateway(SocketTransport(), "127.0.0.1:1", "local", None)
 
 
 @pytest.mark.parametrize("paused", [False, True])

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from endpoints.gateway.mysql import handshake, texts
-from endpoints.gateway.mysql.answers import MysqlAnswer
-from endpoints.gateway.mysql.handshake import Greeting, Hello, ServerTraits
+from endpoints.gateway.mysql.answers import ResponseParser
+from endpoints.gateway.mysql.handshake import Greeting, HandshakeResponse, ServerTraits
 from endpoints.gateway.mysql.packets import (
     CURSOR_EXISTS,
     MORE_RESULTS,
@@ -20,7 +20,7 @@ from endpoints.gateway.mysql.packets import (
 from endpoints.gateway.mysql.prepared import PreparedStatements, for_server
 
 COLUMN, ROW, ERROR = b"\x03def" + bytes(20), b"\x01a", refusal(1317, "70100", "interrupted").payload
-HELLO = Hello(handshake.OFFERED, 1 << 24, 255, b"jane", b"shop", b"\x0cprogram_name\x05mysql")
+HELLO = HandshakeResponse(handshake.OFFERED, 1 << 24, 255, b"jane", b"shop", b"\x0cprogram_name\x05mysql")
 
 
 def eof(status=2):
@@ -51,7 +51,7 @@ def prepared(id, columns, parameters):
 def test_an_answer_ends_at_its_last_byte_however_it_is_cut(command, payloads, status):
     data = b"".join(map(packet, payloads))
     for step in range(1, len(data) + 1):
-        answer = MysqlAnswer(command)
+        answer = ResponseParser(command)
         for at in range(0, len(data), step):
             assert not answer.is_whole
             answer.feed(data[at : at + step])
@@ -59,7 +59,7 @@ def test_an_answer_ends_at_its_last_byte_however_it_is_cut(command, payloads, st
 
 
 def test_the_rest_of_a_long_row_is_no_end():
-    answer = MysqlAnswer(Command.FETCH)
+    answer = ResponseParser(Command.FETCH)
     answer.feed(header(PAYLOAD_BYTES_MAX) + bytes(PAYLOAD_BYTES_MAX) + packet(eof()))
     assert not answer.is_whole
     answer.feed(packet(eof()))

@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from endpoints.gateway.postgres import messages
-from endpoints.gateway.postgres.clues import Clues
-from endpoints.gateway.postgres.exchange import Exchange
+from endpoints.gateway.postgres.clues import SqlHints
+from endpoints.gateway.postgres.exchange import ProtocolState
 from endpoints.gateway.postgres.failed import FailedTransaction
 from endpoints.gateway.postgres.messages import SYNC, BadMessage, error, fatal, field, message, parse, ready
-from endpoints.gateway.postgres.scram import BOUND, PLAIN, ClientCheck
+from endpoints.gateway.postgres.scram import BOUND, PLAIN, ScramServer
 from endpoints.gateway.wire import wire_to
 
 _USE = message(b"B", bytes(8)) + message(b"E", bytes(5))
@@ -42,7 +42,7 @@ def test_both_ways_to_skip_agree(parts, tail, at):
 
 @pytest.mark.parametrize("size", [1, 3, 7, 1000])
 def test_a_row_that_looks_like_the_end_is_not_the_end(size):
-    exchange, asked = Exchange(), parse(b"", b"SELECT 1") + _USE + SYNC + _query(b"BEGIN")
+    exchange, asked = ProtocolState(), parse(b"", b"SELECT 1") + _USE + SYNC + _query(b"BEGIN")
     assert _in_pieces(exchange.sent, asked, size) == asked
     rows = message(b"1") + message(b"D", ready(b"I")) * 3
     assert _in_pieces(exchange.received, rows, size) == rows and exchange.waiting == 2
@@ -51,14 +51,14 @@ def test_a_row_that_looks_like_the_end_is_not_the_end(size):
 
 
 def test_a_large_message_is_passed_on_as_it_arrives():
-    exchange, large = Exchange(), _query(b"x" * 1_000_000)
+    exchange, large = ProtocolState(), _query(b"x" * 1_000_000)
     assert exchange.sent(large[:100]) == 100 and not exchange.is_quiet and not exchange.is_in_mid_request
     assert _in_pieces(exchange.sent, large[100:] + SYNC, 65_536) == large[100:] + SYNC
     assert (exchange.waiting, exchange.client_left) == (2, 0)
 
 
 def test_only_a_confirmed_parse_is_the_unnamed_statement():
-    exchange, good = Exchange(), parse(b"", b"SELECT 1")
+    exchange, good = ProtocolState(), parse(b"", b"SELECT 1")
     exchange.sent(good + parse(b"named", b"SELECT 2") + SYNC + parse(b"", b"nonsense") + SYNC)
     exchange.received(message(b"1") * 2 + ready(b"I"))
     assert exchange.unnamed == good
@@ -67,7 +67,7 @@ def test_only_a_confirmed_parse_is_the_unnamed_statement():
 
 
 def test_a_sync_during_copy_gets_no_answer():
-    exchange = Exchange()
+    exchange = ProtocolState()
     exchange.sent(_USE + SYNC)
     exchange.received(message(b"G", bytes(3)))
     assert exchange.is_in_mid_request
@@ -77,12 +77,12 @@ def test_a_sync_during_copy_gets_no_answer():
 
 
 def test_the_client_does_not_see_a_shutdown():
-    exchange, row = Exchange(), message(b"D", b"1")
+    exchange, row = ProtocolState(), message(b"D", b"1")
     assert exchange.received(row + fatal("57P01", "bye")) == len(row) and exchange.farewell
 
 
 def test_clues():
-    clues = Clues()
+    clues = SqlHints()
     clues.read(
         b"""SET SESSION "App".tenant = 1; SELECT t.a, set_config('b.c', '', false); UPDATE t SET seeds = 1"""
     )
@@ -92,7 +92,7 @@ def test_clues():
 
 
 def test_comments_neither_hide_nor_fake_clues():
-    clues = Clues()
+    clues = SqlHints()
     clues.read(
         b"SET /* who */ app.tenant = 1 /* ; DISCARD ALL */; SELECT '; discard all', $a$;discard all$a$"
     )
@@ -135,7 +135,7 @@ def test_a_commit_never_looks_like_a_success(commit):
 )
 def test_channel_binding_cannot_be_stripped(mechanism, flag):
     with pytest.raises(BadMessage):
-        ClientCheck(mechanism + bytes(5) + flag + b",,n=,r=abc", b"s=AA==,i=1", b"def", b"digest")
+        ScramServer(mechanism + bytes(5) + flag + b",,n=,r=abc", b"s=AA==,i=1", b"def", b"digest")
 
 
 async def test_a_remote_client_never_reaches_loopback():

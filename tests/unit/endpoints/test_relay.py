@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
-from endpoints.relay import RegionRelay, Relay, _Client
+from endpoints.relay import RegionRelay, Relay, _ClientConnection
 from endpoints.sockets import host_of, keep_probing
 from volume.endpoint import Target
 
@@ -157,7 +157,7 @@ def test_a_client_of_another_machine_never_reaches_an_instance_on_loopback() -> 
     local, remote = Target("db1", "127.0.0.11:5440", True, True), Target("db2", "192.0.2.2:5481", False, True)
     relay = Relay(_RELAY, lambda _: [local, remote])
     for host, expected in ("127.0.0.1", [local, remote]), ("192.0.2.9", [remote]):
-        client = _Client(relay)
+        client = _ClientConnection(relay)
         client.host, relay._clients[host] = host, set()
         assert relay._targets_for(client) == expected
 

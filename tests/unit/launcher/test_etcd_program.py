@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from db_instance.engines import programs
-from launcher.etcd_folder import EtcdFolder
+from launcher.etcd_folder import EtcdFiles
 from launcher.etcd_program import EtcdProgram, choose_program, find_etcd_programs
 from volume.errors import InvalidRequest
 
@@ -36,7 +36,7 @@ async def test_arm64_uses_the_etcd_of_the_system(tmp_path, on_arm64):
 @pytest.mark.parametrize("version", ["3.3.25", "3.8.0", "4.5.0", None])
 async def test_the_operators_link_is_never_replaced_by_a_default(tmp_path, on_arm64, version):
     etcd_at(tmp_path / "etcd", "3.5.16")
-    (folder := EtcdFolder(tmp_path / "m1")).program.parent.mkdir()
+    (folder := EtcdFiles(tmp_path / "m1")).program.parent.mkdir()
     folder.program.symlink_to(etcd_at(tmp_path / "chosen", version) if version else tmp_path / "missing")
     with pytest.raises(InvalidRequest, match=f"is etcd {version}" if version else "cannot run"):
         await find_etcd_programs(folder)

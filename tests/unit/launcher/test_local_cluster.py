@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from launcher.command_lines import command_line
-from launcher.local_cluster import ClusterFolder, ClusterSpec, LocalClusterError
+from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError
 from launcher.local_instances import next_instance
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from sixfold.layout import cluster_spec
 from volume.database import EngineName
 
@@ -16,10 +16,10 @@ SPEC = cluster_spec(7000, 1 << 20)
 
 
 def test_a_description_survives_its_file(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.save(SPEC)
-    folder.change(lambda spec: spec.with_wanted({"s1", "s2"}, Wanted.PAUSED))
-    assert folder.load() == SPEC.with_wanted({"s1", "s2"}, Wanted.PAUSED)
+    folder.change(lambda spec: spec.with_wanted({"s1", "s2"}, DesiredState.PAUSED))
+    assert folder.load() == SPEC.with_wanted({"s1", "s2"}, DesiredState.PAUSED)
 
 
 @pytest.mark.parametrize(
@@ -38,18 +38,18 @@ def test_a_description_survives_its_file(tmp_path: Path) -> None:
 )
 def test_a_damaged_description_is_refused(text: str) -> None:
     with pytest.raises(LocalClusterError):
-        ClusterSpec.from_json(text)
+        DeploymentSpec.from_json(text)
 
 
 def test_a_byte_of_it_that_is_no_text_is_damage(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.spec_file.write_bytes(SPEC.to_json().encode().replace(b"az1", b"az\xb1"))
     with pytest.raises(LocalClusterError, match=r"cluster\.json is corrupt"):
         folder.load()
 
 
 def test_one_that_cannot_be_read_is_not_said_to_be_missing(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.spec_file.mkdir()
     with pytest.raises(LocalClusterError, match=r"read .*cluster.json: Is a directory"):
         folder.load()
@@ -57,7 +57,7 @@ def test_one_that_cannot_be_read_is_not_said_to_be_missing(tmp_path: Path) -> No
 
 def test_a_folder_without_a_cluster_says_so(tmp_path: Path) -> None:
     with pytest.raises(LocalClusterError, match="no deployment in"):
-        ClusterFolder(tmp_path).load()
+        DataDirectory(tmp_path).load()
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ def test_a_target_is_a_process_or_a_zone(target: str, expected: list[str]) -> No
 
 
 def test_command_lines(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     spec = replace(SPEC, postgres="/opt/pg/bin", settings=("work_mem=8MB", "a.b=x y"))
     lines = {each.id: command_line(folder, spec, each)[1:] for each in spec.processes}
     assert lines["s3"] == (
@@ -94,7 +94,7 @@ def test_format_3_means_postgres() -> None:
     for each in (old, *old["processes"]):
         del each["engine"]
     del old["mysql"]
-    assert ClusterSpec.from_json(json.dumps(old)) == SPEC
+    assert DeploymentSpec.from_json(json.dumps(old)) == SPEC
 
 
 def test_settings_go_only_to_instances_of_their_engine(tmp_path: Path) -> None:
@@ -102,7 +102,7 @@ def test_settings_go_only_to_instances_of_their_engine(tmp_path: Path) -> None:
     spec = spec.with_process(next_instance(spec, "az1", cluster="other", engine=EngineName.POSTGRES))
     for cluster in ("main", "other"):
         spec = spec.with_process(next_instance(spec, "az2", cluster=cluster))
-    assert ClusterSpec.from_json(spec.to_json()) == spec
-    lines = [" ".join(command_line(ClusterFolder(tmp_path), spec, each)) for each in spec.instances]
+    assert DeploymentSpec.from_json(spec.to_json()) == spec
+    lines = [" ".join(command_line(DataDirectory(tmp_path), spec, each)) for each in spec.instances]
     mysql, postgres = "main --engine mysql --mysql /my --set a=1", "other --postgres /pg"
     assert [line.partition("--volume ")[2] for line in lines] == [mysql, postgres, mysql, postgres]

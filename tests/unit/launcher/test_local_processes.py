@@ -20,12 +20,12 @@ from control_plane.decisions.model import NodeId
 from control_plane.gauges import Gauges
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.own_machine import OwnMachine
+from control_plane.own_machine import LoopbackMachine
 from control_plane.server import ControlServer, own_facts
-from control_plane.supervisor import Supervisor
+from control_plane.supervisor import StorageController
 from launcher import local_processes, pids
-from launcher.local_cluster import ClusterFolder, ClusterSpec, ProcessSpec
-from launcher.plan import ProcessFacts, Wanted
+from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
 from runtime.clock import RealClock
 from volume.errors import InvalidRequest, VolumeBusy
@@ -41,7 +41,7 @@ def process(id: str, role: str = "storage", az: str = "az1") -> ProcessSpec:
     return ProcessSpec(id, role, az, "127.0.0.1:1", "127.0.0.1:2")
 
 
-SPEC = ClusterSpec(
+SPEC = DeploymentSpec(
     "main",
     1 << 20,
     5440,
@@ -54,20 +54,20 @@ class World:
     """A cluster folder, and control planes over it that come and go."""
 
     def __init__(self, path: Path) -> None:
-        self.folder = ClusterFolder(path)
+        self.folder = DataDirectory(path)
         self.folder.make()
         self.folder.save(SPEC)
         self.programs = {each.id: WAIT for each in SPEC.processes}
         self.local = self.control_plane()
 
-    def control_plane(self) -> OwnMachine:
-        return OwnMachine(self.folder, RealClock(), random.Random(1), self._command)
+    def control_plane(self) -> LoopbackMachine:
+        return LoopbackMachine(self.folder, RealClock(), random.Random(1), self._command)
 
-    def _command(self, folder: ClusterFolder, spec: ClusterSpec, process: ProcessSpec) -> list[str]:
+    def _command(self, folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> list[str]:
         words = [sys.executable, "-S", "-E", "-c", self.programs[process.id]]
         return [*words, "--id", process.id, "--dir", str(folder.data_dir(process.id))]
 
-    def facts(self, id: str) -> ProcessFacts:
+    def facts(self, id: str) -> ProcessStatus:
         return next(facts for facts in self.local.facts() if facts.id == id)
 
     def pid(self, id: str) -> int:
@@ -184,7 +184,7 @@ async def test_a_process_is_found_whichever_way_the_folder_is_typed(world: World
     await world.until(lambda: pids.find(world.folder, "s1") is not None)  # it shows its name
     (tmp_path / "link").symlink_to(tmp_path)
     for typed in (tmp_path / "run" / "..", tmp_path / "link"):
-        found = pids.find(ClusterFolder(typed), "s1")
+        found = pids.find(DataDirectory(typed), "s1")
         assert found is not None, f"`sixfold down --dir {typed}` says that nothing runs"
 
 
@@ -214,34 +214,34 @@ async def test_where_another_of_its_name_runs_already_that_one_is_watched(world:
 
 async def test_a_killed_process_stays_dead_until_it_is_started(world: World) -> None:
     world.local.step()
-    assert await world.local.set_wanted("s1", Wanted.KILLED) == ["s1"]
+    assert await world.local.set_wanted("s1", DesiredState.KILLED) == ["s1"]
     assert world.facts("s1").pid is None
     world.local.step()
     assert world.facts("s1").pid is None
     world.local = world.control_plane()
     world.local.step()
     assert world.facts("s1").pid is None
-    await world.local.set_wanted("s1", Wanted.RUNNING)
+    await world.local.set_wanted("s1", DesiredState.RUNNING)
     assert world.facts("s1").pid is not None
 
 
 async def test_a_zone_is_paused_and_goes_on(world: World) -> None:
     world.local.step()
     before = world.pid("s1")
-    assert await world.local.set_wanted("az1", Wanted.PAUSED) == ["s1", "w1"]
+    assert await world.local.set_wanted("az1", DesiredState.PAUSED) == ["s1", "w1"]
     assert [facts.id for facts in world.local.facts() if facts.paused] == ["s1", "w1"]
-    await world.local.set_wanted("az1", Wanted.RUNNING)
+    await world.local.set_wanted("az1", DesiredState.RUNNING)
     assert not any(facts.paused for facts in world.local.facts())
     assert world.pid("s1") == before
 
 
 async def test_what_is_not_there_cannot_be_paused(world: World) -> None:
-    await world.local.set_wanted("s1", Wanted.KILLED)
+    await world.local.set_wanted("s1", DesiredState.KILLED)
     with pytest.raises(InvalidRequest):
-        await world.local.set_wanted("s1", Wanted.PAUSED)
+        await world.local.set_wanted("s1", DesiredState.PAUSED)
     for nobody in ("s9", "control", ""):
         with pytest.raises(InvalidRequest):
-            await world.local.set_wanted(nobody, Wanted.KILLED)
+            await world.local.set_wanted(nobody, DesiredState.KILLED)
 
 
 async def test_a_wish_that_cannot_be_written_down_is_refused_with_the_reason(world: World) -> None:
@@ -249,20 +249,20 @@ async def test_a_wish_that_cannot_be_written_down_is_refused_with_the_reason(wor
     before = world.pid("s1")
     world.folder.spec_file.with_suffix(".new").mkdir()  # as good as a full disk
     with pytest.raises(VolumeBusy, match=r"cannot save the desired state: .*cluster\.new"):
-        await world.local.set_wanted("s1", Wanted.KILLED)
+        await world.local.set_wanted("s1", DesiredState.KILLED)
     assert world.pid("s1") == before
 
 
 async def test_what_the_command_line_wrote_is_done_too(world: World) -> None:
     world.local.step()
-    world.folder.change(lambda spec: spec.with_wanted({"s2"}, Wanted.KILLED))
+    world.folder.change(lambda spec: spec.with_wanted({"s2"}, DesiredState.KILLED))
     world.local.step()
     await world.until(lambda: world.facts("s2").pid is None)
 
 
 async def test_all_end_instances_first_and_none_starts_again(world: World) -> None:
     world.local.step()
-    await world.local.set_wanted("s2", Wanted.PAUSED)
+    await world.local.set_wanted("s2", DesiredState.PAUSED)
     await world.local.end_all()
     assert all(facts.pid is None for facts in world.local.facts())
     world.local.step()
@@ -282,7 +282,7 @@ async def test_a_shutdown_whose_client_goes_away_goes_on_and_nothing_is_started_
     asked = asyncio.create_task(edge.shutdown(pb.ShutdownRequest()))
     await world.until(lambda: world.local.ending)
     with pytest.raises(VolumeBusy, match="s1: the deployment is stopping"):
-        await world.local.set_wanted("s1", Wanted.RUNNING)
+        await world.local.set_wanted("s1", DesiredState.RUNNING)
     asked.cancel()
     os.kill(world.pid("w1"), signal.SIGKILL)
     await world.until(ended.is_set)
@@ -315,7 +315,7 @@ async def test_without_the_cluster_file_the_control_plane_goes_on(
     monkeypatch.setattr("control_plane.supervisor.CLUSTER_EVERY_S", 0.01)
     metadata, nothing = Metadata(SqliteStore(tmp_path / "metadata.db")), cast(Any, _Idle())
     gauges = Gauges(CollectorRegistry(), metadata)
-    supervisor = Supervisor(
+    supervisor = StorageController(
         nothing, nothing, nothing, world.local, gauges, 1 << 20, RealClock(), random.Random(1)
     )
     if damaged:

@@ -4,9 +4,9 @@ import json
 from dataclasses import replace
 
 from launcher.command_lines import command_line
-from launcher.local_cluster import ClusterFolder, ClusterSpec, MachineSpec, Stage
+from launcher.local_cluster import DataDirectory, DeploymentSpec, MachineSpec, Stage
 from launcher.machine_orders import as_ordered, must_end
-from launcher.plan import Wanted
+from launcher.plan import DesiredState
 from proto import machines_pb2 as pb
 from sixfold.layout import cluster_spec
 
@@ -35,22 +35,22 @@ def test_only_what_goes_stops_or_moves_is_ended() -> None:
 
 
 def test_an_answer_does_not_undo_the_pause_of_a_control_plane() -> None:
-    paused = FOUNDING.with_wanted({"control"}, Wanted.PAUSED)
-    assert as_ordered(paused, _orders(control=5450)).control.wanted is Wanted.PAUSED
+    paused = FOUNDING.with_wanted({"control"}, DesiredState.PAUSED)
+    assert as_ordered(paused, _orders(control=5450)).control.wanted is DesiredState.PAUSED
 
 
 def test_no_instance_of_a_machine_listens_on_loopback(tmp_path) -> None:
     spec = as_ordered(FOUNDING, _orders(db1=5482))
-    words = command_line(ClusterFolder(tmp_path), spec, spec.process("db1"))
+    words = command_line(DataDirectory(tmp_path), spec, spec.process("db1"))
     assert "--endpoint" not in words and "--keep-password" in words and "--tls" in words
 
 
 def test_a_machine_without_a_control_plane_is_stored() -> None:
     spec = as_ordered(FOUNDING, _orders(s1=5451))
-    assert ClusterSpec.from_json(spec.to_json()) == spec
+    assert DeploymentSpec.from_json(spec.to_json()) == spec
 
 
 def test_format_5_is_a_cluster_on_loopback() -> None:
     stored = {**json.loads(cluster_spec().to_json()), "format": 5}
     del stored["machine"]
-    assert ClusterSpec.from_json(json.dumps(stored)) == cluster_spec()
+    assert DeploymentSpec.from_json(json.dumps(stored)) == cluster_spec()

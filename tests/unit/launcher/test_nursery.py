@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from launcher import pids
-from launcher.nursery import Born, Nursery
+from launcher.nursery import ForkedProcess, ForkServer
 
 _ENDPOINTS = [sys.executable, "-P", "-m", "endpoints"]
 
 
 class World:
     def __init__(self, folder: Path) -> None:
-        self.nursery = Nursery()
+        self.nursery = ForkServer()
         self.folder = folder
         self.output = folder / "output"
         self.until_ready()
@@ -25,11 +25,11 @@ class World:
         while not self.nursery.is_ready():
             self.nursery.hear(60.0)
 
-    def run(self, *words: str) -> Born:
+    def run(self, *words: str) -> ForkedProcess:
         with self.output.open("ab") as output:
             return self.nursery.run(list(words), self.folder, output.fileno())
 
-    def serve(self) -> Born:
+    def serve(self) -> ForkedProcess:
         """Start a process that goes on until it is killed."""
         return self.run(*_ENDPOINTS, "--id", "e", "--dir", str(self.folder), "--control", "127.0.0.1:1")
 

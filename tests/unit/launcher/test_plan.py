@@ -6,14 +6,14 @@ from launcher.plan import (
     RESTART_DELAY_S_MAX,
     STEADY_AFTER_S,
     Action,
-    ProcessFacts,
-    Wanted,
+    DesiredState,
+    ProcessStatus,
     crashes_after_exit,
     plan_processes,
     restart_delay_s,
 )
 
-RUNNING, PAUSED, KILLED = Wanted.RUNNING, Wanted.PAUSED, Wanted.KILLED
+RUNNING, PAUSED, KILLED = DesiredState.RUNNING, DesiredState.PAUSED, DesiredState.KILLED
 
 
 @pytest.mark.parametrize(
@@ -34,13 +34,13 @@ RUNNING, PAUSED, KILLED = Wanted.RUNNING, Wanted.PAUSED, Wanted.KILLED
 )  # fmt: skip
 def test_plan_of_processes(
     why: str,
-    wanted: Wanted,
+    wanted: DesiredState,
     pid: int | None,
     paused: bool,
     restart_in_s: float,
     expected: Action | None,
 ) -> None:
-    facts = ProcessFacts("s1", "storage", "az1", "", wanted, pid, paused, restart_in_s=restart_in_s)
+    facts = ProcessStatus("s1", "storage", "az1", "", wanted, pid, paused, restart_in_s=restart_in_s)
     assert plan_processes([facts]).get("s1") == expected
 
 

@@ -12,8 +12,8 @@ from tests.harness.mounted_volume import MountedVolume, needs_mount
 from tests.simulation.sim_cache import until_checked
 from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
 from volume_client.local import cache
-from volume_client.local.files import CacheFolder
-from volume_client.local.sealed_files import SealedCacheFiles
+from volume_client.local.files import CacheDirectory
+from volume_client.local.sealed_files import EncryptedCacheFiles
 
 pytestmark = needs_mount
 
@@ -46,10 +46,10 @@ def test_a_flipped_bit_in_the_local_cache_is_read_from_storage(
     with MountedVolume(tmp_path, cache_bytes=0) as mounted:
         (table := mounted.folder / "table").write_bytes(_CONTENT)
         mounted.reopen()
-        files = CacheFolder(tmp_path / "cache")
+        files = CacheDirectory(tmp_path / "cache")
         if not is_direct:
             files._direct._kernel = None
-        local = cache.LocalCache(SealedCacheFiles(files, Key.random()) if is_sealed else files, GIB)
+        local = cache.LocalCache(EncryptedCacheFiles(files, Key.random()) if is_sealed else files, GIB)
         mounted.call(lambda: mounted.volume.use(local))
         mounted.run(until_checked(local))
         assert _read(table, advice) == _CONTENT

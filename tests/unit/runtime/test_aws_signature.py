@@ -9,16 +9,16 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from runtime.aws_signature import (
+    AccessKey,
     BadSignature,
-    KeyPair,
-    Signed,
+    SignatureScope,
     check_request,
     check_token,
     ensure_key_pair,
     read_key_pair,
 )
 
-KEYS = KeyPair("SIXFEXAMPLE", "a secret")
+KEYS = AccessKey("SIXFEXAMPLE", "a secret")
 CREDENTIALS = Credentials(KEYS.id, KEYS.secret)
 
 
@@ -32,7 +32,7 @@ def signed_request():
 
 
 def test_a_signed_request_names_its_service():
-    assert check_request(**signed_request(), now_s=time.time()) == Signed("rds", "eu-west-1")
+    assert check_request(**signed_request(), now_s=time.time()) == SignatureScope("rds", "eu-west-1")
 
 
 @pytest.mark.parametrize(
@@ -41,8 +41,8 @@ def test_a_signed_request_names_its_service():
         ({"body": b"other"}, 0, "SignatureDoesNotMatch"),
         ({"path": "/"}, 0, "SignatureDoesNotMatch"),
         ({"query": "z=2"}, 0, "SignatureDoesNotMatch"),
-        ({"keys": KeyPair(KEYS.id, "another")}, 0, "SignatureDoesNotMatch"),
-        ({"keys": KeyPair("OTHER", KEYS.secret)}, 0, "InvalidClientTokenId"),
+        ({"keys": AccessKey(KEYS.id, "another")}, 0, "SignatureDoesNotMatch"),
+        ({"keys": AccessKey("OTHER", KEYS.secret)}, 0, "InvalidClientTokenId"),
         ({"headers": [("Authorization", "AWS4-HMAC-SHA256 nonsense")]}, 0, "IncompleteSignature"),
         ({}, 400, "RequestExpired"),
         ({}, -400, "RequestExpired"),

@@ -12,10 +12,10 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from archive.store import Archive
+from archive.store import BackupStore
 from runtime.certificates import make_authority, make_key, make_request, sign
 from runtime.keyring import KEYS_FILE, Keyring
-from runtime.object_access import Access, access_from_environment
+from runtime.object_access import ObjectStoreAccess, access_from_environment
 from runtime.objects import open_objects
 from tests.harness.s3 import BUCKET, s3_server
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
@@ -34,7 +34,7 @@ def bucket(s3, tmp_path):
 
 @pytest.mark.parametrize("kind", ["folder", "bucket", "empty pages"])
 async def test_what_a_store_does(kind, s3, bucket, tmp_path) -> None:
-    objects = open_objects(Access(str(tmp_path / "new"))) if kind == "folder" else bucket
+    objects = open_objects(ObjectStoreAccess(str(tmp_path / "new"))) if kind == "folder" else bucket
     s3.empty_pages = kind == "empty pages"
     assert await objects.sizes() == {}
     await objects.put("log/1/a", b"0123456789")
@@ -63,7 +63,7 @@ async def test_an_error_names_the_answer_and_no_key(status, s3, bucket) -> None:
 
 async def test_a_missing_bucket_is_named(s3) -> None:
     with pytest.raises(StoreUnavailable, match="NoSuchBucket"):
-        await Archive(open_objects(access_from_environment("s3://missing", s3.environment))).claim(
+        await BackupStore(open_objects(access_from_environment("s3://missing", s3.environment))).claim(
             "a", "main"
         )
 
@@ -72,7 +72,7 @@ async def test_a_store_that_overwrites_is_refused(s3, bucket) -> None:
     s3.ignores_conditions = True
     for _ in range(2):
         with pytest.raises(InvalidRequest, match="If-None-Match"):
-            await Archive(bucket).claim("a", "main")
+            await BackupStore(bucket).claim("a", "main")
 
 
 _EXITS_DURING_A_CALLBACK = """
@@ -102,7 +102,7 @@ def test_a_program_exits_cleanly_while_the_client_still_delivers_a_result(s3) ->
 async def test_a_conflict_is_no_proof_that_an_object_exists(s3, bucket) -> None:
     s3.conflicts = True
     with pytest.raises(StoreUnavailable, match="reports a conflict"):
-        await Archive(bucket).create("a", b"x")
+        await BackupStore(bucket).create("a", b"x")
     with pytest.raises(StoreUnavailable, match="answers 409"):
         await bucket.put("a", b"x", replace=True)
 
@@ -188,7 +188,7 @@ def test_google_and_azure_take_their_keys(tmp_path) -> None:
 
 
 def test_keys_survive_a_restart_in_a_private_file(tmp_path) -> None:
-    access = Access(BUCKET, {"secret_access_key": "dummy"})
+    access = ObjectStoreAccess(BUCKET, {"secret_access_key": "dummy"})
     Keyring(tmp_path).remember(access)
     assert (tmp_path / KEYS_FILE).stat().st_mode & 0o777 == 0o600
     assert Keyring(tmp_path).access(BUCKET) == access and "dummy" not in repr(access)

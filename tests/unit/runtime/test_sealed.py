@@ -6,10 +6,10 @@ import pytest
 
 from runtime.disk import RealDisk
 from runtime.keyring import KEYS_FILE, Keyring
-from runtime.object_access import ARCHIVE_KEY, Access
-from runtime.objects import ObjectFolder, open_objects
-from runtime.sealed import Key, Sealer
-from runtime.sealed_disk import HEAD_BYTES, SealedDisk
+from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.objects import DirectoryObjectStore, open_objects
+from runtime.sealed import AeadCipher, Key
+from runtime.sealed_disk import HEAD_BYTES, EncryptedDisk
 from storage_node import hot_log
 from storage_node.hot_log import HotLog
 from storage_node.sealing import disk_for
@@ -17,28 +17,28 @@ from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog, framed
 from volume.errors import InvalidRequest
 from volume.frame import read_header
-from volume_client.local.files import CacheFolder
-from volume_client.local.sealed_files import SealedCacheFiles
+from volume_client.local.files import CacheDirectory
+from volume_client.local.sealed_files import EncryptedCacheFiles
 
 KEY = Key.random()
 TEXT = b"a row of a table. " * 3000
 
 
 def test_a_file_reads_back_at_any_place(tmp_path) -> None:
-    dice, file = random.Random(1), SealedDisk(RealDisk(tmp_path), KEY).open("f", create=True)
+    dice, file = random.Random(1), EncryptedDisk(RealDisk(tmp_path), KEY).open("f", create=True)
     while file.size < len(TEXT):
         file.append(TEXT[file.size : file.size + dice.randrange(1, 999)])
         file.write_zeros_ahead()
         assert file.read(at := dice.randrange(file.size), 1) == TEXT[at : at + 1]
     file.close()
     assert b"table" not in (tmp_path / "f").read_bytes()
-    again = SealedDisk(RealDisk(tmp_path), KEY).open("f")
+    again = EncryptedDisk(RealDisk(tmp_path), KEY).open("f")
     for at in [0, *dice.sample(range(len(TEXT)), 200)]:
         assert again.read(at, 777) == TEXT[at : at + 777]
 
 
 def test_a_linked_file_can_be_continued_while_the_disk_cannot_read_it() -> None:
-    disk = SealedDisk(bare := SimDisk(random.Random(1)), KEY)
+    disk = EncryptedDisk(bare := SimDisk(random.Random(1)), KEY)
     log = disk.open("hot.log", create=True)
     log.append(b"records")
     disk.link("hot.log", "delta.layer")
@@ -49,14 +49,14 @@ def test_a_linked_file_can_be_continued_while_the_disk_cannot_read_it() -> None:
 
 
 async def test_the_same_content_is_never_stored_alike(tmp_path) -> None:
-    disk, stored = SealedDisk(RealDisk(tmp_path), KEY), set()
+    disk, stored = EncryptedDisk(RealDisk(tmp_path), KEY), set()
     for _ in range(2):
         await disk.replace("f", TEXT)
         stored.add((tmp_path / "f").read_bytes()[HEAD_BYTES:])
         disk.remove("f")
         disk.open("f", create=True).append(TEXT)
         stored.add((tmp_path / "f").read_bytes()[HEAD_BYTES:])
-        stored.add((sealer := Sealer(KEY)).seal(TEXT))
+        stored.add((sealer := AeadCipher(KEY)).seal(TEXT))
         stored.add(sealer.seal(TEXT))
     assert len(stored) == 8
 
@@ -64,11 +64,11 @@ async def test_the_same_content_is_never_stored_alike(tmp_path) -> None:
 @pytest.mark.parametrize("after", ["a crash", "a cut", "a failed write", "another handle's write"])
 def test_no_offset_is_encrypted_twice(after) -> None:
     bare = SimDisk(random.Random(1))
-    disk = SealedDisk(bare, KEY)
+    disk = EncryptedDisk(bare, KEY)
     file = disk.open("f", create=True)
     file.append(TEXT)
     if after == "a crash":
-        file = SealedDisk(bare.kill(), KEY).open("f", create=True)
+        file = EncryptedDisk(bare.kill(), KEY).open("f", create=True)
     elif after == "a cut":
         file.truncate(100)
     elif after == "a failed write":
@@ -86,7 +86,7 @@ def test_no_offset_is_encrypted_twice(after) -> None:
 
 @pytest.mark.parametrize("offset", [0, 20, HEAD_BYTES - 1, HEAD_BYTES + 500])
 def test_a_flipped_bit_makes_one_byte_wrong(tmp_path, offset) -> None:
-    disk = SealedDisk(RealDisk(tmp_path), KEY)
+    disk = EncryptedDisk(RealDisk(tmp_path), KEY)
     (held := disk.open("f", create=True)).append(TEXT)
     stored = bytearray((tmp_path / "f").read_bytes())
     stored[offset] ^= 1
@@ -96,12 +96,12 @@ def test_a_flipped_bit_makes_one_byte_wrong(tmp_path, offset) -> None:
 
 
 async def test_zeros_ahead_in_an_older_hot_log_are_no_damage(tmp_path) -> None:
-    model, log = GroupLog(), HotLog(SealedDisk(RealDisk(tmp_path), KEY), "n")
+    model, log = GroupLog(), HotLog(EncryptedDisk(RealDisk(tmp_path), KEY), "n")
     frames = [framed([model.write(page)])[1] for page in (1, 2)]
     for frame in frames:
         log.append(read_header(frame), frame)
         log.begin_file()
-    again = HotLog(SealedDisk(RealDisk(tmp_path), KEY), "n")
+    again = HotLog(EncryptedDisk(RealDisk(tmp_path), KEY), "n")
     assert [frame for _, frame in again.replay()] == frames
     assert [each.file.size for each in again.files] == [hot_log._HEAD.size + len(each) for each in frames]
 
@@ -122,9 +122,9 @@ async def test_a_node_refuses_a_folder_that_does_not_fit_its_key(
 
 
 async def test_objects_keep_their_ranges_and_sizes(tmp_path) -> None:
-    objects = open_objects(Access(str(tmp_path), {ARCHIVE_KEY: KEY.secret.hex()}))
+    objects = open_objects(ObjectStoreAccess(str(tmp_path), {ARCHIVE_KEY: KEY.secret.hex()}))
     await objects.put("a", TEXT)
-    await ObjectFolder(tmp_path).put("key", b"{}")
+    await DirectoryObjectStore(tmp_path).put("key", b"{}")
     assert b"table" not in (tmp_path / "a").read_bytes()
     assert await objects.sizes() == {"a": len(TEXT)}
     for at, size in [(0, None), (0, 8), (16380, 9), (16384, 16384), (20000, None), (50000, 99999)]:
@@ -134,7 +134,7 @@ async def test_objects_keep_their_ranges_and_sizes(tmp_path) -> None:
 
 
 async def test_cached_pages_are_sealed_anew_and_only_for_their_slot(tmp_path) -> None:
-    files, page = SealedCacheFiles(CacheFolder(tmp_path), KEY), TEXT[:4096]
+    files, page = EncryptedCacheFiles(CacheDirectory(tmp_path), KEY), TEXT[:4096]
     await files.open()
     await files.write([(4096, 2 * page)])
     first = (tmp_path / "pages").read_bytes()
@@ -143,11 +143,11 @@ async def test_cached_pages_are_sealed_anew_and_only_for_their_slot(tmp_path) ->
     await files.save_index([b"in", b"dex"])
     assert await files.read(0, 3 * 4096) == bytes(4096) + 2 * page
     assert await files.load_index() == b"index"
-    assert await SealedCacheFiles(CacheFolder(tmp_path), Key.random()).load_index() == b""
+    assert await EncryptedCacheFiles(CacheDirectory(tmp_path), Key.random()).load_index() == b""
 
 
 def test_only_an_encrypted_keyring_takes_the_key_of_an_archive(tmp_path) -> None:
-    access = Access("/backup", {ARCHIVE_KEY: "ab" * 32})
+    access = ObjectStoreAccess("/backup", {ARCHIVE_KEY: "ab" * 32})
     with pytest.raises(InvalidRequest, match="this cluster is not"):
         Keyring(tmp_path).remember(access)
     Keyring(tmp_path, key=KEY).remember(access)

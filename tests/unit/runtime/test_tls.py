@@ -12,7 +12,7 @@ import pytest
 from runtime import tls as tls_module
 from runtime.callers import caller
 from runtime.certificates import LIFE_S, make_authority, make_key, make_request, renew, sign
-from runtime.door import Doorkeeper
+from runtime.door import AdmissionPolicy
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy
 from runtime.transport import Handlers
@@ -50,7 +50,7 @@ class World:
         return transport
 
     async def serve(self, tls, admits_strangers=False):
-        keeper = Doorkeeper()
+        keeper = AdmissionPolicy()
         keeper.admits_strangers = admits_strangers
         keeper.turn_away = lambda who, reason: self.refusals.append((who.host, reason))
         server = await SocketTransport(tls).serve(

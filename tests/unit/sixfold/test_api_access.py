@@ -6,7 +6,7 @@ import socket
 import pytest
 import typer
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from sixfold.api_access import parse_api, url_of
 from sixfold.errors import CommandFailed
 from sixfold.layout import cluster_spec
@@ -34,7 +34,7 @@ def test_another_text_is_refused(text):
 
 
 def test_a_cluster_of_format_4_gets_the_process_and_remembers_its_address(tmp_path):
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.spec_file.write_text(
         json.dumps(json.loads(cluster_spec(7000).without("api").to_json()) | {"format": 4})
     )
@@ -48,6 +48,6 @@ def test_a_taken_port_is_refused_only_if_the_user_has_chosen_it(tmp_path):
     with socket.create_server(("127.0.0.1", base + 17)):
         check_ports(cluster_spec(base), ())
         with pytest.raises(CommandFailed, match="in use"):
-            check_api(ClusterFolder(tmp_path), Settings(base_port=base, api=f"127.0.0.1:{base + 17}"))
+            check_api(DataDirectory(tmp_path), Settings(base_port=base, api=f"127.0.0.1:{base + 17}"))
     with pytest.raises(CommandFailed, match="the deployment needs port"):
-        check_api(ClusterFolder(tmp_path), Settings(base_port=base, api=f"127.0.0.1:{base + 10}"))
+        check_api(DataDirectory(tmp_path), Settings(base_port=base, api=f"127.0.0.1:{base + 10}"))

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from launcher.local_cluster import ClusterFolder
-from launcher.plan import Wanted
+from launcher.local_cluster import DataDirectory
+from launcher.plan import DesiredState
 from sixfold.cli import main
 from sixfold.layout import cluster_spec
 from tests.harness.ports import free_ports
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> ClusterFolder:
+def folder(tmp_path: Path) -> DataDirectory:
     """A cluster that was made and does not run, on ports that nobody listens on."""
-    folder = ClusterFolder(tmp_path / "cluster")
+    folder = DataDirectory(tmp_path / "cluster")
     folder.make()
     folder.save(cluster_spec(free_ports(50), 1 << 20))
     return folder
@@ -124,7 +124,7 @@ def test_the_help_of_accept_loss_says_what_is_lost(sixfold: Run) -> None:
 
 
 def test_no_node_is_written_down_that_no_control_plane_would_start(
-    sixfold: Run, folder: ClusterFolder
+    sixfold: Run, folder: DataDirectory
 ) -> None:
     before = folder.load()
     ran = sixfold("add-node", "--dir", str(folder.path))
@@ -134,7 +134,7 @@ def test_no_node_is_written_down_that_no_control_plane_would_start(
     assert folder.load() == before
 
 
-def test_down_of_a_cluster_that_does_not_run_is_done_already(sixfold: Run, folder: ClusterFolder) -> None:
+def test_down_of_a_cluster_that_does_not_run_is_done_already(sixfold: Run, folder: DataDirectory) -> None:
     ran = sixfold("down", "--dir", str(folder.path))
     assert ran.status == 0
     assert "is not running" in ran.out
@@ -145,7 +145,7 @@ def test_down_without_a_cluster_says_so(sixfold: Run) -> None:
     assert (ran.status, "no deployment in" in ran.out) == (0, True)
 
 
-def test_status_tells_what_there_is_without_a_control_plane(sixfold: Run, folder: ClusterFolder) -> None:
+def test_status_tells_what_there_is_without_a_control_plane(sixfold: Run, folder: DataDirectory) -> None:
     ran = sixfold("status", "--json", "--dir", str(folder.path))
     assert ran.status == 0
     found = json.loads(ran.out)
@@ -159,19 +159,19 @@ def test_status_tells_what_there_is_without_a_control_plane(sixfold: Run, folder
 
 
 def test_a_fault_is_written_down_when_the_control_plane_is_not_there(
-    sixfold: Run, folder: ClusterFolder
+    sixfold: Run, folder: DataDirectory
 ) -> None:
     ran = sixfold("kill", "az1", "--dir", str(folder.path))
     assert (ran.status, ran.out) == (0, "s1 killed\ns2 killed\ndb1 killed\n")
     assert "done directly" in ran.err
     wanted = {each.id: each.wanted for each in folder.load().processes}
-    assert wanted["db1"] is Wanted.KILLED
-    assert wanted["s3"] is Wanted.RUNNING
+    assert wanted["db1"] is DesiredState.KILLED
+    assert wanted["s3"] is DesiredState.RUNNING
 
 
 @pytest.mark.parametrize("words", [["kill", "s1"], ["status"], ["up", "--detach"], ["down"], ["add-node"]])
 def test_a_damaged_description_is_told_in_one_line(
-    sixfold: Run, folder: ClusterFolder, words: list[str]
+    sixfold: Run, folder: DataDirectory, words: list[str]
 ) -> None:
     folder.spec_file.write_bytes(folder.spec_file.read_bytes().replace(b"az1", b"az\xb1"))
     ran = sixfold(*words, "--dir", str(folder.path))
@@ -179,7 +179,7 @@ def test_a_damaged_description_is_told_in_one_line(
     assert ran.err.startswith("sixfold: cluster.json is corrupt")
 
 
-def test_a_disk_that_takes_no_change_is_told_in_one_line(sixfold: Run, folder: ClusterFolder) -> None:
+def test_a_disk_that_takes_no_change_is_told_in_one_line(sixfold: Run, folder: DataDirectory) -> None:
     folder.spec_file.with_suffix(".new").mkdir()  # as good as a full disk
     ran = sixfold("kill", "control", "--dir", str(folder.path))
     assert (ran.status, ran.err.count("\n")) == (1, 1)
@@ -187,7 +187,7 @@ def test_a_disk_that_takes_no_change_is_told_in_one_line(sixfold: Run, folder: C
     assert "cluster.new" in ran.err
 
 
-def test_an_unknown_target_is_named_with_the_known_ones(sixfold: Run, folder: ClusterFolder) -> None:
+def test_an_unknown_target_is_named_with_the_known_ones(sixfold: Run, folder: DataDirectory) -> None:
     ran = sixfold("pause", "s7", "--dir", str(folder.path))
     assert ran.status == 1
     assert "'s7'" in ran.err
@@ -195,7 +195,7 @@ def test_an_unknown_target_is_named_with_the_known_ones(sixfold: Run, folder: Cl
     assert "az3" in ran.err
 
 
-def test_sql_says_that_nothing_runs(sixfold: Run, folder: ClusterFolder) -> None:
+def test_sql_says_that_nothing_runs(sixfold: Run, folder: DataDirectory) -> None:
     ran = sixfold("sql", "--dir", str(folder.path), "SELECT 1")
     assert (ran.status, ran.out, ran.err) == (
         1,
@@ -204,7 +204,7 @@ def test_sql_says_that_nothing_runs(sixfold: Run, folder: ClusterFolder) -> None
     )
 
 
-def test_up_says_which_port_is_taken(sixfold: Run, folder: ClusterFolder) -> None:
+def test_up_says_which_port_is_taken(sixfold: Run, folder: DataDirectory) -> None:
     port = int(folder.load().process("s2").address.rpartition(":")[2])
     with socket.create_server(("127.0.0.1", port)):
         ran = sixfold("up", "--detach", "--dir", str(folder.path))
@@ -212,7 +212,7 @@ def test_up_says_which_port_is_taken(sixfold: Run, folder: ClusterFolder) -> Non
     assert f"127.0.0.1:{port} (storage of s2) is in use" in ran.err
 
 
-def test_a_volume_keeps_its_segment_size(sixfold: Run, folder: ClusterFolder) -> None:
+def test_a_volume_keeps_its_segment_size(sixfold: Run, folder: DataDirectory) -> None:
     ran = sixfold("up", "--detach", "--segment-size", "2MiB", "--dir", str(folder.path))
     assert ran.status == 1
     assert "cannot be changed" in ran.err

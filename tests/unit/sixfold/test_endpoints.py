@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from sixfold import endpoints
 from sixfold.errors import CommandFailed
 from sixfold.layout import HOST, cluster_spec
@@ -15,7 +15,7 @@ from volume.endpoint import Endpoint
 def test_a_known_endpoint_can_be_changed_when_no_address_is_free(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    folder, control = ClusterFolder(tmp_path), FakeControl()
+    folder, control = DataDirectory(tmp_path), FakeControl()
     folder.save(cluster_spec(60_000))
     monkeypatch.setattr(endpoints, "ControlClient", control)
     control.known_endpoints = [

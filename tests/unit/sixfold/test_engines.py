@@ -6,7 +6,7 @@ import pytest
 import typer
 
 from deploy.container.settings import CannotStart, up_command
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.engines import parse_engine
 from sixfold.errors import CommandFailed
@@ -42,7 +42,7 @@ def test_other_names_are_refused(name: str, message: str) -> None:
 
 
 def test_a_folder_remembers_its_engine_and_refuses_another(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     made = prepare(folder, _MYSQL)
     assert (made.engine, made.instances[0].engine, made.endpoint) == ("mysql", "mysql", "127.0.0.1:3340")
     assert prepare(folder, Settings()) == made
@@ -52,18 +52,18 @@ def test_a_folder_remembers_its_engine_and_refuses_another(tmp_path: Path) -> No
 
 
 def test_the_programs_of_mysql_imply_the_engine(tmp_path: Path) -> None:
-    made = prepare(ClusterFolder(tmp_path), Settings(mysql="/opt/mysql"))
+    made = prepare(DataDirectory(tmp_path), Settings(mysql="/opt/mysql"))
     assert (made.engine, made.mysql) == ("mysql", "/opt/mysql")
 
 
 def test_a_locale_is_refused_before_anything_is_stored(tmp_path: Path) -> None:
     with pytest.raises(CommandFailed, match="ALTER DATABASE main COLLATE"):
-        check_engines(ClusterFolder(tmp_path), Settings(engine=EngineName.MYSQL, locale="sv-SE"))
+        check_engines(DataDirectory(tmp_path), Settings(engine=EngineName.MYSQL, locale="sv-SE"))
     assert list(tmp_path.iterdir()) == []
 
 
 def test_dashes_and_underscores_name_the_same_setting(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     prepare(folder, Settings(engine=EngineName.MYSQL, engine_settings=("max_connections=9", "sql-mode=ANSI")))
     changed = prepare(folder, Settings(engine_settings=("Max-Connections=10", "sql_mode=")))
     assert changed.settings == ("Max-Connections=10",)
@@ -71,7 +71,7 @@ def test_dashes_and_underscores_name_the_same_setting(tmp_path: Path) -> None:
 
 def test_the_printed_command_ignores_a_password_for_another_server(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     command, url, *_ = what_next(prepare(folder, _MYSQL), folder, Login())
     assert "mysql -h 127.0.0.1 -P 3340 -u sixfold main" in command
     assert url == "  mysql://sixfold@127.0.0.1:3340/main"

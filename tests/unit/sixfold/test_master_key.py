@@ -6,13 +6,13 @@ import gzip
 import pytest
 
 from archive.sealing import stored_key
-from control_plane.backup.sealing import BackupSealing
+from control_plane.backup.sealing import BackupEncryption
 from control_plane.decisions.model import Node, NodeId
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from runtime.master_key import KeySource, WrappedKey, cluster_key
-from runtime.objects import ObjectFolder
+from runtime.objects import DirectoryObjectStore
 from runtime.sealed import Key
 from sixfold.change_key import _change_folder, change_key
 from sixfold.errors import CommandFailed
@@ -27,8 +27,8 @@ def old(tmp_path) -> KeySource:
 
 
 @pytest.fixture
-def folder(tmp_path, old) -> ClusterFolder:
-    made = ClusterFolder(tmp_path / "cluster")
+def folder(tmp_path, old) -> DataDirectory:
+    made = DataDirectory(tmp_path / "cluster")
     use_master_key(made, old)
     made.save(cluster_spec())
     return made
@@ -79,8 +79,8 @@ def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, o
 
 
 def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
-    objects, new = ObjectFolder(tmp_path / "backup"), KeySource(str(tmp_path / "new.key"))
-    sealing = BackupSealing(cluster_key(folder.encryption_file))
+    objects, new = DirectoryObjectStore(tmp_path / "backup"), KeySource(str(tmp_path / "new.key"))
+    sealing = BackupEncryption(cluster_key(folder.encryption_file))
     asyncio.run(sealing.claim(objects, "identity", "main"))
     access = backup_access(objects.url, old)
     change_key(tmp_path / "new.key", old_key_file=tmp_path / "old.key", backup=objects.url)
@@ -91,11 +91,11 @@ def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
 
 
 async def test_another_cluster_does_not_replace_the_key_of_a_backup(tmp_path, folder, old) -> None:
-    objects, other = ObjectFolder(tmp_path / "backup"), ClusterFolder(tmp_path / "other")
-    await BackupSealing(key := cluster_key(folder.encryption_file)).claim(objects, "one", "main")
+    objects, other = DirectoryObjectStore(tmp_path / "backup"), DataDirectory(tmp_path / "other")
+    await BackupEncryption(key := cluster_key(folder.encryption_file)).claim(objects, "one", "main")
     use_master_key(other, old)
     with pytest.raises(InvalidRequest, match="another cluster"):
-        await BackupSealing(cluster_key(other.encryption_file)).claim(objects, "two", "main")
+        await BackupEncryption(cluster_key(other.encryption_file)).claim(objects, "two", "main")
     assert await stored_key(objects) == key.wrapped()
 
 

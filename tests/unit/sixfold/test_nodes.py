@@ -9,7 +9,7 @@ import pytest
 from control_plane.decisions.model import Node, NodeId
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from launcher.local_instances import emptiest_zone
 from proto.status_pb2 import ClusterStatus
 from sixfold import loss, nodes, ready
@@ -60,7 +60,7 @@ def process(id: str, state: str, crashes: int = 0) -> dict[str, Any]:
 def test_a_node_is_written_down_told_and_waited_for(
     control: FakeControl, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.make()
     folder.save(cluster_spec(60_000))
     starting = {"processes": [process("s7", "starting")]}
@@ -76,7 +76,7 @@ def test_a_node_is_written_down_told_and_waited_for(
 def test_a_node_that_does_not_start_fails_the_command(
     control: FakeControl, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.make()
     folder.save(cluster_spec(60_000))
     folder.stderr_file("s7").parent.mkdir(parents=True)

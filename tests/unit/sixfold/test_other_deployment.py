@@ -10,7 +10,7 @@ import pytest
 from clients.control import CONTROL
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.local_cluster import ClusterFolder
+from launcher.local_cluster import DataDirectory
 from proto.control_pb2 import DeleteClusterRequest
 from runtime.calls import answering
 from runtime.socket_transport import SocketTransport
@@ -30,7 +30,7 @@ from volume.errors import WrongDeployment
 
 @pytest.fixture
 def folder(tmp_path):
-    folder = ClusterFolder(tmp_path / "original")
+    folder = DataDirectory(tmp_path / "original")
     folder.make()
     folder.save(cluster_spec(free_ports(42)))
     folder.ensure_id()
@@ -88,7 +88,7 @@ async def test_a_stopped_directory_does_not_reach_an_older_release(folder):
 def test_a_renamed_directory_keeps_its_id(folder, tmp_path):
     before = folder.deployment_id()
     folder.ensure_id()
-    assert ClusterFolder(folder.path.rename(tmp_path / "renamed")).deployment_id() == before
+    assert DataDirectory(folder.path.rename(tmp_path / "renamed")).deployment_id() == before
 
 
 def test_every_process_gets_the_id(folder):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from archive.sealing import store_key
-from archive.store import Archive
+from archive.store import BackupStore
 from runtime.master_key import WrappedKey
 from runtime.object_access import access_from_environment
 from runtime.objects import open_objects
@@ -16,7 +16,7 @@ from sixfold.errors import CommandFailed
 
 def test_a_plaintext_backup_does_not_pass_for_an_encrypted_one(tmp_path):
     objects = open_objects(access_from_environment(str(tmp_path)))
-    asyncio.run(Archive(objects).claim("identity", "main"))
+    asyncio.run(BackupStore(objects).claim("identity", "main"))
     with pytest.raises(CommandFailed, match="has no key"):
         check_encrypted(str(tmp_path))
     asyncio.run(store_key(objects, WrappedKey.of(Key.random(), Key.random())))

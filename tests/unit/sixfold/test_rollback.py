@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from launcher.local_cluster import ClusterFolder, MachineSpec
+from launcher.local_cluster import DataDirectory, MachineSpec
 from proto import status_pb2 as pb
 from sixfold.errors import CommandFailed
 from sixfold.ready import StartDeadline
@@ -32,7 +32,7 @@ def _fail_after_start(folder, settings, **options):
 
 @pytest.mark.parametrize("exists", [False, True])
 def test_a_port_that_is_in_use_is_not_saved(tmp_path, exists):
-    folder, port = ClusterFolder(tmp_path), free_ports(50)
+    folder, port = DataDirectory(tmp_path), free_ports(50)
     before = prepare(folder, Settings(base_port=7000)) if exists else None
     with socket.create_server(("127.0.0.1", port)), pytest.raises(CommandFailed, match="in use"):
         start(folder, Settings(base_port=port, readers=2))
@@ -40,7 +40,7 @@ def test_a_port_that_is_in_use_is_not_saved(tmp_path, exists):
 
 
 def test_every_option_is_undone(tmp_path):
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     before = prepare(folder, _SAVED)
     assert _fail_after_start(folder, _NEW) == "db1 did not start. The new options were not saved."
     assert folder.load() == before
@@ -48,21 +48,21 @@ def test_every_option_is_undone(tmp_path):
 
 
 def test_newer_mysql_binaries_stay_because_the_data_may_need_them(tmp_path):
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     before = prepare(folder, _SAVED)
     assert "--mysql was saved" in _fail_after_start(folder, _NEW, upgrades_mysql=True)
     assert folder.load() == replace(before, mysql="/new", settings=("a=1",))
 
 
 def test_writers_that_the_metadata_may_know_stay(tmp_path):
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     prepare(folder, _SAVED)
     assert "writers" in _fail_after_start(folder, Settings(writers=3, engine_settings=("c=3",)))
     assert (len(folder.load().group_addresses), folder.load().settings) == (3, ("a=1", "b=2"))
 
 
 def test_a_machine_sends_the_earlier_settings_to_the_control_plane_again(tmp_path):
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.save(before := replace(prepare(folder, _SAVED), machine=MachineSpec("m2", "az2", "127.0.0.1")))
     rollback = OptionRollback(folder, Settings(engine_settings=("c=3",)))
     folder.save(replace(before, settings=("c=3",)))
@@ -72,7 +72,7 @@ def test_a_machine_sends_the_earlier_settings_to_the_control_plane_again(tmp_pat
 
 
 def test_a_new_database_that_may_have_served_is_kept(tmp_path):
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     _fail_after_start(folder, _SAVED)
     assert (folder.load().mysql, folder.load().settings) == ("/old", ())
 
@@ -83,7 +83,7 @@ def test_only_a_later_release_series_is_a_one_way_upgrade(tmp_path, new, expecte
         (tmp_path / version).mkdir()
         (tmp_path / version / "mysqld").write_text(f"#!/bin/sh\necho mysqld  Ver {version} for Linux")
         (tmp_path / version / "mysqld").chmod(0o755)
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     prepare(folder, Settings(mysql=str(tmp_path / "9.6.0")))
     assert newer_mysql(folder, Settings(mysql=str(tmp_path / new))) == expected
 

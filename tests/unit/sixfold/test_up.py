@@ -9,8 +9,8 @@ import pytest
 
 from launcher import pids
 from launcher.command_lines import machine_command_line
-from launcher.local_cluster import MACHINE, ClusterFolder, Stage
-from launcher.plan import Wanted
+from launcher.local_cluster import MACHINE, DataDirectory, Stage
+from launcher.plan import DesiredState
 from proto.status_pb2 import ClusterStatus, Process
 from sixfold import machine_up
 from sixfold.errors import CommandFailed
@@ -24,14 +24,14 @@ from volume.database import EngineName, Login
 
 
 def test_a_new_cluster_has_the_defaults(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path / "new" / "cluster")
+    folder = DataDirectory(tmp_path / "new" / "cluster")
     assert prepare(folder, Settings()) == cluster_spec() == folder.load()
 
 
 def test_an_old_one_keeps_its_own_and_wants_everything_again(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     made = prepare(folder, Settings(1 << 20, 7000, "/opt/pg", ("work_mem=8MB",)))
-    folder.change(lambda spec: spec.with_wanted({"s1", "db1"}, Wanted.KILLED))
+    folder.change(lambda spec: spec.with_wanted({"s1", "db1"}, DesiredState.KILLED))
     assert prepare(folder, Settings()) == made
 
 
@@ -48,11 +48,11 @@ def test_what_the_engine_would_not_take_is_not_remembered(
     tmp_path: Path, settings: Settings, message: str
 ) -> None:
     with pytest.raises(CommandFailed, match=message):
-        check_engines(ClusterFolder(tmp_path), settings)
+        check_engines(DataDirectory(tmp_path), settings)
 
 
 def test_ports_binaries_and_settings_may_change_between_two_starts(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     prepare(folder, Settings(1 << 20, 7000, None, ("work_mem=8MB", "jit=off")))
     changed = prepare(folder, Settings(None, 8000, "/opt/pg", ("Work_Mem = 9MB",)))
     assert changed == replace(
@@ -63,7 +63,7 @@ def test_ports_binaries_and_settings_may_change_between_two_starts(tmp_path: Pat
 
 def test_ports_do_not_change_under_what_still_runs(tmp_path: Path) -> None:
     """The control plane has crashed, and the rest of the cluster serves on."""
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     made = prepare(folder, Settings(1 << 20, 7000))
     with idle_process("--id", "s1", "--dir", str(folder.data_dir("s1"))) as pid:
         pids.write_pid(folder, "s1", pid)
@@ -76,7 +76,7 @@ def test_ports_do_not_change_under_what_still_runs(tmp_path: Path) -> None:
 
 
 def test_a_node_that_was_added_stays_and_so_do_options(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     made = prepare(folder, Settings(1 << 20, 7000))
     seventh = next_storage(made, "az1", lambda port: True)
     patient = ("--replace-after", "4")
@@ -108,7 +108,7 @@ def test_when_a_process_can_be_used(role: str, state: str, own_state: str | None
 
 
 def test_the_last_lines_of_a_failed_process_are_found(tmp_path: Path) -> None:
-    folder = ClusterFolder(tmp_path)
+    folder = DataDirectory(tmp_path)
     folder.log_file("s1").parent.mkdir(parents=True)
     folder.log_file("s1").write_text("".join(f"event {number}\n" for number in range(100)))
     folder.stderr_file("s1").write_text("it broke\n")
@@ -121,15 +121,15 @@ def test_the_last_lines_of_a_failed_process_are_found(tmp_path: Path) -> None:
 
 def test_what_to_type_next_names_the_folder_unless_it_is_the_usual_one(tmp_path: Path) -> None:
     spec = cluster_spec(7000)
-    assert any(line.endswith(" down") for line in what_next(spec, ClusterFolder(Path(".sixfold")), Login()))
-    elsewhere = what_next(spec, ClusterFolder(tmp_path / "a b"), Login())
+    assert any(line.endswith(" down") for line in what_next(spec, DataDirectory(Path(".sixfold")), Login()))
+    elsewhere = what_next(spec, DataDirectory(tmp_path / "a b"), Login())
     assert elsewhere[0].endswith("psql -h 127.0.0.1 -p 7000 -U sixfold main")
     assert elsewhere[-1].endswith(f" down --dir '{tmp_path}/a b'")
 
 
 def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, monkeypatch, capsys) -> None:
     """The machine's process runs, and no control plane answers."""
-    folder, base_port = ClusterFolder(tmp_path), free_ports(20)
+    folder, base_port = DataDirectory(tmp_path), free_ports(20)
     prepare(folder, Settings(base_port=base_port))
     machine_up.found(folder, Settings(listen="127.0.0.1"))
     folder.change(lambda spec: spec.with_machine(stage=Stage.MEMBER))

@@ -1,7 +1,7 @@
 """A segment as others see it: readers its pages, and a peer that copies its layers how far these reach."""
 
 from storage_node import segment_reads
-from storage_node.layers.coverage import Reach
+from storage_node.layers.coverage import Coverage
 from storage_node.segment_store import SegmentStore
 from volume.ids import Lsn, PageNumber
 
@@ -12,9 +12,9 @@ def read(segment: SegmentStore, page: int, lsn: int, required_scl: int) -> tuple
     return segment_reads.read_pages(segment, pages, Lsn(lsn), Lsn(required_scl)).unpack(pages)[0]
 
 
-def reach_of(segment: SegmentStore) -> Reach:
+def reach_of(segment: SegmentStore) -> Coverage:
     layers, chain = segment.layers, segment.chain
-    return Reach(
+    return Coverage(
         segment.flushed_lsn,
         chain.timeline,
         chain.known_vdl,

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from storage_node.layers.compaction import Exemptions, plan
-from storage_node.layers.coverage import NEWEST, KeptHistory, LayerInfo, replaced_by
+from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory, replaced_by
 from volume.ids import Lsn
 
 _PAGES = {"b": 1, "d": 1, "D": 100_000, "i": 1, "I": 100_000}
@@ -51,7 +51,7 @@ def test_the_next_step(
     layers = _layers(text)
     bulk = frozenset(info.name for info in layers if info.name.startswith("b"))
     exempt = Exemptions(shared_ends=frozenset([Lsn(shared_end)]), bulk=bulk)
-    found = plan(layers, _end, NEWEST, KeptHistory(Lsn(since)), exempt)
+    found = plan(layers, _end, NEWEST, RetainedHistory(Lsn(since)), exempt)
     assert (found and (found.kind, found.lsn_from, found.lsn_to)) == step
 
 
@@ -87,5 +87,5 @@ def test_overwritten_pages_are_freed(
     why: str, since: int, shared_end: int, span: int, step: tuple[int, int] | None
 ) -> None:
     exempt = Exemptions(shared_ends=frozenset([Lsn(shared_end)]))
-    found = plan(_layers("III"), _end, NEWEST, KeptHistory(Lsn(since)), exempt, lambda _: span)
+    found = plan(_layers("III"), _end, NEWEST, RetainedHistory(Lsn(since)), exempt, lambda _: span)
     assert (found and (found.lsn_from, found.lsn_to)) == step

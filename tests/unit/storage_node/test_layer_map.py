@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from storage_node.layers import coverage, delta_writing
 from storage_node.layers.compaction import DELTAS_MAX, Exemptions, Plan, plan
-from storage_node.layers.coverage import KeptHistory, LayerInfo
+from storage_node.layers.coverage import LayerInfo, RetainedHistory
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.layers.layer_map import LayerMap
 from storage_node.segment.page_changes import changes_up_to
@@ -86,7 +86,7 @@ class Layered:
 
     async def compact(self, floor: int) -> Plan | None:
         """One step of what is worth doing, for readers at or above the floor."""
-        kept = KeptHistory(Lsn(min(floor, self.vdl)), self.pins)
+        kept = RetainedHistory(Lsn(min(floor, self.vdl)), self.pins)
         wanted = plan(self.map.layers, self._counted_end, self.vdl, kept)
         if wanted is None:
             return None
@@ -385,7 +385,7 @@ def _deltas(*ends: int) -> list[LayerInfo]:
 def test_what_is_worth_doing(
     why: str, layers: list[LayerInfo], vdl: int, floor: int, kind: str | None, inputs: int
 ) -> None:
-    wanted = plan(tuple(layers), lambda info: info.lsn_to, Lsn(vdl), KeptHistory(Lsn(floor)))
+    wanted = plan(tuple(layers), lambda info: info.lsn_to, Lsn(vdl), RetainedHistory(Lsn(floor)))
     assert (wanted.kind if wanted else None, len(wanted.inputs) if wanted else 0) == (kind, inputs)
 
 
@@ -396,7 +396,7 @@ def test_layers_that_are_mostly_waste_are_written_anew() -> None:
     def wanted(layers: list[LayerInfo], since: int = 9, inherited_end: int = 0) -> tuple[str, int] | None:
         end = Lsn(inherited_end)
         exempt = Exemptions(end, frozenset([end]))
-        found = plan(tuple(layers), lambda info: info.lsn_to, Lsn(9), KeptHistory(Lsn(since)), exempt)
+        found = plan(tuple(layers), lambda info: info.lsn_to, Lsn(9), RetainedHistory(Lsn(since)), exempt)
         return (found.kind, len(found.inputs)) if found else None
 
     image = layer("image", 0, 5, pages=100)

@@ -6,9 +6,9 @@ from dataclasses import astuple, replace
 
 import pytest
 
-from archive.contents import ArchivedLayer
+from archive.contents import BackupLayer
 from archive.pieces import Section
-from archive.recipes import GroupRecipe
+from archive.recipes import GroupRestorePlan
 from runtime.keyring import Keyring
 from storage_node.forking import SegmentOrigin
 from storage_node.node import StorageNode
@@ -41,14 +41,14 @@ class RestoredGroup(Seven):
     async def restore(self) -> None:
         source, layers = self.segment("a").layers, []
         for info in source.layers:
-            layers.append(ArchivedLayer(*astuple(info)[1:], *source.reader(info.name).edges()))
+            layers.append(BackupLayer(*astuple(info)[1:], *source.reader(info.name).edges()))
             self.objects.stored[layers[-1].parts[0]] = self.disks["a"].read_all(source.folder.path(info.name))
         sections = []
         for first in (55, 60, 65):
             data = self.objects.stored[f"log/{first}"] = frame_of(self.log.records[first : first + 5])
             sections.append(Section(f"log/{first}", 0, len(data), checksum(data)))
         self.log.truncate(68)
-        recipe = GroupRecipe(tuple(layers), source.complete_lsn, self.log.end, tuple(sections))
+        recipe = GroupRestorePlan(tuple(layers), source.complete_lsn, self.log.end, tuple(sections))
         self.origin = BackupOrigin(self.objects.url, recipe, self.log.end, self.log.timeline)
         for name in "abcdef":
             await self.nodes[name].drop_segment(VOLUME, GROUP, 2)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from storage_node import layer_changes, segment_reads
 from storage_node.layers import delta_writing
 from storage_node.layers.compaction import Plan
-from storage_node.layers.layer_folder import Sealed
+from storage_node.layers.layer_folder import LayerAttributes
 from storage_node.segment import hot_pages
 from storage_node.segment.chain import Chain
 from storage_node.segment.condition import SegmentHealth
@@ -442,7 +442,7 @@ def test_a_gap_shows_in_the_state() -> None:
 # Layers of a peer
 
 
-async def _copied(source: SegmentStore, disk: SimDisk, target: SegmentStore) -> dict[str, Sealed]:
+async def _copied(source: SegmentStore, disk: SimDisk, target: SegmentStore) -> dict[str, LayerAttributes]:
     copied = {}
     for info in source.layers.layers:
         name = target.layers.folder.new_name("copied", LSN_ZERO, LSN_ZERO)
@@ -451,7 +451,7 @@ async def _copied(source: SegmentStore, disk: SimDisk, target: SegmentStore) -> 
         assert checksum(data) == info.crc
         file.append(data)
         await file.sync()
-        copied[name] = Sealed(info.crc, *info.commit, info.emptied)
+        copied[name] = LayerAttributes(info.crc, *info.commit, info.emptied)
     return copied
 
 

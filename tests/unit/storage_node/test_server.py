@@ -11,7 +11,7 @@ from proto import storage_pb2 as pb
 from runtime.transport import Stream
 from storage_node import gossip
 from storage_node.node import StorageNode
-from storage_node.segment.place import GroupPlace
+from storage_node.segment.place import GroupMembership
 from storage_node.segment_store import SegmentStore
 from storage_node.server import StorageService
 from tests.simulation.process import Process
@@ -220,7 +220,7 @@ def test_log_sent_with_a_stale_membership_is_not_acknowledged() -> None:
         assert [_acknowledged(await writer.hear()) for _ in range(2)] == [{0: 0}, {0: 1}]
         await writer.tell(pages=(1,))
         await asyncio.sleep(0.5)  # it is being synced
-        wired.segment.place = GroupPlace("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
+        wired.segment.place = GroupMembership("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
         reply = await writer.hear()
         assert (_acknowledged(reply), [newer.epoch for newer in reply.newer]) == ({}, [2])
 
@@ -465,7 +465,7 @@ def test_a_promise_is_not_told_when_the_members_changed_meanwhile() -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         asking = asyncio.create_task(wired.ask("Promise", _promise))
         await asyncio.sleep(0.5)
-        wired.segment.place = GroupPlace("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
+        wired.segment.place = GroupMembership("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
         with pytest.raises(StaleMembership):
             await asking
 

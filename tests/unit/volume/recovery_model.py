@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM, group_complete_lsn
-from volume.recovery import Recovered, SegmentTail, recover
+from volume.recovery import RecoveryResult, SegmentTail, recover
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
 
@@ -152,7 +152,7 @@ class ModelVolume:
 
     # The next writer.
 
-    def open(self) -> Recovered | None:
+    def open(self) -> RecoveryResult | None:
         """Each step may be the last one. None if it was broken off."""
         self.epoch = Epoch(self.epoch + 1)
         answering = []
@@ -170,7 +170,7 @@ class ModelVolume:
         self._take_over(recovered)
         return recovered
 
-    def _install(self, recovered: Recovered) -> bool:
+    def _install(self, recovered: RecoveryResult) -> bool:
         enough = self.dice.random() < 0.7
         for group in self.groups:
             count = self.dice.randint(WRITE_QUORUM, COPIES) if enough else self.dice.randint(0, COPIES)
@@ -180,7 +180,7 @@ class ModelVolume:
                 segment.known_vdl = max(segment.known_vdl, recovered.known_vdl)
         return enough
 
-    def _complete(self, recovered: Recovered) -> bool:
+    def _complete(self, recovered: RecoveryResult) -> bool:
         for _ in range(200):
             if all(self._holders(group, end) >= WRITE_QUORUM for group, end in recovered.group_ends.items()):
                 return True
@@ -192,7 +192,7 @@ class ModelVolume:
     def _holders(self, group: GroupId, end: Lsn) -> int:
         return sum(s.scl >= end and s.timeline.epoch == self.epoch for s in self.segments[group])
 
-    def _take_over(self, recovered: Recovered) -> None:
+    def _take_over(self, recovered: RecoveryResult) -> None:
         self.openings += 1
         self.timeline = recovered.timeline
         self.vdl = recovered.vdl
@@ -204,7 +204,7 @@ class ModelVolume:
     timeline: Timeline = EMPTY_TIMELINE
     """Of the last writer that took over: what a reader of the volume goes by."""
 
-    def judge(self, recovered: Recovered, answering: list[ModelSegment]) -> None:
+    def judge(self, recovered: RecoveryResult, answering: list[ModelSegment]) -> None:
         """What must hold of every answer that recovery gives, broken off later or not."""
         timeline, vdl = recovered.timeline, recovered.vdl
         inside = {lsn for lsn in self.given if lsn <= vdl and timeline.counts(lsn)}

@@ -13,7 +13,7 @@ from tests.unit.volume.recovery_model import ModelVolume
 from volume.errors import QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
 from volume.limits import LSN_ALLOCATION_LIMIT as LAL
-from volume.recovery import Recovered, SegmentTail, recover
+from volume.recovery import RecoveryResult, SegmentTail, recover
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
 
@@ -33,7 +33,7 @@ def _tail(
     return SegmentTail(GroupId(group), slot, scl, Lsn(vdl), timeline, own, ends, Lsn(base))
 
 
-def _recover(*tails: SegmentTail, groups: int = 1, epoch: int = 9) -> Recovered:
+def _recover(*tails: SegmentTail, groups: int = 1, epoch: int = 9) -> RecoveryResult:
     return recover(tails, [GroupId(group) for group in range(groups)], Epoch(epoch))
 
 

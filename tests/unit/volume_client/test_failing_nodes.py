@@ -21,13 +21,13 @@ from volume.quorum_set import Member
 from volume_client import opening
 from volume_client.reading.node_stream import NodeStream
 from volume_client.reading.read_plan import GroupRead
-from volume_client.view import View
+from volume_client.view import ReadSnapshot
 from volume_client.volume import Volume
 
 
-async def _view(world: World, volume: Volume) -> View:
+async def _view(world: World, volume: Volume) -> ReadSnapshot:
     control, _ = world.control_of("r")
-    return await View.open(control, SimClock(), world.dice, volume.read_point(), "az2", 64 * MIB)
+    return await ReadSnapshot.open(control, SimClock(), world.dice, volume.read_point(), "az2", 64 * MIB)
 
 
 def test_a_node_that_is_gone_is_asked_last() -> None:

@@ -12,7 +12,7 @@ from volume.ids import WIDE_FIRST, group_of, page_base
 from volume.limits import MIB, PAGE_SIZE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_SIZE_BYTES, VOLUME_BYTES_MAX
 from volume_client import native_pages, opening
 from volume_client.local.cache import LocalCache
-from volume_client.view import View
+from volume_client.view import ReadSnapshot
 from volume_client.writing import commit_framing
 
 TOP = VOLUME_BYTES_MAX // PAGE_SIZE_BYTES - 1
@@ -56,7 +56,9 @@ def test_writers_views_and_the_local_cache_tell_high_pages_apart(
         first = await world.open("first", alone=False)
         await first.grow(TOP)
         await first.durable(first.commit(old))
-        view = await View.open(world.control_of("r")[0], SimClock(), world.dice, first.read_point(), "az1", 0)
+        view = await ReadSnapshot.open(
+            world.control_of("r")[0], SimClock(), world.dice, first.read_point(), "az1", 0
+        )
         await first.close()
         assert await read_with_cache(world) == ([old[TOP - 1], old[TOP]], 0)
 

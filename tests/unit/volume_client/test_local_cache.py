@@ -19,9 +19,9 @@ from volume.ids import Lsn, PageNumber
 from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
 from volume.page import checksum
 from volume_client.local.cache import CacheState, LocalCache
-from volume_client.local.files import CacheFolder
+from volume_client.local.files import CacheDirectory
 from volume_client.local.index import NO_STAMP, CacheIndex
-from volume_client.view import View
+from volume_client.view import ReadSnapshot
 from volume_client.volume import Volume
 
 RUN = range(1, 41)
@@ -37,7 +37,7 @@ async def _open(world: World, files: SimCacheFiles) -> tuple[Volume, LocalCache]
     return volume, cache
 
 
-async def _read_run(store: Volume | View) -> bytes:
+async def _read_run(store: Volume | ReadSnapshot) -> bytes:
     """As the mount reads."""
     fetched = asyncio.Event()
     store.runs.prefetch([RUN], keep=True, then=fetched.set)
@@ -137,7 +137,7 @@ def test_a_reader_that_becomes_the_writer_keeps_its_cache() -> None:
     async def scene(world: World) -> None:
         cache = LocalCache(await _filled(world), MIB)
         writer = await world.open("w", alone=False)
-        view = await View.open(
+        view = await ReadSnapshot.open(
             world.control_of("r")[0], SimClock(), world.dice, writer.read_point(), "az1", 0
         )
         view.use(cache)
@@ -243,7 +243,7 @@ def test_an_index_of_format_1_is_discarded() -> None:
 
 
 async def test_files_on_a_real_disk(tmp_path: Path) -> None:
-    files = CacheFolder(tmp_path / "cache")
+    files = CacheDirectory(tmp_path / "cache")
     await files.open()
     await files.write([(MIB, OLD[0] + OLD[1])])
     await files.save_index([b"in", b"dex"])
@@ -257,4 +257,4 @@ async def test_files_on_a_real_disk(tmp_path: Path) -> None:
     await files.erase()
     assert await files.load_index() == await files.read(0, MIB) == b""
     with pytest.raises(NotADirectoryError):
-        await CacheFolder(tmp_path / "cache" / "pages" / "below").open()
+        await CacheDirectory(tmp_path / "cache" / "pages" / "below").open()

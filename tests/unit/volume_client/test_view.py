@@ -12,15 +12,15 @@ from volume.ids import PageNumber
 from volume.limits import MIB, PIN_S
 from volume.page import ZERO_PAGE
 from volume.read_point import ReadPoint
-from volume_client.view import View
+from volume_client.view import ReadSnapshot
 from volume_client.volume import Volume
 
 FAR = PageNumber(5000)
 
 
-async def view(world: World, at: ReadPoint, instance: str = "r") -> View:
+async def view(world: World, at: ReadPoint, instance: str = "r") -> ReadSnapshot:
     control, _ = world.control_of(instance)
-    return await View.open(control, SimClock(), world.dice, at, "az2", 64 * MIB)
+    return await ReadSnapshot.open(control, SimClock(), world.dice, at, "az2", 64 * MIB)
 
 
 def test_a_view_does_not_change_when_the_volume_does() -> None:

@@ -8,13 +8,13 @@ from typing import Final
 
 import pytest
 
-from control_plane.agents import Agents
+from control_plane.agents import RpcClients
 from control_plane.clusters import Clusters
 from control_plane.decisions.model import Group, Node, NodeId, Reason, SlotHolder
 from control_plane.forks import Forks
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import Observer
+from control_plane.observer import NodePoller
 from control_plane.server import ControlServer, own_facts
 from control_plane.volumes import Volumes
 from storage_node.node import StorageNode
@@ -62,8 +62,8 @@ class World:
         host = self.network.host("control", Process("control"))
         everybody = [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()]
         await self.metadata.put_nodes(everybody[:6], [])
-        self.agents = Agents(host)
-        observer = self.observer = Observer(self.agents, self.metadata, SimClock())
+        self.agents = RpcClients(host)
+        observer = self.observer = NodePoller(self.agents, self.metadata, SimClock())
         self.volumes = Volumes(self.metadata, self.agents, observer, SimClock())
         self.forks = Forks(self.metadata, self.agents, self.volumes)
         own = own_facts("control", CONTROL)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.virtual_loop import run
 from volume.limits import MIB
-from volume_client.writing.bulk_pace import BulkPace
+from volume_client.writing.bulk_pace import BulkThrottle
 
 
 @dataclass
@@ -18,7 +18,7 @@ class Node:
 def test_unused_waiting_time_is_saved_for_the_next_slow_node() -> None:
     async def main() -> None:
         quick, slow = Node(), Node()
-        pace, written = BulkPace({"a": quick, "b": slow}, SimClock()), 0
+        pace, written = BulkThrottle({"a": quick, "b": slow}, SimClock()), 0
 
         async def waited_s(portions: int = 1) -> float:
             nonlocal written
