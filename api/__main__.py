@@ -9,10 +9,10 @@ import socket
 import sys
 from pathlib import Path
 
-from clients.trust import with_upkeep
+from clients.trust import with_tls_renewal
 from runtime import events
 from runtime.addresses import address_argument, host_and_port
-from runtime.aws_signature import KEY_FILE, AccessKey, ensure_key_pair, read_key_pair
+from runtime.aws_signature import KEY_FILE, AccessKey, ensure_access_key, read_access_key
 from runtime.control_planes import control_argument
 from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
@@ -35,10 +35,16 @@ async def serve(
     from api.plane import ControlClient
     from api.web_server import serve_until
 
-    transport, abroad = SocketTransport(tls, deployment=deployment), SocketTransport(tls)
-    await serve_until(stopping, listener, ControlClient(transport, control, folder, abroad=abroad), keys, tls)
+    transport, region_transport = SocketTransport(tls, deployment=deployment), SocketTransport(tls)
+    await serve_until(
+        stopping,
+        listener,
+        ControlClient(transport, control, folder, region_transport=region_transport),
+        keys,
+        tls,
+    )
     await transport.close()
-    await abroad.close()
+    await region_transport.close()
     return 0
 
 
@@ -73,13 +79,13 @@ def main() -> int:
     found = parser.parse_args()
     events.configure(found.dir / "log" / f"{found.id}.log")
     try:
-        ensure_key_pair(found.dir / KEY_FILE)
-        keys, listener = read_key_pair(found.dir / KEY_FILE), _listen(found.listen)
+        ensure_access_key(found.dir / KEY_FILE)
+        keys, listener = read_access_key(found.dir / KEY_FILE), _listen(found.listen)
     except (OSError, ValueError) as error:
         print(f"sixfold: {error}", file=sys.stderr)
         return 1
     return run(
-        with_upkeep(
+        with_tls_renewal(
             lambda stopping: serve(
                 listener, found.control, found.dir, keys, stopping, found.tls, found.deployment
             ),

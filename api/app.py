@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from api import cloudwatch, secrets
 from api.console.routes import BrowserConsole, host_of
 from api.data.service import DataApi
-from api.errors import ApiError, from_plane
+from api.errors import ApiError, from_control_error
 from api.plane import Caller, ControlClient
 from api.query import error_xml
 from api.rds import dispatch
@@ -73,12 +73,12 @@ class _SignedRequests:
             if signed.service not in self._services:
                 known = ", ".join(self._services)
                 raise ApiError("InvalidAction", f"Sixfold does not support {signed.service}, only {known}")
-            plane = replace(self._plane, visitor=Caller(who, host_of(request), "api"))
+            plane = replace(self._plane, caller=Caller(who, host_of(request), "api"))
             return await self._services[signed.service](plane, request, body, signed)
         except ApiError as error:
             return error_response(request, error)
         except VolumeError as error:
-            return error_response(request, from_plane(error))
+            return error_response(request, from_control_error(error))
         except Exception:
             log.exception("request.failed")
             return error_response(

@@ -27,7 +27,7 @@ def invalid(message: str) -> ApiError:
     return ApiError("InvalidParameterValue", message)
 
 
-def from_plane(error: VolumeError) -> ApiError:
+def from_control_error(error: VolumeError) -> ApiError:
     """Translate a control plane error for the client. AWS's clients retry after a status of 500 or more."""
     match error:
         case Protected():

@@ -23,9 +23,11 @@ _STATE_KEY: Final = "connection"
 class HttpConnection(H11Protocol):
     """uvicorn's HTTP connection, which counts as pending unless a handler is working for it."""
 
-    def __init__(self, lobby: PendingConnections, app_state: dict[str, Any], **given: Any) -> None:
+    def __init__(
+        self, pending_connections: PendingConnections, app_state: dict[str, Any], **given: Any
+    ) -> None:
         super().__init__(app_state={**app_state, _STATE_KEY: self}, **given)
-        self._lobby = lobby
+        self._pending_connections = pending_connections
         self._working = 0
         """The number of handlers that are not waiting for the client. With pipelined requests, two may
         overlap.
@@ -52,9 +54,11 @@ class HttpConnection(H11Protocol):
 
     def _count(self, change: int) -> None:
         self._working += change
-        self._lobby.leave(self.transport.abort)
+        self._pending_connections.leave(self.transport.abort)
         if self._is_open and self._working <= 0:
-            self._lobby.enter(self.transport.abort, Caller(address_at(*self.client) if self.client else ""))
+            self._pending_connections.enter(
+                self.transport.abort, Caller(address_at(*self.client) if self.client else "")
+            )
 
 
 def tracking_waits(app: ASGIApp) -> ASGIApp:

@@ -14,17 +14,17 @@ from runtime.tls_layer import FIRST_BYTE, TlsLayer
 class HttpOrHttps(asyncio.Protocol):
     """A pending connection that waits for the first bytes, adds TLS if needed, and hands over to `http`."""
 
-    def __init__(self, tls: Tls, http: asyncio.Protocol, lobby: PendingConnections) -> None:
-        self._lobby = lobby
+    def __init__(self, tls: Tls, http: asyncio.Protocol, pending_connections: PendingConnections) -> None:
+        self._pending_connections = pending_connections
         self._tls = tls
         self._http = http
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)
-        self._lobby.enter(self._socket.abort, caller_at(self._socket))
+        self._pending_connections.enter(self._socket.abort, caller_at(self._socket))
 
     def data_received(self, data: bytes) -> None:
-        self._lobby.leave(self._socket.abort)
+        self._pending_connections.leave(self._socket.abort)
         if data[0] != FIRST_BYTE:
             self._socket.set_protocol(self._http)
             self._http.connection_made(self._socket)
@@ -39,4 +39,4 @@ class HttpOrHttps(asyncio.Protocol):
         layer.feed(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._lobby.leave(self._socket.abort)
+        self._pending_connections.leave(self._socket.abort)

@@ -38,9 +38,9 @@ class ControlClient:
     address: str
     folder: Path
     """The API process's own directory. In a local deployment, its parent is the data directory."""
-    visitor: Caller | None = None
+    caller: Caller | None = None
     """The control plane checks each request against this caller's role, and audits it under this name."""
-    abroad: Transport | None = None
+    region_transport: Transport | None = None
     """The transport for other regions. They are other deployments, so it sends no deployment ID."""
 
     @property
@@ -49,26 +49,26 @@ class ControlClient:
 
     @property
     def who(self) -> Principal:
-        return self.visitor.who if self.visitor else KEY_HOLDER
+        return self.caller.who if self.caller else KEY_HOLDER
 
     async def admit(self, action: Action, what: str) -> "ControlClient":
         """Authorize one operation of the caller, and return the client for it. Raises NotAllowed."""
         if not may(self.who, action):
             await self.note(what, refusal := why_not(self.who, action, what))
             raise NotAllowed(refusal)
-        return replace(self, visitor=self.visitor and self.visitor._replace(what=what))
+        return replace(self, caller=self.caller and self.caller._replace(what=what))
 
     async def note(self, what: str, refusal: str = "") -> None:
         """Write an audit log entry for an action that the control plane does not see."""
-        if self.visitor:
-            await self.people.note(self.who, self.visitor.address, self.visitor.via, what, refusal)
+        if self.caller:
+            await self.people.note(self.who, self.caller.address, self.caller.via, what, refusal)
 
     async def ask(self, request: Message, reply: type[Reply], timeout_s: float = ASK_S_MAX) -> Reply:
         """Send the request to its gRPC service. Raises VolumeError, which app.py turns into a response."""
         service = _service_of(request.DESCRIPTOR.file)
-        if self.visitor is None:
+        if self.caller is None:
             return await service.ask(self.transport, self.address, request, reply, timeout_s)
-        who, address, via, what = self.visitor
+        who, address, via, what = self.caller
         wrapped = ActForRequest(
             behalf=Behalf(key_id=who.key_id, address=address, via=f"{via} {what}"),
             method=service.method(type(request)),

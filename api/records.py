@@ -15,10 +15,10 @@ from volume.protection import cluster_in_key, cluster_record
 Fields = dict[str, Any]
 """A request, a response or a part of one, with AWS's field names. Times are seconds since 1970."""
 
-CALL: Final = ContextVar("call", default="")
+INVOCATION_ID: Final = ContextVar("call", default="")
 """The client's invocation ID for the current call."""
 
-MADE_BY: Final = "madeBy"
+CREATED_BY: Final = "madeBy"
 """The field in which a record stores the invocation ID of the call that created it."""
 
 
@@ -40,7 +40,9 @@ class ApiRecord:
         """Return the change that stores this record. Its request fails if the record has changed since it was
         read.
         """
-        return self._record(json.dumps(self.fields if self.version else self.fields | {MADE_BY: CALL.get()}))
+        return self._record(
+            json.dumps(self.fields if self.version else self.fields | {CREATED_BY: INVOCATION_ID.get()})
+        )
 
     def removed(self) -> pb.Record:
         return self._record("")

@@ -11,7 +11,7 @@ from api.http_connection import HttpConnection, tracking_waits
 from api.https import HttpOrHttps
 from api.plane import ControlClient
 from runtime.aws_signature import AccessKey
-from runtime.lobby import GUESTS_MAX, PendingConnections
+from runtime.lobby import PENDING_MAX, PendingConnections
 from runtime.tls import Tls
 
 REQUESTS_MAX: Final = 512
@@ -38,16 +38,16 @@ async def serve_until(
         access_log=False,
         proxy_headers=False,
         ws="none",
-        limit_concurrency=REQUESTS_MAX + GUESTS_MAX,
+        limit_concurrency=REQUESTS_MAX + PENDING_MAX,
         timeout_keep_alive=_KEEP_ALIVE_S,
         timeout_graceful_shutdown=_LAST_REQUESTS_S,
     )
     config.load()
-    lobby = PendingConnections(stay_s=_CLIENT_S_MAX)
+    pending_connections = PendingConnections(stay_s=_CLIENT_S_MAX)
 
     def accept(**given: Any) -> asyncio.Protocol:
-        http = HttpConnection(lobby, **given)
-        return http if tls is None else HttpOrHttps(tls, http, lobby)
+        http = HttpConnection(pending_connections, **given)
+        return http if tls is None else HttpOrHttps(tls, http, pending_connections)
 
     config.http_protocol_class = accept  # type: ignore[assignment]
     # Not `server.serve()`: it takes over the signals, and wakes up ten times a second.

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from archive.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackupEntry, LogPosition, Span
 from archive.pieces import LogChunk
-from archive.recipes import pieces_from
+from archive.recipes import chunks_from
 from archive.store import BackupStore
 from volume.errors import ArchiveDamaged, CorruptRecord, UnknownFormat
 from volume.ids import GroupId, Lsn
@@ -81,17 +81,17 @@ class BackupVerifier:
 
         Each base backup that it reaches is removed from `ahead`.
         """
-        async for piece in pieces_from(self._archive, span, mark.lsn):
-            with self._noting(piece.name):
-                await self._read_piece(mark, piece)
-            mark = piece.head.end
+        async for chunk in chunks_from(self._archive, span, mark.lsn):
+            with self._noting(chunk.name):
+                await self._read_chunk(mark, chunk)
+            mark = chunk.head.end
             if ahead and ahead[0].lsn == mark.lsn:
                 del ahead[0]
 
-    async def _read_piece(self, before: LogPosition, piece: LogChunk) -> None:
+    async def _read_chunk(self, before: LogPosition, chunk: LogChunk) -> None:
         """Verify that each group's records are contiguous, and that together they cover every valid LSN."""
-        end, sections, count = piece.head.end, piece.sections, 0
-        gap = ArchiveDamaged(f"read {piece.name}: its records do not continue the log")
+        end, sections, count = chunk.head.end, chunk.sections, 0
+        gap = ArchiveDamaged(f"read {chunk.name}: its records do not continue the log")
         for group in map(GroupId, range(len(end.ends))):
             last = before.end_of(group)
             for _, record in await self._archive.records(sections[group]) if group in sections else ():
@@ -104,4 +104,4 @@ class BackupVerifier:
         if count != sum(high - low + 1 for low, high in end.timeline.kept(Lsn(before.lsn + 1), end.lsn)):
             raise gap
         self.found.pieces += 1
-        self.found.size_bytes += piece.size_bytes
+        self.found.size_bytes += chunk.size_bytes

@@ -145,7 +145,7 @@ class Span:
     def folder(self) -> str:
         return f"log/{self.number}"
 
-    def piece_name(self, after: Lsn) -> str:
+    def chunk_name(self, after: Lsn) -> str:
         if up_to := dict(self.joined).get(after):
             return f"joined/{self.number}-{up_to:x}/{after:016x}"
         return f"{self.folder}/{after:016x}"

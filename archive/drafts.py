@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from archive.contents import LogPosition
-from archive.pieces import encode_piece
+from archive.pieces import encode_chunk
 from volume.errors import CorruptRecord
 from volume.frame import HEADER_SIZE, FrameHeader, clip_frame, read_header, split_frames
 from volume.ids import Lsn
@@ -59,7 +59,7 @@ class ChunkBuilder:
             raise CorruptRecord(f"the nodes have {found} of the {wanted} records after lsn {start.lsn}")
         commit = _last_commit(each for frames in kept for each in frames)
         end = LogPosition(up_to, commit.time_us or start.time_us, timeline, ends)
-        return encode_piece(
+        return encode_chunk(
             start.lsn, end, commit.lsn, [b"".join(frame for _, frame in each) for each in kept]
         )
 

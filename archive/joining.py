@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Final
 
 from archive.contents import BackupIndex, Span
-from archive.pieces import decode_piece, encode_piece
+from archive.pieces import decode_chunk, encode_chunk
 from archive.store import BackupStore
 from volume.errors import ArchiveDamaged, ObjectExists
 from volume.ids import LSN_ZERO, Lsn
@@ -38,7 +38,7 @@ def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterat
         run: list[Lsn] = []
         total = 0
         for start in (*(each for each in starts if max(low, done) <= each < high), high):
-            size = sizes.get(span.piece_name(start), 0)
+            size = sizes.get(span.chunk_name(start), 0)
             if start == high or total + size > _JOINED_BYTES_MAX:
                 if len(run) >= _PIECES_MIN:
                     yield [*run, start]
@@ -61,22 +61,22 @@ async def join(archive: BackupStore, index: BackupIndex, span: Span, run: list[L
     Returns False if the small chunks must be kept: the listing was incomplete, or another object has the
     merged chunk's name.
     """
-    names = [span.piece_name(start) for start in run[:-1]]
+    names = [span.chunk_name(start) for start in run[:-1]]
     found: list[bytes] = []
     for at in range(0, len(names), _AT_ONCE):
         found += await asyncio.gather(*map(archive.objects.get, names[at : at + _AT_ONCE]))
-    pieces = list(map(decode_piece, names, found))
-    if [piece.head.end.lsn for piece in pieces] != run[1:]:
+    chunks = list(map(decode_chunk, names, found))
+    if [chunk.head.end.lsn for chunk in chunks] != run[1:]:
         return False
-    frames: list[list[bytes]] = [[] for _ in range(max(len(piece.head.sections) for piece in pieces))]
-    for piece, data in zip(pieces, found, strict=True):
-        for group, section in piece.sections.items():
+    frames: list[list[bytes]] = [[] for _ in range(max(len(chunk.head.sections) for chunk in chunks))]
+    for chunk, data in zip(chunks, found, strict=True):
+        for group, section in chunk.sections.items():
             frames[group].append(data[section.offset : section.offset + section.size])
             if checksum(frames[group][-1]) != section.crc:
-                raise ArchiveDamaged(f"read {piece.name}: its log is corrupt (checksum mismatch)")
-    commit_lsn = max(piece.head.commit_lsn for piece in pieces)
-    data = encode_piece(run[0], pieces[-1].head.end, commit_lsn, [b"".join(each) for each in frames])
-    name = replace(span, joined=((run[0], run[-1]),)).piece_name(run[0])
+                raise ArchiveDamaged(f"read {chunk.name}: its log is corrupt (checksum mismatch)")
+    commit_lsn = max(chunk.head.commit_lsn for chunk in chunks)
+    data = encode_chunk(run[0], chunks[-1].head.end, commit_lsn, [b"".join(each) for each in frames])
+    name = replace(span, joined=((run[0], run[-1]),)).chunk_name(run[0])
     try:
         await archive.create(name, data)
     except ObjectExists:

@@ -69,13 +69,13 @@ class LogChunk:
         return self.head_bytes + sum(size for size, _ in self.head.sections)
 
 
-def encode_piece(after: Lsn, end: LogPosition, commit_lsn: Lsn, frames: Sequence[bytes]) -> bytes:
+def encode_chunk(after: Lsn, end: LogPosition, commit_lsn: Lsn, frames: Sequence[bytes]) -> bytes:
     """Encode a log chunk. `frames` has one entry for each group."""
     head = ChunkHeader(after, end, commit_lsn, tuple((len(each), checksum(each)) for each in frames))
     return b"".join((wrap(head), *frames))
 
 
-def decode_piece(name: str, data: bytes) -> LogChunk:
+def decode_chunk(name: str, data: bytes) -> LogChunk:
     """Decode a log chunk's header, which `data` must contain. Raises ArchiveDamaged or UnknownFormat."""
     head = unwrap(ChunkHeader, data, name)
     if not name.endswith(f"/{head.after:016x}") or head.end.lsn <= head.after:

@@ -77,7 +77,7 @@ class RestorePlan:
         return GroupRestorePlan(self.base.layers_of(group), complete, end, sections)
 
 
-async def recipe_of_snapshot(archive: BackupStore, index: BackupIndex, name: str) -> RestorePlan:
+async def plan_snapshot_restore(archive: BackupStore, index: BackupIndex, name: str) -> RestorePlan:
     """Plan the restore of a snapshot. Raises NotRestorable."""
     snapshot = snapshot_called(archive, index, name)
     base = await archive.base(snapshot.base)
@@ -93,7 +93,7 @@ def snapshot_called(archive: BackupStore, index: BackupIndex, name: str) -> Back
     raise NotRestorable(f"{archive.url} has no snapshot named {name!r}; it has: {kept}")
 
 
-async def recipe_at(
+async def plan_restore(
     archive: BackupStore, index: BackupIndex, time_us: int | None = None, now_us: int = _END_US
 ) -> RestorePlan:
     """Plan a restore to the last commit up to that time, in the volume that clients used then.
@@ -110,11 +110,11 @@ async def recipe_at(
         (usable[-1], _END_US) if time_us is None else await _locate(archive, index, time_us, now_us)
     )
     base = await archive.base([each for each in span.bases if each.time_us <= until_us][-1])
-    pieces: list[LogChunk] = []
-    async for piece in pieces_from(archive, span, base.mark.lsn, until_us):
-        pieces.append(piece)
-    is_last = not pieces or pieces[-1].head.end.time_us <= until_us
-    mark = await _last_commit(archive, base.mark, pieces, until_us)
+    chunks: list[LogChunk] = []
+    async for chunk in chunks_from(archive, span, base.mark.lsn, until_us):
+        chunks.append(chunk)
+    is_last = not chunks or chunks[-1].head.end.time_us <= until_us
+    mark = await _last_commit(archive, base.mark, chunks, until_us)
     if (
         is_last
         and not span.whole
@@ -122,7 +122,7 @@ async def recipe_at(
         and time_us not in (None, wall_us(mark.time_us))
     ):
         raise NotRestorable(f"the backup at {archive.url} has a gap after {_text(wall_us(mark.time_us))}")
-    needed = tuple(each for each in pieces if each.head.after < mark.lsn)
+    needed = tuple(each for each in chunks if each.head.after < mark.lsn)
     return RestorePlan(
         mark, span.facts, base, needed, is_last and (time_us is None or span == index.spans[-1])
     )
@@ -160,8 +160,8 @@ async def _stamp_in(archive: BackupStore, span: Span, time_us: int, until_us: in
     """Map a time to a commit stamp of the span. Returns 0 if the span's first base backup is later."""
     newest = span.bases[-1].time_us
     with suppress(ArchiveDamaged):  # corruption must not prevent a restore to a time before it
-        async for piece in pieces_from(archive, span, span.bases[-1].lsn):
-            newest = piece.head.end.time_us
+        async for chunk in chunks_from(archive, span, span.bases[-1].lsn):
+            newest = chunk.head.end.time_us
     try:
         stamp = await stamp_at(partial(_neighbors, archive, span), newest, time_us, until_us)
     except InvalidRequest as error:
@@ -174,25 +174,25 @@ async def _neighbors(archive: BackupStore, span: Span, stamp: int) -> Neighbors:
     if not bases:
         return Neighbors(0, span.bases[0].time_us)
     before = bases[-1].time_us
-    async for piece in pieces_from(archive, span, bases[-1].lsn, stamp):
-        if piece.head.end.time_us <= stamp:
-            before = piece.head.end.time_us
+    async for chunk in chunks_from(archive, span, bases[-1].lsn, stamp):
+        if chunk.head.end.time_us <= stamp:
+            before = chunk.head.end.time_us
             continue
-        log = [await archive.records(section) for section in piece.sections.values()]
+        log = [await archive.records(section) for section in chunk.sections.values()]
         stamps = [commit.time_us for records in log for _, it in records if (commit := commit_of(it))]
         before = max([before, *(each for each in stamps if each <= stamp)])
         return Neighbors(before, min(each for each in stamps if each > stamp))
     return Neighbors(before, 0)
 
 
-async def pieces_from(
+async def chunks_from(
     archive: BackupStore, span: Span, lsn: Lsn, until_us: int = _END_US
 ) -> AsyncIterator[LogChunk]:
     """Yield the log chunks from a base backup's LSN to the first with a commit after `until_us`.
 
     Raises ArchiveDamaged.
     """
-    starts = await archive.piece_starts(span)
+    starts = await archive.chunk_starts(span)
     ahead: dict[Lsn, LogChunk | None] = {}
     while True:
         if lsn not in ahead:
@@ -206,42 +206,42 @@ async def pieces_from(
             ahead = {
                 a: head for a, head in zip(wanted, heads, strict=True) if not isinstance(head, BaseException)
             }
-        if (piece := ahead[lsn]) is None:
+        if (chunk := ahead[lsn]) is None:
             break
-        yield piece
-        if piece.head.end.time_us > until_us:
+        yield chunk
+        if chunk.head.end.time_us > until_us:
             return
-        lsn = piece.head.end.lsn
+        lsn = chunk.head.end.lsn
     if (starts and starts[-1] >= lsn) or any(base.lsn > lsn for base in span.bases):
-        raise ArchiveDamaged(f"the backup at {archive.url} is damaged: {span.piece_name(lsn)} is missing")
+        raise ArchiveDamaged(f"the backup at {archive.url} is damaged: {span.chunk_name(lsn)} is missing")
 
 
 async def _last_commit(
-    archive: BackupStore, start: LogPosition, pieces: list[LogChunk], until_us: int
+    archive: BackupStore, start: LogPosition, chunks: list[LogChunk], until_us: int
 ) -> LogPosition:
-    marks = [start, *(each.head.end for each in pieces)]
-    for before, piece in reversed(list(zip(marks, pieces, strict=False))):
-        head = piece.head
+    marks = [start, *(each.head.end for each in chunks)]
+    for before, chunk in reversed(list(zip(marks, chunks, strict=False))):
+        head = chunk.head
         if head.commit_lsn == head.end.lsn and head.end.time_us <= until_us:
             return head.end
-        if head.commit_lsn and (found := await _commit_within(archive, before, piece, until_us)):
+        if head.commit_lsn and (found := await _commit_within(archive, before, chunk, until_us)):
             return found
     return start
 
 
 async def _commit_within(
-    archive: BackupStore, before: LogPosition, piece: LogChunk, until_us: int
+    archive: BackupStore, before: LogPosition, chunk: LogChunk, until_us: int
 ) -> LogPosition | None:
-    log = {group: await archive.records(section) for group, section in piece.sections.items()}
+    log = {group: await archive.records(section) for group, section in chunk.sections.items()}
     commits = (commit_of(record) for records in log.values() for _, record in records)
     last = max((each for each in commits if each and each.time_us <= until_us), default=None)
     if last is None:
         return None
     ends = []
-    for group in map(GroupId, range(len(piece.head.end.ends))):
+    for group in map(GroupId, range(len(chunk.head.end.ends))):
         lsns = (lsn_of(record) for _, record in log.get(group, ()))
         ends.append(max((lsn for lsn in lsns if lsn <= last.lsn), default=before.end_of(group)))
-    return LogPosition(last.lsn, last.time_us, piece.head.end.timeline, tuple(ends))
+    return LogPosition(last.lsn, last.time_us, chunk.head.end.timeline, tuple(ends))
 
 
 def _text(time_us: int) -> str:

@@ -97,4 +97,4 @@ def _is_past(index: BackupIndex, name: str) -> bool:
         return number < index.spans[0].number
     if span.bases and after < span.bases[0].lsn:
         return True
-    return any(low <= after < high and name != span.piece_name(low) for low, high in span.joined)
+    return any(low <= after < high and name != span.chunk_name(low) for low, high in span.joined)

@@ -20,7 +20,7 @@ from archive.contents import (
     index_name,
 )
 from archive.envelope import INDEX_FORMAT, unwrap, wrap, wrapped_size
-from archive.pieces import LogChunk, Section, decode_piece
+from archive.pieces import LogChunk, Section, decode_chunk
 from runtime.object_store import ObjectStore
 from volume.errors import (
     ArchiveDamaged,
@@ -148,20 +148,20 @@ class BackupStore:
     async def base(self, entry: BaseBackupEntry) -> BaseBackup:
         return unwrap(BaseBackup, await self._needed(entry.name), f"{self.url}/{entry.name}")
 
-    async def piece_starts(self, span: Span) -> list[Lsn]:
+    async def chunk_starts(self, span: Span) -> list[Lsn]:
         """Return the LSNs after which the listed log chunks start, in ascending order."""
         return sorted({*map(Lsn, await self._numbers(span.folder)), *dict(span.joined)})
 
     async def piece(self, span: Span, after: Lsn) -> LogChunk | None:
         """Read the header of the log chunk that starts after this LSN; None if there is none."""
-        name = span.piece_name(after)
+        name = span.chunk_name(after)
         try:
             data = await self.objects.get(name, 0, _HEAD_BYTES)
         except ObjectMissing:
             return None
         if (size := wrapped_size(data, name)) > len(data):
             data = await self._needed(name, 0, size)
-        return decode_piece(name, data)
+        return decode_chunk(name, data)
 
     async def records(self, section: Section) -> list[tuple[PageNumber, bytes]]:
         """Each record's page and bytes, ascending by LSN."""

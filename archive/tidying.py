@@ -16,7 +16,7 @@ from volume.errors import ArchiveDamaged, VolumeBusy
 _DELETES_AT_ONCE: Final = 1000
 
 
-async def join_old_pieces(archive: BackupStore, identity: str, before_us: int) -> int:
+async def merge_old_chunks(archive: BackupStore, identity: str, before_us: int) -> int:
     """Merge the log chunks from before that time. Returns how many small ones were replaced."""
     index, count = await archive.own_index(identity), 0
     sizes = await archive.objects.sizes("log")
@@ -52,7 +52,7 @@ async def confirm_stored(archive: BackupStore, index: BackupIndex, listed: Colle
     for entry in index.bases:
         base = await archive.base(entry)
         parts.update(part for layers in base.layers for layer in layers for part in layer.parts)
-    joined = {span.piece_name(after) for span in index.spans for after, _ in span.joined}
+    joined = {span.chunk_name(after) for span in index.spans for after, _ in span.joined}
     for name in sorted(each for each in parts | joined if each not in listed):
         if await archive.exists(name):
             continue

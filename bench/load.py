@@ -62,13 +62,13 @@ def copy_rows(
 
 @cache
 def _pieces(random_bytes: int) -> list[bytes]:
-    dice = random.Random(SEED)
-    return [_piece(dice, random_bytes) for _ in range(PIECES)]
+    rng = random.Random(SEED)
+    return [_piece(rng, random_bytes) for _ in range(PIECES)]
 
 
-def _piece(dice: random.Random, random_bytes: int) -> bytes:
+def _piece(rng: random.Random, random_bytes: int) -> bytes:
     rows, words = bytearray(), WORDS_IN_ROW if random_bytes else WORDS_IN_ROW * 4
     while len(rows) < PIECE_BYTES:
-        noise = base64.b64encode(dice.randbytes(random_bytes)).decode()
-        rows += f"{dice.getrandbits(40)}\t{noise} {' '.join(dice.choices(WORDS, k=words))}\n".encode()
+        noise = base64.b64encode(rng.randbytes(random_bytes)).decode()
+        rows += f"{rng.getrandbits(40)}\t{noise} {' '.join(rng.choices(WORDS, k=words))}\n".encode()
     return bytes(rows)

@@ -37,7 +37,7 @@ def settle(cluster: ThreeMachines) -> None:
 
 def fill(cluster: ThreeMachines, size: int) -> None:
     say(f"a table of {size / 1e9:.2g} GB")
-    with connect(cluster.hosts[:1], cluster.password, patience_s=DEADLINE_S) as connection:
+    with connect(cluster.hosts[:1], cluster.password, timeout_s=DEADLINE_S) as connection:
         connection.execute(SETUP)
         copy_rows(connection, size)
         connection.execute("CHECKPOINT")

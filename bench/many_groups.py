@@ -111,10 +111,10 @@ def cluster_of(groups: int) -> State:
 async def measure(groups: int, folder: Path) -> list[str]:
     metadata = Metadata(SqliteStore(folder / f"{groups}.db"))
     world: Any = World(await metadata.change(lambda _: cluster_of(groups)))
-    agents = RpcClients(world)
-    observer = NodePoller(agents, metadata, world)
-    volumes = Volumes(metadata, agents, observer, world)
-    repairs = RepairController(metadata, agents, observer, world, RepairTimeouts(), volumes.is_asking)
+    rpc_clients = RpcClients(world)
+    observer = NodePoller(rpc_clients, metadata, world)
+    volumes = Volumes(metadata, rpc_clients, observer, world)
+    repairs = RepairController(metadata, rpc_clients, observer, world, RepairTimeouts(), volumes.is_asking)
     gauges = Gauges(CollectorRegistry(), metadata)
     supervisor = StorageController(
         observer, volumes, repairs, ContainerMachines(world), gauges, None, world, random.Random()

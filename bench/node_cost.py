@@ -44,11 +44,11 @@ _QUIET_S_MAX: Final = 300.0
 
 
 class Measurement:
-    def __init__(self, node: NodeProcess, writer: Writer, dice: random.Random) -> None:
+    def __init__(self, node: NodeProcess, writer: Writer, rng: random.Random) -> None:
         self._node = node
         self._writer = writer
-        self._dice = dice
-        self._work = Pgbench(TABLE_PAGES, WAL_PAGES, dice)
+        self._rng = rng
+        self._work = Pgbench(TABLE_PAGES, WAL_PAGES, rng)
         self.table = TextTable(("", "node, us of CPU", "reader, us of CPU"))
 
     async def run(self, rounds: int, reads: int) -> None:
@@ -75,7 +75,7 @@ class Measurement:
         await self._read_the_table("compacted", reads)
         self._writer.holds_back_vdl = True
         while (await self._writer.layers())[0] < deltas + DELTAS_ABOVE:
-            chosen = sorted(self._dice.sample(range(1, TABLE_PAGES + 1), RUN))
+            chosen = sorted(self._rng.sample(range(1, TABLE_PAGES + 1), RUN))
             await self._writer.commit(
                 {page: self._work.changed(self._writer.pages[page][1]) for page in chosen}
             )
@@ -87,12 +87,12 @@ class Measurement:
         await self._read(f"a page read, {state}, runs of {RUN}", runs)
         await self._read(
             f"a page read, {state}, {RUN} scattered",
-            [self._dice.sample(pages, RUN) for _ in range(reads // RUN)],
+            [self._rng.sample(pages, RUN) for _ in range(reads // RUN)],
         )
         await self._read(f"a page read, {state}, blocks of {BLOCK}", self._blocks(reads // BLOCK))
 
     def _blocks(self, count: int) -> list[range]:
-        firsts = [self._dice.randrange(1, TABLE_PAGES, BLOCK) for _ in range(count)]
+        firsts = [self._rng.randrange(1, TABLE_PAGES, BLOCK) for _ in range(count)]
         return [range(first, first + BLOCK) for first in firsts]
 
     async def _load(self) -> None:
@@ -100,11 +100,11 @@ class Measurement:
             await self._writer.commit({page: self._work.new_page(page) for page in range(first, first + RUN)})
 
     async def _commit(self, rounds: int) -> None:
-        writer, dice = self._writer, self._dice
+        writer, rng = self._writer, self._rng
         for count in range(rounds):
             await writer.commit(self._work.wal(TRANSACTIONS_A_ROUND, writer.pages))
             if count % ROUNDS_TO_A_CHECKPOINT == 0:
-                chosen = sorted(dice.sample(range(1, TABLE_PAGES + 1), PAGES_A_CHECKPOINT))
+                chosen = sorted(rng.sample(range(1, TABLE_PAGES + 1), PAGES_A_CHECKPOINT))
                 await writer.commit({page: self._work.changed(writer.pages[page][1]) for page in chosen})
 
     async def _read(self, what: str, requests: Sequence[Sequence[int]]) -> None:

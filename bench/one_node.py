@@ -93,7 +93,7 @@ class Writer:
 
     async def open(self) -> None:
         peers = await self._transport.serve(
-            "127.0.0.1:0", Handlers({STORAGE.method(storage_pb2.GossipRequest): _has_no_news})
+            "127.0.0.1:0", Handlers({STORAGE.method(storage_pb2.GossipRequest): _is_unchanged})
         )
         members = [Member(0, "n", self._address, "az1")]
         members += [Member(slot, f"peer{slot}", peers.address, "az1") for slot in range(1, COPIES)]
@@ -184,7 +184,7 @@ class Writer:
         await self._reads.close()
 
 
-async def _has_no_news(_request: bytes) -> bytes:
+async def _is_unchanged(_request: bytes) -> bytes:
     return storage_pb2.GossipReply(layer_format=LAYER_FORMAT).SerializeToString()
 
 
@@ -197,17 +197,17 @@ _WAL_BYTES_A_TRANSACTION: Final = 450
 class Pgbench:
     """Pages of a table of accounts, from 1 on, and behind them the ring of WAL."""
 
-    def __init__(self, table_pages: int, wal_pages: int, dice: random.Random) -> None:
+    def __init__(self, table_pages: int, wal_pages: int, rng: random.Random) -> None:
         self.table_pages = table_pages
         self._wal_pages = wal_pages
-        self._dice = dice
+        self._rng = rng
         self._wal_at = 0
 
     def new_page(self, number: int) -> bytes:
-        dice = self._dice
+        rng = self._rng
         rows = b"".join(
             _ROW.pack(
-                700, 0, 0, 0, row, 4, 2306, 24, 0, number * 64 + row, 1, dice.getrandbits(12), b" " * 84, 0
+                700, 0, 0, 0, row, 4, 2306, 24, 0, number * 64 + row, 1, rng.getrandbits(12), b" " * 84, 0
             )
             for row in range(_ROWS_A_PAGE)
         )
@@ -215,20 +215,20 @@ class Pgbench:
 
     def changed(self, page: bytes) -> bytes:
         """One account has another balance."""
-        dice = self._dice
+        rng = self._rng
         after = bytearray(page)
-        after[:8] = dice.randbytes(8)  # where PostgreSQL notes how far its WAL was when the page changed
-        row = len(page) - _ROW.size * dice.randint(1, _ROWS_A_PAGE)
-        after[row : row + 8] = dice.randbytes(8)
-        after[row + 32 : row + 34] = dice.randbytes(2)
+        after[:8] = rng.randbytes(8)  # where PostgreSQL notes how far its WAL was when the page changed
+        row = len(page) - _ROW.size * rng.randint(1, _ROWS_A_PAGE)
+        after[row : row + 8] = rng.randbytes(8)
+        after[row + 32 : row + 34] = rng.randbytes(2)
         return bytes(after)
 
     def wal(self, transactions: int, pages: Mapping[int, tuple[Lsn, bytes]]) -> dict[int, bytes]:
         """The pages of WAL that so many transactions write to, after that."""
-        dice = self._dice
+        rng = self._rng
         written = b"".join(
             _WAL_RECORD.pack(
-                72, number, self._wal_at, 16, 10, 0, dice.getrandbits(32), *[dice.randbytes(10)] * 3
+                72, number, self._wal_at, 16, 10, 0, rng.getrandbits(32), *[rng.randbytes(10)] * 3
             )
             for number in range(transactions * _WAL_BYTES_A_TRANSACTION // _WAL_RECORD.size)
         )

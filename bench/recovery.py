@@ -22,13 +22,13 @@ from launcher import pids
 from sixfold.layout import parse_size
 
 KILLS: Final = 3
-LIFE_S: Final = 11.0
+LIFETIME_S: Final = 11.0
 """An instance that exits sooner after its start counts as crashing, and each new start waits longer."""
 
 
 def first_commit_s(side: SixfoldSide, wal_bytes: int) -> float:
     """Seconds from the kill of the writer to the next commit."""
-    time.sleep(LIFE_S)
+    time.sleep(LIFETIME_S)
     with side.connect() as connection:
         connection.execute("CHECKPOINT")
         copy_rows(connection, wal_bytes)

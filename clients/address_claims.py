@@ -9,8 +9,8 @@ from clients.machines import MACHINES
 from proto import machines_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls, authority_hash
-from runtime.tls_by_token import authority_at
+from runtime.tls import Tls, ca_hash
+from runtime.tls_by_token import ca_at
 from volume.errors import VolumeError
 
 _PROBE_S: Final = 2.0
@@ -23,10 +23,10 @@ async def claim_addresses(tls: Tls, addresses: Iterable[str]) -> set[str]:
 
 async def _claim(tls: Tls, address: str) -> str:
     try:
-        theirs = authority_hash(await asyncio.wait_for(authority_at(address), _PROBE_S))
+        theirs = ca_hash(await asyncio.wait_for(ca_at(address), _PROBE_S))
     except (VolumeError, TimeoutError):
         return ""
-    if theirs == authority_hash(tls.authority):
+    if theirs == ca_hash(tls.authority):
         return ""
     # With a token that has no secret, we accept that server's certificate, but reveal no credentials.
     transport = SocketTransport(token=f".{theirs}")

@@ -97,16 +97,16 @@ def options_from(told: pb.Options) -> ClusterParameters:
     return ClusterParameters(told.version, tuple(sorted(told.settings.items())), admin, told.tokens)
 
 
-def group_message(orders: GroupAssignment) -> pb.GroupOrders:
-    founding = orders.founding or GroupBootstrap("", ())
+def group_message(assignment: GroupAssignment) -> pb.GroupOrders:
+    founding = assignment.founding or GroupBootstrap("", ())
     return pb.GroupOrders(
-        identity=orders.identity,
-        generation=orders.generation,
-        volume=orders.volume,
-        peer=[pb.GroupOrders.Peer(**asdict(each)) for each in orders.peers],
+        identity=assignment.identity,
+        generation=assignment.generation,
+        volume=assignment.volume,
+        peer=[pb.GroupOrders.Peer(**asdict(each)) for each in assignment.peers],
         founds=founding.run,
         positions=dict(founding.positions),
-        joins=orders.joins,
+        joins=assignment.joins,
     )
 
 

@@ -14,22 +14,22 @@ from volume.regions import GlobalTopology, PrimaryTerm, Progress, Region, Region
 
 REGIONS: Final = Service(pb.DESCRIPTOR)
 
-FIRST_STANDING: Final = "follow"
+FIRST_REGION_STATE: Final = "follow"
 """The file from which a new secondary's control plane loads its first `RegionState` message."""
 
 _NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
 
 
 async def meet(
-    transport: Transport, region: Region, charter: GlobalTopology, awaits: str, timeout_s: float
+    transport: Transport, region: Region, topology: GlobalTopology, awaits: str, timeout_s: float
 ) -> tuple[GlobalTopology, Progress, bool]:
     """Exchange the topology with a region.
 
     Returns its topology, its progress, and whether it lacks a backup.
     """
-    request = pb.MeetRequest(charter=pb.Charter(**asdict(charter)), region=region.name, awaits=awaits)
+    request = pb.MeetRequest(charter=pb.Charter(**asdict(topology)), region=region.name, awaits=awaits)
     reply = await REGIONS.ask(transport, region.control, request, pb.MeetReply, timeout_s)
-    return charter_from(reply.charter), progress_from(reply.progress), reply.lacks_backup
+    return topology_from(reply.charter), progress_from(reply.progress), reply.lacks_backup
 
 
 def region_from(told: pb.Region) -> Region:
@@ -45,21 +45,21 @@ def region_from(told: pb.Region) -> Region:
     return Region(told.name, told.sql, told.control)
 
 
-def charter_from(told: pb.Charter) -> GlobalTopology:
+def topology_from(told: pb.Charter) -> GlobalTopology:
     regions = tuple(map(region_from, told.regions))
-    reigns = tuple(PrimaryTerm(**json_object(each)) for each in told.reigns)
-    if not reigns or all(each.name != reigns[-1].primary for each in regions):
+    primary_terms = tuple(PrimaryTerm(**json_object(each)) for each in told.reigns)
+    if not primary_terms or all(each.name != primary_terms[-1].primary for each in regions):
         raise InvalidRequest("the topology of the global database has no primary")
-    return GlobalTopology(told.id, regions, reigns, told.user, told.revision, told.max_lag_s)
+    return GlobalTopology(told.id, regions, primary_terms, told.user, told.revision, told.max_lag_s)
 
 
-def standing_from(told: pb.Standing) -> RegionState:
-    charter = charter_from(told.charter) if told.HasField("charter") else None
-    return RegionState(told.own, charter, told.serial, told.pause, told.back_to_s)
+def region_state_from(told: pb.Standing) -> RegionState:
+    topology = topology_from(told.charter) if told.HasField("charter") else None
+    return RegionState(told.own, topology, told.serial, told.pause, told.back_to_s)
 
 
-def standing_message(standing: RegionState) -> pb.Standing | None:
-    return pb.Standing(**asdict(standing)) if standing.charter else None
+def region_state_message(region_state: RegionState) -> pb.Standing | None:
+    return pb.Standing(**asdict(region_state)) if region_state.charter else None
 
 
 def progress_from(told: pb.Progress) -> Progress:

@@ -46,7 +46,7 @@ class Service:
         except DecodeError as error:
             raise InvalidRequest(f"{address} has answered {method} with something else: {error}") from error
 
-    def answered_by(self, *servers: object) -> Handlers:
+    def handlers_of(self, *servers: object) -> Handlers:
         """Build the service's handlers from the functions of these servers.
 
         Exactly one server has a function for each method: `get_volume` for GetVolume. The function takes the

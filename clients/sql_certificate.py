@@ -34,7 +34,7 @@ class SqlCertificate:
         self._own_hosts = hosts
         self._renewed = asyncio.Event()
 
-    async def keep_certified(self, transport: Transport, control: str, clock: Clock) -> None:
+    async def renew_loop(self, transport: Transport, control: str, clock: Clock) -> None:
         """Obtain and renew the certificate until cancelled.
 
         A machine that joins relays clients to this process, so the certificate must name its host too.

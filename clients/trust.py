@@ -55,7 +55,7 @@ async def keep_renewed(transport: Transport, tls: Tls, control: str) -> None:
     await _repeat(renew, RENEW_S, _AGAIN_S)
 
 
-def with_upkeep(
+def with_tls_renewal(
     main: Callable[[asyncio.Event], Awaitable[int]], tls: Tls | None
 ) -> Callable[[asyncio.Event], Awaitable[int]]:
     """Wrap a service so that it also renews a TLS directory that `sixfold certificate` has created."""
@@ -72,12 +72,14 @@ def with_upkeep(
             told = await TRUST.ask(transport, control, pb.GetPolicyRequest(), pb.Policy)
             write_policy(tls.folder, policy_from(told))
 
-        upkeep = asyncio.gather(keep_renewed(transport, tls, control), _repeat(follow_policy, LOOK_S, LOOK_S))
+        controller = asyncio.gather(
+            keep_renewed(transport, tls, control), _repeat(follow_policy, LOOK_S, LOOK_S)
+        )
         try:
             return await main(stopping)
         finally:
-            upkeep.cancel()
-            await asyncio.gather(upkeep, return_exceptions=True)
+            controller.cancel()
+            await asyncio.gather(controller, return_exceptions=True)
             await transport.close()
 
     return both

@@ -10,10 +10,10 @@ def main() -> int:
     config = parse()
     # The fork server imports the modules of all services while this process imports those of the control
     # plane.
-    nursery = ForkServer() if config.local_cluster else None
+    fork_server = ForkServer() if config.local_cluster else None
     from control_plane.service import run
 
-    return run(config, nursery)
+    return run(config, fork_server)
 
 
 if __name__ == "__main__":

@@ -51,13 +51,13 @@ class RoutingTable:
                 del self._targets[cluster]
             self.note_change()
 
-    def lead_to_primary(self, charter: GlobalTopology | None) -> None:
+    def route_to_primary(self, topology: GlobalTopology | None) -> None:
         """Route the cluster endpoint of `main` to the primary region or, with None, to the local writer.
 
         Clients wait until the primary serves. Before that, its endpoint may still route back here.
         """
-        self._primary = charter.primary.name if charter else ""
-        addresses = [charter.primary.sql] if charter and charter.reign.begun else []
+        self._primary = topology.primary.name if topology else ""
+        addresses = [topology.primary.sql] if topology and topology.primary_term.begun else []
         self._targets[PRIMARY_REGION] = tuple(
             Target(self._primary, each, True, True, PRIMARY_REGION) for each in addresses
         )

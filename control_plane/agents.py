@@ -7,7 +7,7 @@ from archive.envelope import wrap
 from archive.recipes import RestorePlan
 from clients.capacity import capacity_message
 from clients.instance import INSTANCE, group_message, options_message
-from clients.regions import standing_message
+from clients.regions import region_state_message
 from clients.storage import StorageClient
 from control_plane.decisions.fork_points import Bound, CommitLookup
 from control_plane.decisions.membership import MembershipAck
@@ -67,15 +67,15 @@ class RpcClients:
         member: SlotHolder,
         nodes: Mapping[NodeId, Node],
         access: ObjectStoreAccess,
-        recipe: RestorePlan,
+        restore_plan: RestorePlan,
     ) -> bool:
         """Create a segment from a backup. Returns False if the node is still working on it."""
         request = pb.RestoreSegmentRequest(
             segment=_segment_request(volume, group, member, nodes),
             access=ObjectAccess(url=access.url, keys=access.keys),
-            recipe=wrap(recipe.of_group(group.id)),
-            lsn=recipe.mark.lsn,
-            timeline=recipe.timeline.encode(),
+            recipe=wrap(restore_plan.of_group(group.id)),
+            lsn=restore_plan.mark.lsn,
+            timeline=restore_plan.timeline.encode(),
         )
         return (await self._node(nodes[member.node].address).ask(request, pb.RestoreSegmentReply)).made
 
@@ -219,29 +219,29 @@ class RpcClients:
         return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
 
 
-def attend_request(instance: Instance, orders: ClusterAssignment) -> instance_pb2.AttendRequest:
+def attend_request(instance: Instance, assignment: ClusterAssignment) -> instance_pb2.AttendRequest:
     """The orders as a request, which `RpcClients.attend` can send many times."""
     return instance_pb2.AttendRequest(
         instance=instance.id,
-        term=orders.term,
-        writer=orders.writer.id,
-        writer_address=orders.writer.address,
-        writer_sql=orders.writer.sql,
-        alone=orders.alone,
-        renews=orders.renews,
-        writer_serves=orders.writer_serves,
-        group=group_message(orders.group) if orders.group else None,
-        options=options_message(orders.setup.options),
+        term=assignment.term,
+        writer=assignment.writer.id,
+        writer_address=assignment.writer.address,
+        writer_sql=assignment.writer.sql,
+        alone=assignment.alone,
+        renews=assignment.renews,
+        writer_serves=assignment.writer_serves,
+        group=group_message(assignment.group) if assignment.group else None,
+        options=options_message(assignment.setup.options),
         restarts=instance.restarts,
-        sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in orders.setup.siblings],
-        reached_at=orders.setup.reached_at,
-        capacity=capacity_message(orders.setup.capacity),
+        sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in assignment.setup.siblings],
+        reached_at=assignment.setup.reached_at,
+        capacity=capacity_message(assignment.setup.capacity),
         database=instance_pb2.Database(
-            volume=orders.database.volume,
-            owner=orders.database.owner,
-            timelines_used=orders.database.histories_used,
-            before=orders.database.before,
-            standing=standing_message(orders.database.standing),
+            volume=assignment.database.volume,
+            owner=assignment.database.owner,
+            timelines_used=assignment.database.histories_used,
+            before=assignment.database.before,
+            standing=region_state_message(assignment.database.standing),
         ),
     )
 

@@ -9,11 +9,11 @@ from volume.quorum import COPIES, WRITE_QUORUM
 
 T = TypeVar("T")
 
-_PATIENCE_S: Final = 0.2
+_TIMEOUT_S: Final = 0.2
 """How long to wait for another response once four of six have arrived."""
 
 
-async def answers_of(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T | None]:
+async def gather_responses(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T | None]:
     """Return the responses in the order of the requests, with None for each error or straggler."""
     asked = [asyncio.create_task(question) for question in questions]
     waiting = set(asked)
@@ -25,7 +25,7 @@ async def answers_of(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T | No
                 >= len(asked) * WRITE_QUORUM
             )
             done, waiting = await asyncio.wait(
-                waiting, timeout=_PATIENCE_S if enough else None, return_when=asyncio.FIRST_COMPLETED
+                waiting, timeout=_TIMEOUT_S if enough else None, return_when=asyncio.FIRST_COMPLETED
             )
             if not done:
                 break

@@ -45,23 +45,23 @@ class InstanceWatch:
     """The long polls to the instances of one cluster, with their latest results."""
 
     def __init__(
-        self, agents: RpcClients, observer: NodePoller, clock: Clock, on_change: Callable[[], None]
+        self, rpc_clients: RpcClients, observer: NodePoller, clock: Clock, on_change: Callable[[], None]
     ) -> None:
         self.seen: dict[str, PollResult] = {}
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._observer = observer
         self._clock = clock
         self._on_change = on_change
         self._tasks: dict[str, tuple[Instance, ClusterAssignment, asyncio.Task[None]]] = {}
 
-    def attend(self, instances: Sequence[Instance], orders: ClusterAssignment) -> None:
+    def attend(self, instances: Sequence[Instance], assignment: ClusterAssignment) -> None:
         """Send this assignment to these instances from now on, and stop polling all others."""
-        self.attend_each(dict.fromkeys(instances, orders))
+        self.assign_each(dict.fromkeys(instances, assignment))
 
-    def attend_each(self, orders: Mapping[Instance, ClusterAssignment]) -> None:
-        wanted = {instance.id: instance for instance in orders}
+    def assign_each(self, assignment: Mapping[Instance, ClusterAssignment]) -> None:
+        wanted = {instance.id: instance for instance in assignment}
         for id, (instance, told, task) in list(self._tasks.items()):
-            if told != orders.get(instance):
+            if told != assignment.get(instance):
                 task.cancel()
                 del self._tasks[id]
             if id not in wanted:
@@ -70,8 +70,8 @@ class InstanceWatch:
             if id not in self._tasks:
                 self._tasks[id] = (
                     instance,
-                    orders[instance],
-                    asyncio.create_task(self._attend(instance, orders[instance])),
+                    assignment[instance],
+                    asyncio.create_task(self._attend(instance, assignment[instance])),
                 )
 
     @property
@@ -81,7 +81,7 @@ class InstanceWatch:
 
     @property
     def tells_that_writer_serves(self) -> bool:
-        return all(orders.writer_serves for _, orders, _ in self._tasks.values())
+        return all(assignment.writer_serves for _, assignment, _ in self._tasks.values())
 
     async def close(self) -> None:
         tasks = [task for _, _, task in self._tasks.values()]
@@ -89,8 +89,8 @@ class InstanceWatch:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _attend(self, instance: Instance, orders: ClusterAssignment) -> None:
-        request = attend_request(instance, orders)
+    async def _attend(self, instance: Instance, assignment: ClusterAssignment) -> None:
+        request = attend_request(instance, assignment)
         known = 0  # so that the first poll returns at once
         wait_s = WAIT_S
         if instance.is_new and instance.id not in self.seen:
@@ -98,7 +98,7 @@ class InstanceWatch:
         while True:
             seen = self.seen.setdefault(instance.id, PollResult(None, self._clock.monotonic()))
             try:
-                report = await self._agents.attend(
+                report = await self._rpc_clients.attend(
                     instance.address, request, known, until_tick(wait_s), timeout_s=wait_s + SILENCE_S_MAX
                 )
             except VolumeError as error:

@@ -34,22 +34,22 @@ class ChangeBatcher:
 
         The rule must be safe to retry: it runs again if another caller's write fails.
         """
-        self._waiting.append(wish := _QueuedChange(rule))
+        self._waiting.append(spec := _QueuedChange(rule))
         try:
             await asyncio.sleep(0)  # lets other ready tasks queue their changes
             async with self._turn:
-                if wish.stored is None:
+                if spec.stored is None:
                     await self._store([each for each in self._waiting if each.stored is None])
         finally:
-            self._waiting.remove(wish)
-        if wish.refusal:
-            raise wish.refusal
-        assert wish.stored is not None
-        return wish.stored
+            self._waiting.remove(spec)
+        if spec.refusal:
+            raise spec.refusal
+        assert spec.stored is not None
+        return spec.stored
 
-    async def _store(self, wishes: list[_QueuedChange]) -> None:
+    async def _store(self, desired: list[_QueuedChange]) -> None:
         def all_rules(state: State) -> State:
-            for each in wishes:
+            for each in desired:
                 try:
                     state, each.refusal = each.rule(state), None
                 except VolumeError as error:
@@ -57,5 +57,5 @@ class ChangeBatcher:
             return state
 
         stored = await self._metadata.change(all_rules)
-        for each in wishes:
+        for each in desired:
             each.stored = stored

@@ -27,7 +27,7 @@ class CapacityHandlers:
     def __init__(
         self,
         metadata: Metadata,
-        upkeep: ClusterController,
+        controller: ClusterController,
         pauses: AutoPauseController,
         gateways: GatewayRegistry,
         clock: Clock,
@@ -36,7 +36,7 @@ class CapacityHandlers:
         self._pauses = pauses
         self._gateways = gateways
         self._clock = clock
-        self._upkeep = upkeep
+        self._controller = controller
 
     async def set_capacity(self, request: pb.SetCapacityRequest) -> None:
         name = request.cluster or MAIN_VOLUME
@@ -45,12 +45,12 @@ class CapacityHandlers:
             capacity = capacity_from(request.capacity, state.profile(name).capacity)
             return pausing.set_capacity(state, name, capacity, self._clock.now(), restart=request.restart)
 
-        await uninterrupted(self._upkeep.change(name, rule))
+        await uninterrupted(self._controller.change(name, rule))
 
     async def set_scaling(self, request: pb.SetScalingRequest) -> None:
         name = request.cluster or MAIN_VOLUME
         scaling = scaling_from(request.scaling) if request.HasField("scaling") else None
-        await uninterrupted(self._upkeep.change(name, lambda state: set_scaling(state, name, scaling)))
+        await uninterrupted(self._controller.change(name, lambda state: set_scaling(state, name, scaling)))
 
     async def wake(self, request: pb.WakeRequest) -> None:
         name = request.cluster or MAIN_VOLUME
@@ -69,7 +69,7 @@ class CapacityHandlers:
         }
         self._gateways.note(request.gateway, counts)
         for name in used:
-            self._pauses.note_use(name, "clients are using it")
+            self._pauses.record_activity(name, "clients are using it")
 
     def add_to(self, status: ClusterStatus, state: State, name: str) -> None:
         profile, sessions = state.profile(name), self._gateways.sum_of(name)

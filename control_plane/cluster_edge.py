@@ -8,7 +8,7 @@ from clients.capacity import capacity_from
 from control_plane.cluster_report import describe_all
 from control_plane.clusters import Clusters
 from control_plane.decisions import pausing, profiles, rules
-from control_plane.decisions.memos import put_memos
+from control_plane.decisions.memos import put_api_records
 from control_plane.decisions.model import ApiRecord
 from control_plane.decisions.state import State
 from control_plane.machines import ClusterStartOptions, Machines, start_instance
@@ -38,14 +38,14 @@ class ClusterHandlers:
         metadata: Metadata,
         observer: NodePoller,
         clusters: Clusters,
-        upkeep: ClusterController,
+        controller: ClusterController,
         machines: Machines,
         clock: Clock,
     ) -> None:
         self._metadata = metadata
         self._observer = observer
         self._clusters = clusters
-        self._upkeep = upkeep
+        self._controller = controller
         self._machines = machines
         self._clock = clock
 
@@ -79,18 +79,18 @@ class ClusterHandlers:
         if not source:
             instance = await uninterrupted(self._clusters.create_empty(name, engine, start))
             return pb.MakeClusterReply(instance=instance)
-        landing, instance = await uninterrupted(
+        restore_point, instance = await uninterrupted(
             self._clusters.create(source, name, bound_of(request.at), start)
         )
-        return pb.MakeClusterReply(landed=moment_of(landing), instance=instance)
+        return pb.MakeClusterReply(landed=moment_of(restore_point), instance=instance)
 
     async def make_snapshot(self, request: pb.MakeSnapshotRequest) -> pb.MakeClusterReply:
         source = request.source or MAIN_VOLUME
         rules.check_name(request.name, f"cannot copy {source}")
-        landing = await uninterrupted(
+        restore_point = await uninterrupted(
             self._clusters.snapshot(source, request.name, lambda state: with_records(state, request.record))
         )
-        return pb.MakeClusterReply(landed=moment_of(landing))
+        return pb.MakeClusterReply(landed=moment_of(restore_point))
 
     async def change_cluster(self, request: pb.ChangeClusterRequest) -> None:
         name = request.name
@@ -115,7 +115,7 @@ class ClusterHandlers:
                 state = self._with_port(state, name, request.port)
             return with_records(state, request.record)
 
-        await uninterrupted(self._upkeep.change(name, rule))
+        await uninterrupted(self._controller.change(name, rule))
 
     def _check_stoppable(self, state: State, name: str) -> None:
         for each in state.instances_of(name):
@@ -158,10 +158,12 @@ class ClusterHandlers:
                 state = profiles.restart_instance(state, id)
             return with_records(state, request.record)
 
-        await uninterrupted(self._upkeep.change((await self._metadata.state()).instance(id).cluster, rule))
+        await uninterrupted(
+            self._controller.change((await self._metadata.state()).instance(id).cluster, rule)
+        )
 
     async def drop_instance(self, request: pb.DropInstanceRequest) -> None:
-        await uninterrupted(self._upkeep.drop(request.name))
+        await uninterrupted(self._controller.drop(request.name))
 
     async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
         memos = (await self._metadata.state()).memos
@@ -179,7 +181,7 @@ class ClusterHandlers:
 
 
 def with_records(state: State, records: Iterable[pb.Record]) -> State:
-    return put_memos(
+    return put_api_records(
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
     )
 
@@ -199,13 +201,13 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
     return engine
 
 
-def _first_options(engine: EngineName, inherited: ClusterParameters, wish: pb.Options) -> ClusterParameters:
+def _first_options(engine: EngineName, inherited: ClusterParameters, spec: pb.Options) -> ClusterParameters:
     """Return a new cluster's parameters. Those that the request leaves empty are inherited."""
-    admin, told = inherited.admin, wish.admin
+    admin, told = inherited.admin, spec.admin
     if told.user or told.password or told.database:
         admin = new_admin(engine, told.user, told.database, told.password, os.urandom(SALT_BYTES))
-    settings = checked_settings(engine, wish.settings) or inherited.settings
-    return ClusterParameters(settings=settings, admin=admin, tokens=wish.tokens or inherited.tokens)
+    settings = checked_settings(engine, spec.settings) or inherited.settings
+    return ClusterParameters(settings=settings, admin=admin, tokens=spec.tokens or inherited.tokens)
 
 
 def _changed_options(

@@ -49,7 +49,7 @@ class Clusters:
 
     def __init__(
         self,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         metadata: Metadata,
         observer: NodePoller,
         forks: Forks,
@@ -60,7 +60,7 @@ class Clusters:
         self.directory: Final = RoutingTable(metadata, lambda: machines.first_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
         """Resumes the cluster for a named caller, and prevents auto-pause within the block (pauses.py)."""
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._metadata = metadata
         self._observer = observer
         self._machines = machines
@@ -101,7 +101,7 @@ class Clusters:
 
         Raises InvalidRequest if it has none, or is multi-writer.
         """
-        if isinstance(found := self._keeper_of(name), MultiWriterController):
+        if isinstance(found := self._pruner_of(name), MultiWriterController):
             raise InvalidRequest(_SEVERAL)
         return found
 
@@ -114,12 +114,12 @@ class Clusters:
         if state.has_group(name):
             raise InvalidRequest(_SEVERAL)
 
-    def absence_of(self, volume: str) -> WriterTerm | None:
+    def pending_term_of(self, volume: str) -> WriterTerm | None:
         """Return the pending term of the multi-writer member with this volume, if it is not serving."""
         keeper, _ = self._running.get(MAIN_VOLUME, (None, None))
         return keeper.absent.get(volume) if isinstance(keeper, MultiWriterController) else None
 
-    def _keeper_of(self, name: str) -> FailoverController | MultiWriterController:
+    def _pruner_of(self, name: str) -> FailoverController | MultiWriterController:
         found = self._running.get(name or MAIN_VOLUME)
         if found is None:
             raise InvalidRequest(no_such_cluster(name or MAIN_VOLUME))
@@ -135,7 +135,14 @@ class Clusters:
             await self.end(name)
         state = await self._metadata.state()
         for name in _to_keep(state) - self._running.keys():
-            parts = self._agents, self._metadata, self._observer, self._machines, self._clock, self.directory
+            parts = (
+                self._rpc_clients,
+                self._metadata,
+                self._observer,
+                self._machines,
+                self._clock,
+                self.directory,
+            )
             keeper = (
                 MultiWriterController(*parts, self.forks)
                 if state.has_group(name)
@@ -162,8 +169,8 @@ class Clusters:
         Returns the restore point and the instance's name.
         """
         async with self._making(name, f"cannot copy {source}") as fork:
-            landing = await self.forks.fork(source, fork, bound)
-            return landing, await start_cluster(self._metadata, self._machines, name, fork, start)
+            restore_point = await self.forks.fork(source, fork, bound)
+            return restore_point, await start_cluster(self._metadata, self._machines, name, fork, start)
 
     async def create_empty(
         self, name: str, engine: EngineName, start: ClusterStartOptions = WITH_WRITER
@@ -179,9 +186,9 @@ class Clusters:
     async def snapshot(self, source: str, name: str, finish: Rule) -> RestorePoint:
         """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
         async with self._making(name, f"cannot copy {source}") as fork:
-            landing = await self.forks.fork(source, fork)
+            restore_point = await self.forks.fork(source, fork)
             await self._metadata.change(lambda state: finish(rename(state, fork, name)))
-            return landing
+            return restore_point
 
     @asynccontextmanager
     async def _making(self, name: str, action: str) -> AsyncIterator[str]:
@@ -225,9 +232,9 @@ class Clusters:
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
         async with self.turn(name):
-            await self.delete_in_turn(name)
+            await self.delete_locked(name)
 
-    async def delete_in_turn(self, name: str) -> None:
+    async def delete_locked(self, name: str) -> None:
         """Like `delete`, for a caller that holds the cluster's lock."""
         if not (await self._metadata.state()).has_volume(name):
             raise InvalidRequest(f"no cluster or snapshot is named {name!r}; `sixfold clusters` lists them")
@@ -266,7 +273,7 @@ class Clusters:
         Returns the restore point, the new writer term, and the Unix time at which the cluster left the old
         volume.
         """
-        keeper = self._keeper_of(name)
+        keeper = self._pruner_of(name)
         history = await self._metadata.appointments(name)
         if not history:
             raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
@@ -276,20 +283,20 @@ class Clusters:
             return await keeper.backtrack(Bound(ANY_LSN, time_us))
         until_s = math.ceil(self._clock.now())
         old_name, fork = f"{name}~{until_s}", f"{name}{UNFINISHED}{until_s}"
-        landing = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
+        restore_point = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
         try:
             await self._metadata.replace_volume(name, fork, old_name, until_s)
         except VolumeError:
             await self._metadata.delete_volume(fork)
             raise
-        landed = landed_at(landing)
+        landed = landed_at(restore_point)
         history = await self._metadata.appointments(name)
-        appointment = await keeper.appoint(
+        writer_term = await keeper.promote(
             Promote(history[0].writer, f"backtrack to {landed}", planned=True), history
         )
         keeper.wake()
         events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)
-        return landing, appointment, until_s
+        return restore_point, writer_term, until_s
 
     async def _delete_unfinished(self) -> None:
         """Delete the forks of clones and backtracks that were interrupted when a control plane stopped."""

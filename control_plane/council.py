@@ -54,19 +54,19 @@ class EtcdMembershipController:
 
     async def run(self) -> None:
         """Reconcile etcd's membership until cancelled."""
-        complaint = ""
+        last_error = ""
         await self._clock.sleep(_FIRST_REPORTS_S)
         while True:
             before = (await self._metadata.state()).council.seats
             try:
                 await self.act()
-                complaint = ""
+                last_error = ""
             except (
                 VolumeError,
                 OSError,
             ) as error:  # etcd rejects a membership change for five seconds after the last one
-                if complaint != (complaint := f"{type(error).__name__}: {error}"):
-                    events.info("council.waits", reason=complaint)
+                if last_error != (last_error := f"{type(error).__name__}: {error}"):
+                    events.info("council.waits", reason=last_error)
             state = await self._metadata.state()
             if state.council.seats != before:
                 self._on_change()
@@ -82,23 +82,25 @@ class EtcdMembershipController:
         elif rules.is_due(state):
             from runtime import certificates  # a large import that most deployments never need here
 
-            made = certificates.make_authority("etcd", self._clock.now())
-            await self._metadata.change(lambda state: rules.founded(state, made.certificate, made.key))
+            made = certificates.make_ca("etcd", self._clock.now())
+            await self._metadata.change(lambda state: rules.bootstrapped(state, made.certificate, made.key))
 
     async def _tend(self, etcd: "EtcdClient") -> None:
         members = await etcd.members()
         state = await self._metadata.change(lambda state: rules.as_in_etcd(state, members))
         # The loss of etcd's leader restarts all leases. Keep it on another machine, so that our lease can
         # expire if ours is lost.
-        heirs = rules.heirs(state, members, self._answering(), self._leadership.address)
-        if heirs and await etcd.is_raft_leader():
-            await etcd.make_raft_leader(heirs[0])
+        raft_leader_candidates = rules.raft_leader_candidates(
+            state, members, self._answering(), self._leadership.address
+        )
+        if raft_leader_candidates and await etcd.is_raft_leader():
+            await etcd.make_raft_leader(raft_leader_candidates[0])
         match step := rules.next_step(state, members, self._answering()):
             case None:
                 return
             case rules.AddMember(machine):
                 number = await etcd.add_learner(rules.peer_url(machine))
-                await self._metadata.change(lambda state: rules.with_seat(state, machine, number))
+                await self._metadata.change(lambda state: rules.with_etcd_member(state, machine, number))
             case rules.PromoteMember(id):
                 await etcd.promote(id)
             case rules.RemoveMember(id):
@@ -109,12 +111,12 @@ class EtcdMembershipController:
         state, name = await self._metadata.state(), caller().name
         if not name:
             raise NotAllowed("cannot join etcd: only a machine with its certificate may")
-        if (seat := state.council.seat_of(name)) is None:
+        if (etcd_member := state.council.etcd_member_of(name)) is None:
             raise VolumeBusy(f"cannot join etcd: {name} is not a member")
         others = []
         if (etcd := self._leadership.etcd) is not None:
             members = {each.url: each for each in await etcd.client.members()}
-            own, has_data = members.pop(seat.url, None), request.HasField("number")
+            own, has_data = members.pop(etcd_member.url, None), request.HasField("number")
             if own is not None and own.has_started and not has_data:
                 await etcd.client.remove(
                     own.id
@@ -122,12 +124,14 @@ class EtcdMembershipController:
                 raise VolumeBusy(
                     f"cannot join etcd: {name} has lost its etcd data, and is being added as a new member"
                 )
-            if own is None or seat.number not in (0, own.id):
+            if own is None or etcd_member.number not in (0, own.id):
                 raise VolumeBusy(f"cannot join etcd: the member {name} is being replaced")
             others = list(members)
         reply = _certified(state, name, request.certificate_request, self._clock.now())
         reply.MergeFrom(
-            pb.TakeSeatReply(number=seat.number, url=seat.url, other_urls=others, founds=not etcd)
+            pb.TakeSeatReply(
+                number=etcd_member.number, url=etcd_member.url, other_urls=others, founds=not etcd
+            )
         )
         return reply
 
@@ -141,6 +145,6 @@ def _certified(state: State, name: str, request: str, now_s: float) -> pb.TakeSe
     return pb.TakeSeatReply(
         name=own_name,
         address=machine.at(ETCD_PORT),
-        certificate=certificates.sign(authority, request, own_name, hosts, now_s, life_s=_CERTIFICATE_S),
+        certificate=certificates.sign(authority, request, own_name, hosts, now_s, lifetime_s=_CERTIFICATE_S),
         authority=authority.certificate,
     )

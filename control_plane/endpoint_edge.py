@@ -13,16 +13,18 @@ from volume.endpoint import Endpoint, spread_called
 class EndpointHandlers:
     """The RPC handlers that add, change and remove custom endpoints."""
 
-    def __init__(self, upkeep: ClusterController) -> None:
-        self._upkeep = upkeep
+    def __init__(self, controller: ClusterController) -> None:
+        self._controller = controller
 
     async def put_endpoint(self, request: pb.PutEndpointRequest) -> None:
         told, cluster = request.endpoint, request.cluster
-        wish = Endpoint(
+        spec = Endpoint(
             told.name, "", tuple(told.only), tuple(told.besides), cluster, spread_called(told.spread)
         )
         await uninterrupted(
-            self._upkeep.change(cluster, lambda state: with_records(put_custom(state, wish), request.record))
+            self._controller.change(
+                cluster, lambda state: with_records(put_custom(state, spec), request.record)
+            )
         )
 
     async def drop_endpoint(self, request: pb.DropEndpointRequest) -> None:
@@ -31,4 +33,4 @@ class EndpointHandlers:
         def rule(state: State) -> State:
             return with_records(rules.remove_endpoint(state, request.name, request.cluster), request.record)
 
-        await uninterrupted(self._upkeep.change(request.cluster, rule))
+        await uninterrupted(self._controller.change(request.cluster, rule))

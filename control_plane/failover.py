@@ -30,7 +30,7 @@ from control_plane.machines import Machines, start_instance
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import NodePoller
 from control_plane.planned_gap import SwitchoverHold
-from control_plane.witnesses import ask_storage
+from control_plane.witnesses import check_writer_lease
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.events import get_logger
@@ -56,7 +56,7 @@ class FailoverController:
 
     def __init__(
         self,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         metadata: Metadata,
         observer: NodePoller,
         machines: Machines,
@@ -68,7 +68,7 @@ class FailoverController:
         self.trouble = ""
         """Why there is no writer, while nothing can be done about it."""
         self._directory = directory
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._metadata = metadata
         self._machines = machines
         self._clock = clock
@@ -81,8 +81,8 @@ class FailoverController:
         self._noted_history = VolumeId(0), 0
         self._alone_in = 0
         """The newest term in which no other instance can still serve clients as a writer."""
-        self.attendance: Final = InstanceWatch(agents, observer, clock, self._news.set)
-        self._lookout = InstanceHealth(self.attendance, machines, clock)
+        self.instance_watch: Final = InstanceWatch(rpc_clients, observer, clock, self._news.set)
+        self._instance_health = InstanceHealth(self.instance_watch, machines, clock)
         self._gap = SwitchoverHold(directory.gateways, clock, cluster)
 
     async def run(self) -> None:
@@ -102,15 +102,15 @@ class FailoverController:
         finally:
             self._cancel_timer()
             self._gap.end()
-            await self.attendance.close()
+            await self.instance_watch.close()
 
     def _set_timer(self) -> None:
-        wait_s = _LOOK_SOON_S if self._in_doubt else until_tick(self.attendance.wait_s)
+        wait_s = _LOOK_SOON_S if self._in_doubt else until_tick(self.instance_watch.wait_s)
         self._timer = asyncio.get_running_loop().call_later(wait_s, self._on_timer)
 
     def _on_timer(self) -> None:
         """A settled cluster needs no round while its metadata stay the same, and each instance repeats its answer in time."""
-        if self._settled_in is self._metadata.known and self._lookout.are_all_idle():
+        if self._settled_in is self._metadata.known and self._instance_health.are_all_idle():
             self._set_timer()
         else:
             self._news.set()
@@ -124,7 +124,7 @@ class FailoverController:
             return
         if not any(volume.name == self._cluster for volume in await self._metadata.volumes()):
             return
-        state, was_idle = self._metadata.known, self._lookout.are_all_idle()
+        state, was_idle = self._metadata.known, self._instance_health.are_all_idle()
         instances = await self._instances()
         history = await self._metadata.appointments(self._cluster)
         candidates = await self._candidates(instances, history[0].writer if history else "")
@@ -132,7 +132,7 @@ class FailoverController:
             return  # an operator has just promoted a writer, and the next round starts at once
         match decide(history, candidates, self._clock.now()):
             case Promote() as decision:
-                history = (await self.appoint(decision, history), *history)
+                history = (await self.promote(decision, history), *history)
                 self.trouble = ""
             case AddInstance(why):
                 self.trouble = f"no instance can be promoted to writer; {why}"
@@ -143,7 +143,7 @@ class FailoverController:
         if history:
             await self._tell(history, instances, await self._metadata.state())
             self._directory.update(
-                self._cluster, self._lookout.targets(instances, history[0].writer, history[0].term)
+                self._cluster, self._instance_health.targets(instances, history[0].writer, history[0].term)
             )
             self._gap.note_writer(serves=self._writer_serves())
             await self._note_first_service(instances)
@@ -151,7 +151,7 @@ class FailoverController:
                 self._settled_in = state
 
     def _has_nothing_to_do(self, term: int) -> bool:
-        has_told_all = self._alone_in == term and self.attendance.tells_that_writer_serves
+        has_told_all = self._alone_in == term and self.instance_watch.tells_that_writer_serves
         return has_told_all and not self.trouble and self._writer_serves()
 
     def _writer_serves(self) -> bool:
@@ -161,10 +161,10 @@ class FailoverController:
         """
         state = self._metadata.known
         for newest in state.appointments(self._cluster)[:1]:
-            report = self._lookout.answer_of(newest.writer)
+            report = self._instance_health.answer_of(newest.writer)
             ordered = next((each.restarts for each in state.instances if each.id == newest.writer), 0)
             if report is not None and report.restarts >= ordered:
-                return self._lookout.writes(newest.writer, newest.term)
+                return self._instance_health.writes(newest.writer, newest.term)
         return False
 
     @asynccontextmanager
@@ -180,7 +180,7 @@ class FailoverController:
 
     async def _note_first_service(self, instances: Sequence[Instance]) -> None:
         for each in instances:
-            if each.is_new and (report := self._lookout.answer_of(each.id)) and report.serves:
+            if each.is_new and (report := self._instance_health.answer_of(each.id)) and report.serves:
                 await self._metadata.change(partial(change_instance, id=each.id, is_new=False))
 
     async def _candidates(self, instances: Sequence[Instance], writer: str) -> list[Candidate]:
@@ -189,29 +189,34 @@ class FailoverController:
         If its whole machine is unreachable, a writer with an overdue heartbeat is lost as well, so that the
         next writer recovers while the lease expires.
         """
-        self._lookout.look()
-        found = self._lookout.candidates(instances)
-        is_silent = any(each.id == writer and each.sight is Liveness.SILENT for each in found)
-        if not (is_silent or any(each.id == writer and self._lookout.is_away(each) for each in instances)):
+        self._instance_health.look()
+        found = self._instance_health.candidates(instances)
+        is_silent = any(each.id == writer and each.liveness is Liveness.SILENT for each in found)
+        if not (
+            is_silent
+            or any(
+                each.id == writer and self._instance_health.is_machine_unreachable(each) for each in instances
+            )
+        ):
             return found
-        testimony = await ask_storage(writer, self._cluster, self._metadata, self._agents)
-        self._lookout.look()  # a process that was exiting has exited by now, and the reason is known
+        lease_status = await check_writer_lease(writer, self._cluster, self._metadata, self._rpc_clients)
+        self._instance_health.look()  # a process that was exiting has exited by now, and the reason is known
         return [
-            self._lookout.judged(each, testimony) if each.id == writer else candidate
-            for each, candidate in zip(instances, self._lookout.candidates(instances), strict=True)
+            self._instance_health.judged(each, lease_status) if each.id == writer else candidate
+            for each, candidate in zip(instances, self._instance_health.candidates(instances), strict=True)
         ]
 
-    async def appoint(self, decision: Promote, history: Sequence[WriterTerm]) -> WriterTerm:
+    async def promote(self, decision: Promote, history: Sequence[WriterTerm]) -> WriterTerm:
         """Store the next writer term.
 
         Raises StaleEpoch if `history`, the basis of the decision, is out of date.
         """
         term = history[0].term + 1 if history else 1
         lost_at_s = self._clock.now() - decision.lost_s
-        appointment = WriterTerm(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
-        await self._metadata.appoint(self._cluster, appointment)
+        writer_term = WriterTerm(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
+        await self._metadata.promote(self._cluster, writer_term)
         events.info("writer.appointed", writer=decision.writer, term=term, reason=decision.reason)
-        return appointment
+        return writer_term
 
     async def hand_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
         """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
@@ -220,27 +225,27 @@ class FailoverController:
         await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
         addresses = {each.id: each.address for each in await self._instances()}
         files = (
-            await self._ask(writer, self._agents.checkpoint(addresses[writer], _CHECKPOINT_S))
+            await self._ask(writer, self._rpc_clients.checkpoint(addresses[writer], _CHECKPOINT_S))
             if writer in addresses
             else None
         )
         successor = await self._successor(writer, to)  # the first choice may have died during the checkpoint
-        if files and (problem := await self._agents.try_start(successor.address, files, _STEP_S)):
+        if files and (problem := await self._rpc_clients.try_start(successor.address, files, _STEP_S)):
             raise InvalidRequest(
                 f"{writer} remains the writer, because {successor.id} could not be promoted. {problem}"
             )
         async with self.holding():
             if files:
                 await self._ask(
-                    writer, self._agents.step_down(addresses[writer], writer, history[0].term, _STEP_S)
+                    writer, self._rpc_clients.step_down(addresses[writer], writer, history[0].term, _STEP_S)
                 )
-            return await self.appoint(Promote(successor.id, reason, planned=True), history)
+            return await self.promote(Promote(successor.id, reason, planned=True), history)
 
     async def _successor(self, writer: str, to: str) -> Instance:
         """Return the target of a switchover: `to`, or the best candidate if `to` is empty."""
-        self._lookout.look()
+        self._instance_health.look()
         instances = await self._instances()
-        others = [each for each in self._lookout.candidates(instances) if each.id != writer]
+        others = [each for each in self._instance_health.candidates(instances) if each.id != writer]
         able = promotion_order(each for each in others if to in ("", each.id))
         if to == writer and to:
             raise InvalidRequest(f"cannot fail over to {to}: it is already the writer")
@@ -282,23 +287,23 @@ class FailoverController:
         newest, database = history[0], state.database(self._cluster)
         writer = next((each for each in instances if each.id == newest.writer), None)
         if writer is None:
-            self.attendance.attend_each({})
+            self.instance_watch.assign_each({})
             return
         # The previous writer may still run although it has been removed from the cluster.
         others = {*(each.id for each in instances), *(each.writer for each in history[1:2])} - {newest.writer}
         alone = self._alone_in == newest.term or not any(
-            self._lookout.may_write(id, newest.term) for id in others
+            self._instance_health.may_write(id, newest.term) for id in others
         )
         if alone:
             self._alone_in = newest.term
         self._in_doubt = not alone and newest.served_at_s is None
-        renews = self._lookout.renews(instances)
-        serves = self._lookout.commits(newest.writer, newest.term)
+        renews = self._instance_health.renews(instances)
+        serves = self._instance_health.commits(newest.writer, newest.term)
         setup = setup_of(state, self._cluster)
-        self.attendance.attend(
+        self.instance_watch.attend(
             instances, ClusterAssignment(newest.term, writer, alone, renews, database, serves, setup=setup)
         )
-        if not self._lookout.writes(newest.writer, newest.term):
+        if not self._instance_health.writes(newest.writer, newest.term):
             return
         await self._note_history(newest.writer, database.volume)
         if newest.served_at_s is None:
@@ -308,7 +313,7 @@ class FailoverController:
 
     async def _note_history(self, writer: str, volume: VolumeId) -> None:
         """Record the history numbers that the engine has used: after a backtrack it needs a new one."""
-        report = self.attendance.seen[writer].report
+        report = self.instance_watch.seen[writer].report
         history = report.timeline if report is not None else 0
         if history and (volume, history) != self._noted_history:
             await self._metadata.note_history(volume, history)

@@ -85,7 +85,7 @@ class MachineRegistry:
         names = (each.name for each in self._metadata.known.machines)
         return {name for name in names if self._reports.get(name, never).at_s < since_s}
 
-    async def proves_gone(self, name: str) -> bool:
+    async def confirm_lost(self, name: str) -> bool:
         """Wait until the machine reports again, or this leader has had no report for _GONE_S.
 
         True in that case.
@@ -138,7 +138,7 @@ class MachineRegistry:
 
     # Assignments
 
-    def wanted_on(self, machine: str) -> list[ProcessSpec]:
+    def desired_processes(self, machine: str) -> list[ProcessSpec]:
         return [
             replace(each, wanted=DesiredState.STOPPED) if self.ending and each.role == "instance" else each
             for each in processes_of(self._metadata.known, machine)
@@ -151,7 +151,7 @@ class MachineRegistry:
         """
         if self._told_to_end is None:
             return False
-        is_ours = any(each.address == self._own_address for each in self.wanted_on(machine))
+        is_ours = any(each.address == self._own_address for each in self.desired_processes(machine))
         if is_ours and self.heard() - self._told_to_end - {machine}:
             return False
         if machine not in self._told_to_end:
@@ -178,16 +178,16 @@ class MachineRegistry:
             raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}")
         return places.endpoints_for(self._metadata.known, cluster, port)
 
-    def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
+    def place(self, spec: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
         state = replace(self._metadata.known, endpoints=tuple(endpoints))
-        if wish.az:
-            places.check_zone(state, wish.az)
-        check_room(len(state.instances_of(wish.cluster)))
-        wish = replace(wish, id=wish.id or next_name(wish.cluster, {each.id for each in instances}))
+        if spec.az:
+            places.check_zone(state, spec.az)
+        check_room(len(state.instances_of(spec.cluster)))
+        spec = replace(spec, id=spec.id or next_name(spec.cluster, {each.id for each in instances}))
         # A control plane that has just started has no reports from some machines yet.
         is_new = self._clock.monotonic() - self._started_s < _SILENT_S
         able = self.heard() or {each.name for each in state.machines if is_new}
-        return places.instance_on(state, wish, places.machine_for(state, wish, able))
+        return places.instance_on(state, spec, places.machine_for(state, spec, able))
 
     def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
         self.wake()
@@ -222,7 +222,7 @@ class MachineRegistry:
         await self._until(lambda: not plan_processes(it for it in self.facts() if it.id in ids), SETTLE_S_MAX)
         return sorted(ids)
 
-    async def end_all(self) -> None:
+    async def stop_all(self) -> None:
         """Stop the whole deployment. Instances stop first, because they need the other processes."""
         self.ending = True
         with suppress(VolumeBusy):

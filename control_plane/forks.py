@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from control_plane.agents import RpcClients
-from control_plane.asking import answers_of
+from control_plane.asking import gather_responses
 from control_plane.decisions.fork_points import (
     ANY_TIME,
     Bound,
@@ -48,34 +48,34 @@ _CATCH_UP_S: Final = 10.0
 class Forks:
     """The operations that create forks and empty volumes."""
 
-    def __init__(self, metadata: Metadata, agents: RpcClients, volumes: Volumes) -> None:
+    def __init__(self, metadata: Metadata, rpc_clients: RpcClients, volumes: Volumes) -> None:
         self._metadata = metadata
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._volumes = volumes
-        self._points = RestorePointFinder(metadata, agents)
+        self._points = RestorePointFinder(metadata, rpc_clients)
 
     async def find(self, source: str, bound: Bound | None) -> RestorePoint:
         """Return the restore point that a fork would use: the last commit within the bound, or the newest."""
-        _, landing, _ = await self._locate(source, bound)
-        return landing
+        _, restore_point, _ = await self._locate(source, bound)
+        return restore_point
 
     async def fork(self, source: str, name: str, bound: Bound | None = None) -> RestorePoint:
         """Fork the source at the bound or, without one, with everything that is acknowledged now.
 
         Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
         """
-        volume, landing, end = await self._locate(source, bound)
-        origin = origin_of(volume, landing.point, end)
-        await self._pin(volume, f"fork {name}", landing)
-        ends = landing.point.group_ends
+        volume, restore_point, end = await self._locate(source, bound)
+        origin = origin_of(volume, restore_point.point, end)
+        await self._pin(volume, f"fork {name}", restore_point)
+        ends = restore_point.point.group_ends
         groups = [
             Group(each.id, Epoch(1), members_of_fork(each), inherited_end=ends[each.id])
             for each in volume.groups
         ]
-        forked = await self._metadata.create_fork(name, volume, origin, groups, landing.time_us / 1e6)
+        forked = await self._metadata.create_fork(name, volume, origin, groups, restore_point.time_us / 1e6)
         events.info("volume.forked", volume=name, source=source, lsn=origin.lsn, epoch=forked.epoch)
         await self._make(forked)
-        return landing
+        return restore_point
 
     async def make_empty(self, name: str, engine: EngineName) -> None:
         """Create an empty volume, with the segment size of the oldest volume. Raises QuorumLost."""
@@ -103,13 +103,13 @@ class Forks:
             names = [source, *(each.volume for each in reversed(state.past()) if each.cluster == source)]
             for later in (state.record(name) for name in names[: names.index(used.volume.name)]):
                 with suppress(LsnCollected, InvalidRequest):
-                    volume, landing, end = await self._find_in(later, bound)
+                    volume, restore_point, end = await self._find_in(later, bound)
                     if (
-                        period_of(landing.commit_us)
+                        period_of(restore_point.commit_us)
                         and volume.origin
-                        and landing.point.lsn > volume.origin.lsn
+                        and restore_point.point.lsn > volume.origin.lsn
                     ):
-                        return volume, landing, end
+                        return volume, restore_point, end
         return await self._find_in(used, bound)
 
     async def _find_in(self, record: VolumeRecord, bound: Bound) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
@@ -124,23 +124,23 @@ class Forks:
         state = await self._metadata.state()
         addresses = {each.id: each.address for each in state.instances}
         best = volume_in_use(state, math.inf)
-        for member in sorted(state.seated(), key=lambda each: each.volume != best):
+        for member in sorted(state.members_with_volume(), key=lambda each: each.volume != best):
             volume = state.volume(member.volume)
             with suppress(VolumeError):
-                await self._agents.catch_up(addresses[member.id], volume.id, _CATCH_UP_S)
+                await self._rpc_clients.catch_up(addresses[member.id], volume.id, _CATCH_UP_S)
                 return await self._metadata.volume(member.volume)
         raise VolumeBusy(
             "no writer is known to have every commit now: see `sixfold status`, or use --at to copy an"
             " earlier point in time"
         )
 
-    async def _pin(self, volume: PlacedVolume, holder: str, landing: RestorePoint) -> None:
+    async def _pin(self, volume: PlacedVolume, holder: str, restore_point: RestorePoint) -> None:
         """Pin the restore point at four of six segments of each group, until the fork is recorded."""
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
         nodes = sorted({voter.node for group in volume.groups for voter in group.voters})
-        lsn = landing.point.lsn
-        answers = await answers_of(
-            self._agents.pin(volume.id, holder, lsn, addresses[node]) for node in nodes
+        lsn = restore_point.point.lsn
+        answers = await gather_responses(
+            self._rpc_clients.pin(volume.id, holder, lsn, addresses[node]) for node in nodes
         )
         pinned = {
             (node, group) for node, groups in zip(nodes, answers, strict=True) for group in groups or ()
@@ -171,5 +171,5 @@ class Forks:
             raise reason from None
 
 
-def landed_at(landing: RestorePoint) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(landing.time_us / 1e6))
+def landed_at(restore_point: RestorePoint) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(restore_point.time_us / 1e6))

@@ -53,8 +53,8 @@ class Gauges:
     async def update(self, observer: NodePoller, machines: Machines) -> None:
         volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
         state = await self._metadata.state()
-        answering, heard, seats = observer.answering(), machines.heard(), state.council.seats
-        running = {each.id for each in machines.facts() if each.pid} if seats else set()
+        answering, heard, etcd_members = observer.answering(), machines.heard(), state.council.seats
+        running = {each.id for each in machines.facts() if each.pid} if etcd_members else set()
         disputed = [*self._conflicts.foreign_hosts, *self._conflicts.claimed_by()] if self._conflicts else []
         self._values = {
             "address_conflict": dict.fromkeys(disputed, 1),
@@ -67,5 +67,5 @@ class Gauges:
             "node_answering": {each.id: each.id in answering for each in nodes},
             "machine_answering": {each.name: each.name in heard for each in state.present_machines()},
             "process_crashes": machines.crashes(),
-            "etcd_running": {each.machine: f"etcd@{each.machine}" in running for each in seats},
+            "etcd_running": {each.machine: f"etcd@{each.machine}" in running for each in etcd_members},
         }

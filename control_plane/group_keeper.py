@@ -49,7 +49,7 @@ class MultiWriterController:
 
     def __init__(
         self,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         metadata: Metadata,
         observer: NodePoller,
         machines: Machines,
@@ -70,8 +70,8 @@ class MultiWriterController:
         """The engine run that may join, keyed by the only generation for which that holds."""
         self._to_tell, self._to_steer = asyncio.Event(), asyncio.Event()
         self._turn = asyncio.Lock()
-        self._attendance = InstanceWatch(agents, observer, clock, self.wake)
-        self._lookout = InstanceHealth(self._attendance, machines, clock)
+        self._instance_watch = InstanceWatch(rpc_clients, observer, clock, self.wake)
+        self._instance_health = InstanceHealth(self._instance_watch, machines, clock)
 
     async def run(self) -> None:
         """Run both loops until cancelled."""
@@ -80,7 +80,7 @@ class MultiWriterController:
                 tasks.create_task(self._repeat(self._tell, self._to_tell))
                 tasks.create_task(self._repeat(self._steer, self._to_steer))
         finally:
-            await self._attendance.close()
+            await self._instance_watch.close()
 
     def wake(self) -> None:
         self._to_tell.set()
@@ -94,47 +94,49 @@ class MultiWriterController:
                 raise VolumeBusy(
                     f"cannot backtrack: all writers must be available, but {away[0]} is not; {_start(away)}"
                 )
-            forks = [(each, each.volume + UNFINISHED) for each in state.seated()]
+            forks = [(each, each.volume + UNFINISHED) for each in state.members_with_volume()]
             try:
-                landing = await self._forks.fork(MAIN_VOLUME, forks[0][1], bound)
+                restore_point = await self._forks.fork(MAIN_VOLUME, forks[0][1], bound)
                 for _, fork in forks[1:]:
                     await self._forks.fork(forks[0][1], fork)
                 until_s = math.ceil(self._clock.now())
-                reason = f"backtrack to {landed_at(landing)}"
+                reason = f"backtrack to {landed_at(restore_point)}"
                 state = await self._change(lambda now: group_rules.go_back(now, forks, reason, until_s))
             finally:
                 await self._delete_unused([fork for _, fork in reversed(forks)])
-        return landing, group_rules.appointments(state)[0], until_s
+        return restore_point, group_rules.appointments(state)[0], until_s
 
     async def _repeat(self, act: Callable[[], Awaitable[None]], news: asyncio.Event) -> None:
         while True:
             news.clear()
             try:
-                if not self._machines.ending and (await self._metadata.state()).seated():
-                    self._lookout.look()
+                if not self._machines.ending and (await self._metadata.state()).members_with_volume():
+                    self._instance_health.look()
                     await act()
             except (VolumeError, OSError, LocalClusterError) as error:
                 events.warning("writers.round_failed", reason=f"{type(error).__name__}: {error}")
             with suppress(TimeoutError):
-                async with asyncio.timeout(until_tick(self._attendance.wait_s)):
+                async with asyncio.timeout(until_tick(self._instance_watch.wait_s)):
                     await news.wait()
 
     async def _tell(self) -> None:
-        for member in (await self._metadata.state()).seated():
+        for member in (await self._metadata.state()).members_with_volume():
             await self._note_service(member)
         state = await self._metadata.state()
         instances = {each.id: each for each in state.instances}
-        seated = {instances[each.id]: each for each in state.seated()}
-        self._attendance.attend_each({it: self._orders(state, it, member) for it, member in seated.items()})
+        members_with_volume = {instances[each.id]: each for each in state.members_with_volume()}
+        self._instance_watch.assign_each(
+            {it: self._orders(state, it, member) for it, member in members_with_volume.items()}
+        )
         members = [instances[each.id] for each in group_rules.group_in(state).members]
-        targets = [replace(each, writes=True) for each in self._lookout.targets(members, "")]
+        targets = [replace(each, writes=True) for each in self._instance_health.targets(members, "")]
         self._directory.update(MAIN_VOLUME, targets)
 
     def _orders(self, state: State, instance: Instance, member: GroupMember) -> ClusterAssignment:
         group, sql = group_rules.group_in(state), {each.id: each.sql for each in state.instances}
         peers = tuple(Peer(each.id, sql[each.id], each.address) for each in group.members)
         joins = self._joins.get(group.generation, "")
-        orders = GroupAssignment(
+        assignment = GroupAssignment(
             str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
         )
         # `alone` is True because no other instance ever opens this member's volume.
@@ -144,7 +146,7 @@ class MultiWriterController:
             True,
             "",
             state.database(member.volume),
-            group=orders,
+            group=assignment,
             setup=setup_of(state, MAIN_VOLUME),
         )
 
@@ -152,19 +154,19 @@ class MultiWriterController:
         """Record when the member starts and stops serving clients."""
         state, now_s = await self._metadata.state(), self._clock.now()
         history, seen = state.appointments(member.volume), self._candidate(state, member)
-        serves = self._lookout.writes(member.id, group_rules.group_in(state).generation)
+        serves = self._instance_health.writes(member.id, group_rules.group_in(state).generation)
         if not history or history[0].writer != member.id:
             await self._change(
-                partial(group_rules.note_absence, member=member, reason="the first writer", since_s=now_s)
+                partial(group_rules.begin_term, member=member, reason="the first writer", since_s=now_s)
             )
         elif history[0].served_at_s is None and serves:
             await self._metadata.note_served(member.volume, history[0].term, now_s)
             events.info("writer.serves", writer=member.id, after_s=round(now_s - history[0].lost_at_s, 2))
-        elif history[0].served_at_s is not None and not serves and seen.sight is not Liveness.UNKNOWN:
-            report = self._lookout.answer_of(member.id)
+        elif history[0].served_at_s is not None and not serves and seen.liveness is not Liveness.UNKNOWN:
+            report = self._instance_health.answer_of(member.id)
             why = f"{member.id}: {(report.member.left_because or 'it has started again') if report else seen.why}"
             await self._change(
-                partial(group_rules.note_absence, member=member, reason=why, since_s=now_s - seen.lost_s)
+                partial(group_rules.begin_term, member=member, reason=why, since_s=now_s - seen.lost_s)
             )
             events.warning("writer.left", writer=member.id, reason=why)
         newest = (await self._metadata.appointments(member.volume))[0]
@@ -224,9 +226,9 @@ class MultiWriterController:
     def _heard(self, state: State) -> list[MemberReport]:
         group, found = group_rules.group_in(state), []
         for member in group.members:
-            report, has_volume = self._lookout.answer_of(member.id), state.has_volume(member.volume)
+            report, has_volume = self._instance_health.answer_of(member.id), state.has_volume(member.volume)
             if report is None:
-                is_lost = self._candidate(state, member).sight is Liveness.LOST
+                is_lost = self._candidate(state, member).liveness is Liveness.LOST
                 found.append(
                     MemberReport(
                         member, has_volume, is_dead=is_lost and not self._machines.engine_lives(member.id)
@@ -249,14 +251,14 @@ class MultiWriterController:
         return found
 
     def _candidate(self, state: State, member: GroupMember) -> Candidate:
-        return self._lookout.candidates([each for each in state.instances if each.id == member.id])[0]
+        return self._instance_health.candidates([each for each in state.instances if each.id == member.id])[0]
 
     def _trouble(self, state: State, awaited: tuple[str, ...]) -> str:
         members = group_rules.group_in(state).members
         lost = [
             each.id
             for each in members
-            if self._candidate(state, each).sight in (Liveness.LOST, Liveness.SILENT)
+            if self._candidate(state, each).liveness in (Liveness.LOST, Liveness.SILENT)
         ]
         if needed := [id for id in lost if id in awaited]:
             return (

@@ -8,7 +8,7 @@ from control_plane.audit import AuditedRequest, AuditLog
 from control_plane.decisions.joining import token_of
 from control_plane.decisions.tokens import holder_of_key
 from control_plane.guard_callers import who_is
-from control_plane.guard_requests import action_of, in_words, short_name
+from control_plane.guard_requests import action_of, describe_request, short_name
 from control_plane.metadata.metadata import Metadata
 from control_plane.rights_edge import AccessHandlers
 from proto import rights_pb2 as pb
@@ -27,7 +27,7 @@ _SHUTDOWN: Final = "Control/Shutdown"
 class AuthInterceptor(AdmissionPolicy):
     """The auth interceptor of the control port."""
 
-    admits_strangers = True
+    admits_unauthenticated = True
 
     def __init__(
         self, metadata: Metadata, audit: AuditLog, owners: frozenset[int] | None, clock: Clock
@@ -42,7 +42,7 @@ class AuthInterceptor(AdmissionPolicy):
     def before(self, handlers: Handlers) -> Handlers:
         """Return these handlers and those of proto/rights.proto, each wrapped in the interceptor."""
         assert not handlers.stream, "a stream would pass the guard"
-        own = RIGHTS.answered_by(self, AccessHandlers(self._metadata, self._audit, self._clock))
+        own = RIGHTS.handlers_of(self, AccessHandlers(self._metadata, self._audit, self._clock))
         self._handlers = {**handlers.unary, **own.unary}
         return Handlers({method: partial(self._answer, method) for method in self._handlers})
 
@@ -51,10 +51,10 @@ class AuthInterceptor(AdmissionPolicy):
         is_invited = token_of(state, who.token.partition(".")[0], now_s) is not None
         return is_invited or who_is(who, state, self._owners, now_s).right is not None
 
-    def may_vouch(self, relay: Caller) -> bool:
+    def may_relay(self, relay: Caller) -> bool:
         return any(each.name == relay.name and each.runs_control for each in self._metadata.known.machines)
 
-    def turn_away(self, who: Caller, reason: str) -> None:
+    def reject(self, who: Caller, reason: str) -> None:
         name = f"machine {who.name}" if who.name else ""
         self._audit.refuse(AuditedRequest(Principal(name), who.host, "", "connect"), reason)
 
@@ -95,13 +95,13 @@ class AuthInterceptor(AdmissionPolicy):
         if not may(attempt.who, action):
             reason = why_not(attempt.who, action, name)
             # An unauthenticated client must not choose the log's text, so only its method is logged.
-            what = in_words(method, request) if attempt.who.right else name
+            what = describe_request(method, request) if attempt.who.right else name
             self._audit.refuse(attempt._replace(what=what), reason)
             raise NotAllowed(reason)
         handler = self._handlers[method]
         if action in CHANGES:
             change = self._repeated_change if name in REPEATED else self._change
-            reply = await change(attempt._replace(what=in_words(method, request)), handler, request)
+            reply = await change(attempt._replace(what=describe_request(method, request)), handler, request)
             if name not in (*REPEATED, _SHUTDOWN):
                 await self._audit.store()
             return reply

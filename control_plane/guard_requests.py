@@ -54,7 +54,7 @@ def action_of(method: str, request: bytes) -> Action:
     return METHODS.get(name, Action.ADMINISTER)
 
 
-def in_words(method: str, request: bytes) -> str:
+def describe_request(method: str, request: bytes) -> str:
     """Describe a request, as in "Control/Failover to=db2 cluster=main"."""
     try:
         found = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))

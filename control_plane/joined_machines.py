@@ -54,18 +54,18 @@ class ContainerMachines:
                 return [Endpoint(READER_ENDPOINT, f"{host}:{port}", cluster=cluster)]
         return []
 
-    def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
-        if not (able := [each for each, _ in self._heard() if wish.az in ("", each.az)]):
+    def place(self, spec: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
+        if not (able := [each for each, _ in self._heard() if spec.az in ("", each.az)]):
             raise VolumeBusy(
-                f"no machine is reachable in {wish.az or 'any zone'}: start one with `python -m launcher`"
+                f"no machine is reachable in {spec.az or 'any zone'}: start one with `python -m launcher`"
             )
-        zones = [each.az for each in instances if each.cluster == wish.cluster]
+        zones = [each.az for each in instances if each.cluster == spec.cluster]
         chosen = min(able, key=lambda each: (zones.count(each.az), len(self._on(each.machine)), each.machine))
         check_room(len(zones))
-        id = wish.id or next_name(wish.cluster, {each.id for each in instances})
+        id = spec.id or next_name(spec.cluster, {each.id for each in instances})
         port = _free_port(chosen.host, count(_FIRST_PORT, 3), {each.sql for each in instances})
         sql, address = f"{chosen.host}:{port}", f"{chosen.host}:{port + 1}"
-        return replace(wish, id=id, az=chosen.az, address=address, sql=sql, machine=chosen.machine)
+        return replace(spec, id=id, az=chosen.az, address=address, sql=sql, machine=chosen.machine)
 
     def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
         if profile.runs and not instance.leaving:
@@ -149,7 +149,7 @@ class ContainerMachines:
     async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         raise InvalidRequest(_NOT_LOCAL)
 
-    async def end_all(self) -> None:
+    async def stop_all(self) -> None:
         raise InvalidRequest(_NOT_LOCAL)
 
     def _heard(self) -> list[tuple[pb.ReportMachineRequest, float]]:

@@ -68,7 +68,7 @@ class Leadership:
 
         Returns None if stopped first.
         """
-        if self._etcd_folder is None or not self._etcd_folder.is_in_charge():
+        if self._etcd_folder is None or not self._etcd_folder.is_authoritative():
             return SqliteStore(self._sqlite)
         self._sqlite.unlink(missing_ok=True)
         await self._standby.start()
@@ -87,19 +87,19 @@ class Leadership:
         return None
 
     async def _lead(self, folder: EtcdFiles) -> Store:
-        while (seat := folder.seat()) is None:
+        while (etcd_member := folder.etcd_member()) is None:
             await self._clock.sleep(_LOOK_S)
-        self.etcd = self._connect(seat)
+        self.etcd = self._connect(etcd_member)
         self._end_with(await self.etcd.lead(self.address, LEADER_LEASE_S))
         events.info("control.leads")
         return self.etcd
 
-    def _connect(self, seat: LocalEtcdMember) -> "EtcdStore":
+    def _connect(self, etcd_member: LocalEtcdMember) -> "EtcdStore":
         # gRPC is slow to import, and a deployment on SQLite does not need it.
         from control_plane.metadata.etcd_client import EtcdClient
         from control_plane.metadata.etcd_store import EtcdStore
 
-        return EtcdStore(EtcdClient(seat), self._clock)
+        return EtcdStore(EtcdClient(etcd_member), self._clock)
 
     def _end_with(self, leading: asyncio.Future[None]) -> None:
         def deposed(_: object) -> None:
@@ -112,9 +112,9 @@ class Leadership:
     async def move_to_etcd(self, metadata: Metadata) -> None:
         """Migrate the metadata, once this machine's etcd has started. Retry after VolumeError or OSError."""
         folder = self._etcd_folder
-        if folder is None or not folder.has_data() or (seat := folder.seat()) is None:
+        if folder is None or not folder.has_data() or (etcd_member := folder.etcd_member()) is None:
             return
-        etcd = self._connect(seat)
+        etcd = self._connect(etcd_member)
 
         def commit() -> None:
             try:

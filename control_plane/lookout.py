@@ -26,8 +26,8 @@ _STARTING_S: Final = 30.0
 class InstanceHealth:
     """The health checker for the instances of one cluster."""
 
-    def __init__(self, attendance: InstanceWatch, machines: Machines, clock: Clock) -> None:
-        self._attendance = attendance
+    def __init__(self, instance_watch: InstanceWatch, machines: Machines, clock: Clock) -> None:
+        self._instance_watch = instance_watch
         self._machines = machines
         self._clock = clock
         self._facts: dict[str, ProcessStatus] = {}
@@ -40,30 +40,32 @@ class InstanceHealth:
         lately_s = self._clock.monotonic() - _ANSWERED_S
         all_answer = all(
             seen.report is not None and not seen.failure and seen.answered_s > lately_s
-            for seen in self._attendance.seen.values()
+            for seen in self._instance_watch.seen.values()
         )
-        known = (self._facts.get(id) for id in self._attendance.seen)
+        known = (self._facts.get(id) for id in self._instance_watch.seen)
         all_ran = all(facts is not None and facts.pid is not None and not facts.paused for facts in known)
         if not (all_answer and all_ran and self._facts):
             self._facts = {facts.id: facts for facts in self._machines.facts()}
 
     def are_all_idle(self) -> bool:
         """Has every instance just repeated its previous answer, as one without clients does?"""
-        lately_s, seen = self._clock.monotonic() - _ANSWERED_S, self._attendance.seen
+        lately_s, seen = self._clock.monotonic() - _ANSWERED_S, self._instance_watch.seen
         return bool(seen) and all(each.is_idle and each.answered_s > lately_s for each in seen.values())
 
     def candidates(self, instances: Sequence[Instance]) -> list[Candidate]:
         return [self._candidate(instance) for instance in instances]
 
-    def judged(self, writer: Instance, testimony: LeaseStatus) -> Candidate:
+    def judged(self, writer: Instance, lease_status: LeaseStatus) -> Candidate:
         """Return the writer's state, given the result of the lease check at the storage nodes."""
         found = self._candidate(writer)
-        if testimony is LeaseStatus.OVERDUE and self.is_away(writer):
-            silent_s = self._clock.monotonic() - self._attendance.seen[writer.id].answered_s
-            return replace(found, sight=Liveness.LOST, why="its machine is silent", lost_s=silent_s)
-        if found.sight is not Liveness.SILENT:
+        if lease_status is LeaseStatus.OVERDUE and self.is_machine_unreachable(writer):
+            silent_s = self._clock.monotonic() - self._instance_watch.seen[writer.id].answered_s
+            return replace(found, liveness=Liveness.LOST, why="its machine is silent", lost_s=silent_s)
+        if found.liveness is not Liveness.SILENT:
             return found
-        return replace(found, sight=Liveness.LOST if testimony is LeaseStatus.MISSED else Liveness.UNKNOWN)
+        return replace(
+            found, liveness=Liveness.LOST if lease_status is LeaseStatus.LOST else Liveness.UNKNOWN
+        )
 
     def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
         """Return the routing targets.
@@ -94,7 +96,7 @@ class InstanceHealth:
         report = self.answer_of(id)
         if report is None or report.state != "ok" or not self.writes(id, term):
             return False
-        return self._clock.monotonic() - self._attendance.seen[id].answered_s < _ANSWERED_S
+        return self._clock.monotonic() - self._instance_watch.seen[id].answered_s < _ANSWERED_S
 
     def renews(self, instances: Sequence[Instance]) -> str:
         """Return the reader that may restart on a new read snapshot: one at a time, while all serve."""
@@ -110,7 +112,7 @@ class InstanceHealth:
             return report.role == "writer"
         if self._machines.engine_lives(id):
             return True
-        return self._still_runs(id, self._attendance.seen.get(id))
+        return self._still_runs(id, self._instance_watch.seen.get(id))
 
     def _still_runs(self, id: str, seen: PollResult | None) -> bool:
         """Is the process that responded last still running?
@@ -122,16 +124,16 @@ class InstanceHealth:
             return False
         return seen is None or seen.report is None or facts.age_s > self._clock.monotonic() - seen.answered_s
 
-    def is_away(self, instance: Instance) -> bool:
+    def is_machine_unreachable(self, instance: Instance) -> bool:
         """Is the instance's response overdue, while its whole machine is unreachable?"""
-        seen = self._attendance.seen.get(instance.id)
+        seen = self._instance_watch.seen.get(instance.id)
         if seen is None or not instance.machine or instance.id in self._facts:
             return False
         return seen.report is None or self._clock.monotonic() - seen.answered_s > _ANSWERED_S
 
     def answer_of(self, id: str) -> InstanceReport | None:
         """Return the instance's report, or None if the last poll failed."""
-        seen = self._attendance.seen.get(id)
+        seen = self._instance_watch.seen.get(id)
         return seen.report if seen is not None and not seen.failure else None
 
     def _serves(self, id: str) -> bool:
@@ -139,13 +141,13 @@ class InstanceHealth:
         return report is not None and report.serves
 
     def _candidate(self, instance: Instance) -> Candidate:
-        seen, facts = self._attendance.seen.get(instance.id), self._facts.get(instance.id)
+        seen, facts = self._instance_watch.seen.get(instance.id), self._facts.get(instance.id)
         silent_s = self._clock.monotonic() - seen.answered_s if seen is not None else 0.0
-        sight, why = _judge(seen, facts, silent_s)
+        liveness, why = _judge(seen, facts, silent_s)
         report = seen.report if seen is not None else None
         return Candidate(
             instance.id,
-            sight,
+            liveness,
             instance.tier,
             report.cpus if report is not None else 1,
             report.lag_bytes if report is not None else 0,
@@ -153,7 +155,7 @@ class InstanceHealth:
             returns=facts.wanted in (DesiredState.RUNNING, DesiredState.STOPPED)
             if facts
             else not self._machines.is_gone(instance.id),
-            lost_s=silent_s if sight in (Liveness.LOST, Liveness.SILENT) else 0.0,
+            lost_s=silent_s if liveness in (Liveness.LOST, Liveness.SILENT) else 0.0,
         )
 
 
@@ -167,4 +169,4 @@ def _judge(seen: PollResult | None, facts: ProcessStatus | None, silent_s: float
         return Liveness.UNKNOWN, ""
     if facts is not None and facts.paused and silent_s > _PAUSED_S:
         return Liveness.LOST, "it is paused"
-    return (Liveness.SILENT, seen.failure) if seen.failure else (Liveness.WELL, "")
+    return (Liveness.SILENT, seen.failure) if seen.failure else (Liveness.HEALTHY, "")

@@ -23,7 +23,7 @@ from runtime.callers import caller
 from runtime.clock import Clock, until_tick
 from runtime.master_key import DataKey
 from runtime.password_file import read_password
-from runtime.tls import authority_hash
+from runtime.tls import ca_hash
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
 from volume.typed_json import as_json
 
@@ -41,21 +41,21 @@ class MachineHandlers:
     def __init__(
         self,
         metadata: Metadata,
-        fleet: MachineRegistry | None,
+        machine_registry: MachineRegistry | None,
         folder: Path | None,
         clock: Clock,
         conflicts: AddressConflicts | None = None,
     ) -> None:
         """`folder` is the data directory of this machine.
 
-        Without it and `fleet`, every request is rejected.
+        Without it and `machine_registry`, every request is rejected.
         """
         self._metadata = metadata
-        self._parts = (fleet, folder) if fleet and folder else None
+        self._parts = (machine_registry, folder) if machine_registry and folder else None
         self._clock = clock
         self._conflicts = conflicts
 
-    def _fleet_and_folder(self) -> tuple[MachineRegistry, Path]:
+    def _registry_and_directory(self) -> tuple[MachineRegistry, Path]:
         if self._parts is None:
             raise InvalidRequest(_ALONE)
         return self._parts
@@ -66,14 +66,14 @@ class MachineHandlers:
         self._conflicts.note_claim()
 
     async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
-        self._fleet_and_folder()
+        self._registry_and_directory()
         secret, now_s = secrets.token_hex(16), self._clock.now()
         state = await self._metadata.change(lambda state: joining.add_token(state, secret, now_s))
-        token = f"{secret}.{authority_hash(_authority(state))}"
+        token = f"{secret}.{ca_hash(_authority(state))}"
         return pb.MakeJoinTokenReply(token=token, expires_s=now_s + joining.TOKEN_S)
 
     async def join(self, request: pb.JoinRequest) -> pb.JoinReply:
-        _, folder = self._fleet_and_folder()
+        _, folder = self._registry_and_directory()
         reply = pb.JoinReply()
 
         def admit(state: State) -> State:
@@ -104,44 +104,49 @@ class MachineHandlers:
         )
 
     async def report(self, request: pb.ReportRequest) -> pb.ReportReply:
-        (fleet, _), name = self._fleet_and_folder(), request.machine
+        (machine_registry, _), name = self._registry_and_directory(), request.machine
         if not name or caller().name != name:
             raise NotTrusted(
                 f"only the machine {name[:80]!r} may report for itself, with its own certificate"
             )
         machine = (await self._metadata.state()).machine(name)
         if not machine.removed:
-            fleet.note(request)
+            machine_registry.note(request)
         if request.fresh or not machine.arrived:
-            async with fleet.placing:
+            async with machine_registry.placing:
                 await self._metadata.change(lambda state: release(joining.arrive(state, name), name))
-            fleet.wake()
-        reply = _orders(await self._metadata.state(), fleet, name)
+            machine_registry.wake()
+        reply = _orders(await self._metadata.state(), machine_registry, name)
         with suppress(TimeoutError):
             async with asyncio.timeout(until_tick(_WAIT_S)):
                 while reply.version == request.known_version:
-                    await fleet.until_woken()
-                    reply = _orders(self._metadata.known, fleet, name)
+                    await machine_registry.until_woken()
+                    reply = _orders(self._metadata.known, machine_registry, name)
         self._metadata.check_leading()  # a stale assignment would make the machine delete newer processes
         return reply
 
     async def leave(self, request: pb.LeaveRequest) -> pb.LeaveReply:
-        (fleet, _), name = self._fleet_and_folder(), request.machine
+        (machine_registry, _), name = self._registry_and_directory(), request.machine
         machine = (await self._metadata.state()).machine(name)
         lost = request.lost and machine.arrived and not machine.removed
-        if lost and not await fleet.proves_gone(name):
+        if lost and not await machine_registry.confirm_lost(name):
             raise InvalidRequest(
                 f"{name} is still responding, so it is not lost. Omit --lost to drain and remove it"
             )
-        if machine.stays and not lost and name not in fleet.heard() and await fleet.proves_gone(name):
+        if (
+            machine.stays
+            and not lost
+            and name not in machine_registry.heard()
+            and await machine_registry.confirm_lost(name)
+        ):
             raise InvalidRequest(
                 f"{name} is unreachable. Start it first, or add --lost if it is permanently lost"
             )
-        async with fleet.placing:
+        async with machine_registry.placing:
             state = await self._metadata.change(
                 lambda state: joining.leave(state, name, stand_ins=request.stand_ins, lost=lost)
             )
-        fleet.wake()
+        machine_registry.wake()
         held = segments_by_node(state.volumes())
         return pb.LeaveReply(
             removed=state.machine(name).removed,
@@ -150,7 +155,7 @@ class MachineHandlers:
         )
 
     async def change_settings(self, request: pb.ChangeSettingsRequest) -> None:
-        (fleet, _), told = self._fleet_and_folder(), request.settings
+        (machine_registry, _), told = self._registry_and_directory(), request.settings
         cache_mib = told.local_cache_mib if told.HasField("local_cache_mib") else None
 
         def rule(state: State) -> State:
@@ -160,10 +165,10 @@ class MachineHandlers:
             return replace(state, shared=shared)
 
         await self._metadata.change(rule)
-        fleet.wake()
+        machine_registry.wake()
 
 
-def _orders(state: State, fleet: MachineRegistry, name: str) -> pb.ReportReply:
+def _orders(state: State, machine_registry: MachineRegistry, name: str) -> pb.ReportReply:
     """Build a machine's assignment.
 
     Its version is a checksum, so every control plane computes the same one.
@@ -172,13 +177,13 @@ def _orders(state: State, fleet: MachineRegistry, name: str) -> pb.ReportReply:
     reply = pb.ReportReply(
         settings=_settings(state),
         control_planes=state.control_planes(),
-        end=fleet.must_end(name),
+        end=machine_registry.must_end(name),
         removed=state.machine(name).removed,
         removed_machines=policy.removed,
         accepts_plain=policy.accepts_plain,
         hosts=policy.hosts,
     )
-    for each in fleet.wanted_on(name):
+    for each in machine_registry.desired_processes(name):
         reply.process.add(**{field: getattr(each, field) for field in _PROCESS_FIELDS})
     reply.version = 1 + zlib.crc32(reply.SerializeToString(deterministic=True))
     return reply

@@ -37,7 +37,7 @@ class Machines(Protocol):
         Raises InvalidRequest if the port is unavailable.
         """
 
-    def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
+    def place(self, spec: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
         """Plan an instance's machine and addresses, and its name if it has none. Changes nothing."""
 
     def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
@@ -69,7 +69,7 @@ class Machines(Protocol):
     def wake(self) -> None: ...
     async def run(self) -> None: ...
     async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]: ...
-    async def end_all(self) -> None: ...
+    async def stop_all(self) -> None: ...
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply: ...
 
 
@@ -108,10 +108,10 @@ async def start_instance(
             return finish(put_nodes(state, (), [placed]))
 
         check_runs(state, cluster)
-        wish = Instance(id, az, "", tier=tier, cluster=cluster, engine=state.engine_of(cluster))
+        spec = Instance(id, az, "", tier=tier, cluster=cluster, engine=state.engine_of(cluster))
         with _as_refusal():
             placed = replace(
-                machines.place(wish, state.instances, state.endpoints), is_new=True, scaled=scaled
+                machines.place(spec, state.instances, state.endpoints), is_new=True, scaled=scaled
             )
         machines.start(placed, (await metadata.change(record)).profile(cluster))
         return placed
@@ -129,9 +129,9 @@ async def start_cluster(
         with _as_refusal():
             endpoints = machines.endpoints_for(name, start.port, state.endpoints)
             if start.with_writer:
-                wish = Instance("", "", "", cluster=name, engine=state.engine_of(fork))
+                spec = Instance("", "", "", cluster=name, engine=state.engine_of(fork))
                 placed = replace(
-                    machines.place(wish, state.instances, [*state.endpoints, *endpoints]), is_new=True
+                    machines.place(spec, state.instances, [*state.endpoints, *endpoints]), is_new=True
                 )
         state = await metadata.change(
             lambda now: start.finish(begin_cluster(now, fork, name, placed, endpoints))

@@ -181,7 +181,9 @@ class UsageMeter:
     def _is_due(self, saved: MeterState) -> bool:
         now = self.metering
         is_busy = self._unsaved_requests >= _BUSY_REQUESTS
-        return abs(now.at_s - saved.at_s) >= (_BUSY_SAVE_S if is_busy else _SAVE_S) or now.has_news_for(saved)
+        return abs(now.at_s - saved.at_s) >= (_BUSY_SAVE_S if is_busy else _SAVE_S) or now.has_update_for(
+            saved
+        )
 
     async def _save(self) -> None:
         meter = self.metering.state()

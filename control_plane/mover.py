@@ -7,7 +7,7 @@ import asyncio
 from typing import Final
 
 from control_plane.clusters import Clusters
-from control_plane.decisions.growth import instances_to_move, move_instance, tidy
+from control_plane.decisions.growth import instances_to_move, move_instance, rebalance
 from control_plane.decisions.machine_places import machine_for
 from control_plane.decisions.machine_processes import hold
 from control_plane.decisions.model import Instance
@@ -29,9 +29,11 @@ _START_S: Final = 30.0
 class RebalanceController:
     """The controller that rebalances processes across machines."""
 
-    def __init__(self, metadata: Metadata, fleet: MachineRegistry, clusters: Clusters, clock: Clock) -> None:
+    def __init__(
+        self, metadata: Metadata, machine_registry: MachineRegistry, clusters: Clusters, clock: Clock
+    ) -> None:
         self._metadata = metadata
-        self._fleet = fleet
+        self._machine_registry = machine_registry
         self._clusters = clusters
         self._clock = clock
         self._started_s = clock.monotonic()
@@ -42,23 +44,23 @@ class RebalanceController:
     async def run(self) -> None:
         """Rebalance until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._keep_tidy())
+            tasks.create_task(self._prune_loop())
             tasks.create_task(self._keep_moving())
 
-    async def _keep_tidy(self) -> None:
-        tidied: tuple[State, set[str]] | None = None
+    async def _prune_loop(self) -> None:
+        pruned: tuple[State, set[str]] | None = None
         while True:
             try:
-                before, gone = await self._metadata.state(), self._fleet.gone()
-                if tidied is None or tidied[0] is not before or tidied[1] != gone:
-                    tidied = await self._tidy(before, gone), gone
+                before, gone = await self._metadata.state(), self._machine_registry.gone()
+                if pruned is None or pruned[0] is not before or pruned[1] != gone:
+                    pruned = await self._tidy(before, gone), gone
             except VolumeError as error:
                 self._complain("", error)
             await self._clock.sleep(until_tick(_LOOK_S))
 
     async def _tidy(self, before: State, gone: set[str]) -> State:
-        async with self._fleet.placing:
-            after = await self._metadata.change(lambda state: tidy(state, gone))
+        async with self._machine_registry.placing:
+            after = await self._metadata.change(lambda state: rebalance(state, gone))
         if after.endpoints != before.endpoints:
             self._clusters.directory.note_change()
         ids, clusters = (
@@ -67,7 +69,7 @@ class RebalanceController:
         )
         self._last = {name: last for name, last in self._last.items() if name in clusters}
         self._complaints = {id: text for id, text in self._complaints.items() if id in ids}
-        self._fleet.wake()
+        self._machine_registry.wake()
         return after
 
     async def _keep_moving(self) -> None:
@@ -82,19 +84,21 @@ class RebalanceController:
 
     async def _step(self, instance: Instance) -> None:
         state = await self._metadata.state()
-        if self._fleet.ending or instance not in instances_to_move(state):
+        if self._machine_registry.ending or instance not in instances_to_move(state):
             return
-        machine_for(state, instance, self._fleet.heard())  # raises if no machine could start the instance
+        machine_for(
+            state, instance, self._machine_registry.heard()
+        )  # raises if no machine could start the instance
         if not state.machine(instance.machine).removed:
             if not await self._is_dispensable(state, instance):
                 return
             await self._end(instance)
-        async with self._fleet.placing:
+        async with self._machine_registry.placing:
             state = await self._metadata.change(
-                lambda now: move_instance(now, instance.id, self._fleet.heard())
+                lambda now: move_instance(now, instance.id, self._machine_registry.heard())
             )
         self._last[instance.cluster] = instance.id, self._clock.monotonic()
-        self._fleet.wake()
+        self._machine_registry.wake()
         self._clusters.wake()
         events.info("instance.moved", id=instance.id, to=state.instance(instance.id).machine)
 
@@ -103,18 +107,16 @@ class RebalanceController:
         cluster = instance.cluster
         if not (state.profile(cluster).runs and state.has_volume(cluster) and state.appointments(cluster)):
             return True
-        appointed = state.appointments(cluster)[0]
+        promoted = state.appointments(cluster)[0]
         serving = {it.id for it in self._clusters.directory.targets() if it.cluster == cluster and it.serves}
         last, moved_s = self._last.get(cluster, ("", self._started_s))
-        is_calm = appointed.writer in serving and appointed.served_at_s is not None
+        is_calm = promoted.writer in serving and promoted.served_at_s is not None
         if self._clock.monotonic() - moved_s < _START_S and not (is_calm and last in {"", *serving}):
             return False
-        if appointed.writer != instance.id:
+        if promoted.writer != instance.id:
             # A reader must stay during a failover: without its response, the new writer would wait for a
             # whole lease.
-            return (
-                appointed.served_at_s is not None or abs(self._clock.now() - appointed.lost_at_s) > _START_S
-            )
+            return promoted.served_at_s is not None or abs(self._clock.now() - promoted.lost_at_s) > _START_S
         moving = {each.id for each in instances_to_move(state)}
         others = [each for each in state.instances_of(cluster) if each.id in serving - {instance.id}]
         if not (staying := [each for each in others if each.id not in moving]):
@@ -130,11 +132,11 @@ class RebalanceController:
         """
         self._check_heard(instance.machine)
         await self._metadata.change(lambda state: hold(state, [instance.id], DesiredState.STOPPED))
-        await self._fleet.stop([instance.id])
+        await self._machine_registry.stop([instance.id])
         self._check_heard(instance.machine)
 
     def _check_heard(self, machine: str) -> None:
-        if machine not in self._fleet.heard():
+        if machine not in self._machine_registry.heard():
             raise VolumeBusy(f"the machine {machine} is unreachable")
 
     def _complain(self, instance: str, error: VolumeError) -> None:

@@ -30,11 +30,11 @@ class NodePoller:
     """The poller of storage nodes, and the cache of all reports."""
 
     def __init__(
-        self, agents: RpcClients, metadata: Metadata, clock: Clock, gone_after_s: float = GONE_AFTER_S
+        self, rpc_clients: RpcClients, metadata: Metadata, clock: Clock, gone_after_s: float = GONE_AFTER_S
     ) -> None:
         self.gone_after_s = gone_after_s
         """A storage node that is unreachable for this long counts as gone."""
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._metadata = metadata
         self._clock = clock
         self.deployment_clock: Final = DeploymentClock(clock, metadata)
@@ -73,7 +73,7 @@ class NodePoller:
     async def _ask(self, node: Node) -> None:
         asked_s = self._clock.monotonic()
         try:
-            report = await self._agents.node_status(node.address, ANSWER_S_MAX)
+            report = await self._rpc_clients.node_status(node.address, ANSWER_S_MAX)
         except VolumeError:
             return  # the last report is kept, and its age shows how long the node has been unreachable
         self._nodes[node.id], self._answered_s[node.id] = report, self._clock.monotonic()

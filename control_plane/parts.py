@@ -62,7 +62,7 @@ from runtime.clock import Clock
 from runtime.deployment import ID_LENGTH
 from runtime.keyring import Keyring
 from runtime.socket_transport import SocketTransport
-from runtime.tls import authority_hash
+from runtime.tls import ca_hash
 from runtime.transport import Handlers
 from volume.errors import VolumeError
 
@@ -83,20 +83,22 @@ class Components:
         self._first = first
         self._metadata = metadata
         self._machines = machines
-        self._dice = random.Random()
-        self._abroad = RegionTransport(metadata)
+        self._rng = random.Random()
+        self._region_transport = RegionTransport(metadata)
         self._conflicts: AddressConflicts | None = None
         if config.machine and config.tls:
             files = ConflictFiles(DataDirectory(config.machine))
             self._conflicts = AddressConflicts(metadata, machines.heard, files, config.tls, clock)
-        self._agents = agents = RpcClients(self.transport)
-        self._observer = observer = NodePoller(agents, metadata, clock, config.replace_after_s)
+        self._rpc_clients = rpc_clients = RpcClients(self.transport)
+        self._observer = observer = NodePoller(rpc_clients, metadata, clock, config.replace_after_s)
         self._clock = clock = observer.deployment_clock
-        self._volumes = Volumes(metadata, agents, observer, clock, first.engine)
-        forks = Forks(metadata, agents, self._volumes)
-        self._clusters = Clusters(agents, metadata, observer, forks, machines, clock)
-        self._upkeep = ClusterController(metadata, self._clusters, machines, clock)
-        self.regions: Final = RegionController(metadata, self._clusters, self.transport, clock, self._abroad)
+        self._volumes = Volumes(metadata, rpc_clients, observer, clock, first.engine)
+        forks = Forks(metadata, rpc_clients, self._volumes)
+        self._clusters = Clusters(rpc_clients, metadata, observer, forks, machines, clock)
+        self._controller = ClusterController(metadata, self._clusters, machines, clock)
+        self.regions: Final = RegionController(
+            metadata, self._clusters, self.transport, clock, self._region_transport
+        )
 
     async def assemble(self, leadership: Leadership, end: Callable[[], None]) -> None:
         """Add all features. `end` stops the control plane."""
@@ -118,7 +120,7 @@ class Components:
             self._metadata,
             self._volumes,
             self._observer,
-            self._agents,
+            self._rpc_clients,
             self._clusters,
             self._machines,
             end,
@@ -143,29 +145,33 @@ class Components:
     def _add_supervisor(self) -> None:
         observer, volumes, clock = self._observer, self._volumes, self._clock
         patience = RepairTimeouts(unreachable_s=self._config.replace_after_s)
-        repairs = RepairController(self._metadata, self._agents, observer, clock, patience, volumes.is_asking)
+        repairs = RepairController(
+            self._metadata, self._rpc_clients, observer, clock, patience, volumes.is_asking
+        )
         gauges = Gauges(self.registry, self._metadata, self._conflicts)
         size = None if self._config.awaits_restore else self._first.segment_size
         supervisor = StorageController(
-            observer, volumes, repairs, self._machines, gauges, size, clock, self._dice
+            observer, volumes, repairs, self._machines, gauges, size, clock, self._rng
         )
         self.loops.append(supervisor.run)
 
     def _add_clusters(self) -> None:
-        clusters, upkeep = self._clusters, self._upkeep
-        edge = ClusterHandlers(self._metadata, self._observer, clusters, upkeep, self._machines, self._clock)
-        self.handlers |= CLUSTERS.answered_by(edge, EndpointHandlers(upkeep))
-        self.loops.extend((clusters.run, upkeep.run))
+        clusters, controller = self._clusters, self._controller
+        edge = ClusterHandlers(
+            self._metadata, self._observer, clusters, controller, self._machines, self._clock
+        )
+        self.handlers |= CLUSTERS.handlers_of(edge, EndpointHandlers(controller))
+        self.loops.extend((clusters.run, controller.run))
 
     def _add_capacity(self) -> CapacityHandlers:
-        metadata, clusters, upkeep, clock = self._metadata, self._clusters, self._upkeep, self._clock
-        scaler = Autoscaler(metadata, self._observer, clusters, upkeep, self._machines, clock)
+        metadata, clusters, controller, clock = self._metadata, self._clusters, self._controller, self._clock
+        scaler = Autoscaler(metadata, self._observer, clusters, controller, self._machines, clock)
         pauses = AutoPauseController(
-            metadata, self._agents, self._observer, clusters, upkeep, self._machines, clock
+            metadata, self._rpc_clients, self._observer, clusters, controller, self._machines, clock
         )
         clusters.awake = pauses.awake
-        edge = CapacityHandlers(metadata, upkeep, pauses, clusters.directory.gateways, clock)
-        self.handlers |= CAPACITIES.answered_by(edge)
+        edge = CapacityHandlers(metadata, controller, pauses, clusters.directory.gateways, clock)
+        self.handlers |= CAPACITIES.handlers_of(edge)
         self.registry.register(edge)
         self.loops.extend((scaler.run, pauses.run))
         return edge
@@ -175,19 +181,19 @@ class Components:
         keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
         adopt = self._clusters.adopt_restored
         restores = RestoreController(
-            self._metadata, self._agents, self._observer, keys, self._clock, self._dice, adopt
+            self._metadata, self._rpc_clients, self._observer, keys, self._clock, self._rng, adopt
         )
-        self.handlers |= RESTORES.answered_by(RestoreHandlers(restores))
+        self.handlers |= RESTORES.handlers_of(RestoreHandlers(restores))
         self.loops.append(restores.run)
 
     def _add_backups(self) -> BackupHandlers:
         metadata = self._metadata
         keys = Keyring(self._config.dir / "backup", key=metadata.key)
         backups = BackupController(
-            metadata, self._agents, self.transport, keys, self._clock, self._dice, configured=self._facts
+            metadata, self._rpc_clients, self.transport, keys, self._clock, self._rng, configured=self._facts
         )
         self._volumes.windows.archived_up_to = backups.floor
-        edge = BackupHandlers(backups, self._clusters.absence_of)
+        edge = BackupHandlers(backups, self._clusters.pending_term_of)
         self.registry.register(edge)
         self.loops.append(backups.run)
         return edge
@@ -216,27 +222,31 @@ class Components:
     def _add_meter(self) -> None:
         meter = UsageMeter(self._metadata, self._observer, self._clock)
         edge = MeterHandlers(meter)
-        self.handlers |= METER.answered_by(edge)
+        self.handlers |= METER.handlers_of(edge)
         self.registry.register(edge)
         self.loops.append(meter.run)
 
     def _add_machines(self, leadership: Leadership) -> None:
         metadata, clock = self._metadata, self._clock
-        fleet = self._machines if isinstance(self._machines, MachineRegistry) else None
-        self.handlers |= MACHINES.answered_by(
-            MachineHandlers(metadata, fleet, self._config.machine, clock, self._conflicts)
+        machine_registry = self._machines if isinstance(self._machines, MachineRegistry) else None
+        self.handlers |= MACHINES.handlers_of(
+            MachineHandlers(metadata, machine_registry, self._config.machine, clock, self._conflicts)
         )
         if self._conflicts:
             self.loops.append(self._conflicts.run)
-        if fleet:
-            council = EtcdMembershipController(metadata, leadership, fleet.heard, fleet.wake, clock)
-            self.handlers |= COUNCIL.answered_by(council)
-            self.loops.extend((RebalanceController(metadata, fleet, self._clusters, clock).run, council.run))
+        if machine_registry:
+            etcd_cluster = EtcdMembershipController(
+                metadata, leadership, machine_registry.heard, machine_registry.wake, clock
+            )
+            self.handlers |= COUNCIL.handlers_of(etcd_cluster)
+            self.loops.extend(
+                (RebalanceController(metadata, machine_registry, self._clusters, clock).run, etcd_cluster.run)
+            )
 
     def _add_trust(self) -> None:
         is_local = self._config.local_cluster is not None
         edge = PkiHandlers(self._metadata, self.transport, self._clock, is_local=is_local)
-        self.handlers |= TRUST.answered_by(edge)
+        self.handlers |= TRUST.handlers_of(edge)
 
     async def stop_asking(self) -> None:
         """Cancel the pending requests to storage nodes. Call this after the loops have stopped."""
@@ -245,11 +255,11 @@ class Components:
 
     async def close(self) -> None:
         await self.transport.close()
-        await self._abroad.close()
+        await self._region_transport.close()
 
 
 def _deployment_id(config: Config) -> str:
-    return authority_hash(config.tls.authority)[:ID_LENGTH] if config.tls else config.deployment
+    return ca_hash(config.tls.authority)[:ID_LENGTH] if config.tls else config.deployment
 
 
 def _own_name(config: Config, state: State) -> str:

@@ -47,10 +47,10 @@ class AutoPauseController:
     def __init__(
         self,
         metadata: Metadata,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         observer: NodePoller,
         clusters: Clusters,
-        upkeep: ClusterController,
+        controller: ClusterController,
         machines: Machines,
         clock: Clock,
     ) -> None:
@@ -58,11 +58,11 @@ class AutoPauseController:
         """By cluster: what last postponed its auto-pause."""
         self.wakes: Final[Counter[str]] = Counter()
         self._metadata = metadata
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._observer = observer
         self._clusters = clusters
         self._gateways = clusters.directory.gateways
-        self._upkeep = upkeep
+        self._controller = controller
         self._machines = machines
         self._clock = clock
         self._used_s: dict[str, float] = {}
@@ -92,24 +92,24 @@ class AutoPauseController:
                     async with asyncio.timeout(until_tick(RESTING_TICK_S if state.rests else _LOOK_S)):
                         await self._woken.wait()
 
-    def note_use(self, name: str, how: str) -> None:
+    def record_activity(self, name: str, how: str) -> None:
         """Reset the cluster's idle timer."""
         self._used_s[name], self.awake_because[name] = self._clock.monotonic(), how
 
     def _is_due(self, state: State, name: str) -> bool:
         seen = self._observer.instance_reports()
         reports = {id: each.report for id, each in seen.items() if answers(each.ago_s)}
-        if why := self._why_awake(state, name, reports):
-            self.note_use(name, why)
+        if why := self._pause_blocker(state, name, reports):
+            self.record_activity(name, why)
         now_s = self._clock.monotonic()
         return now_s - self._used_s.setdefault(name, now_s) >= state.profile(name).capacity.pause_after_s
 
-    def _why_awake(self, state: State, name: str, reports: dict[str, InstanceReport]) -> str:
+    def _pause_blocker(self, state: State, name: str, reports: dict[str, InstanceReport]) -> str:
         if self._operations[name]:
             return "an operator changes it"
         if not self._gateways.heard():
             return "no gateway is responding"
-        return pausing.why_awake(state, name, reports, self._gateways.sum_of(name))
+        return pausing.pause_blocker(state, name, reports, self._gateways.sum_of(name))
 
     async def _try_to_pause(self, name: str) -> None:
         async with self._clusters.turn(name):
@@ -126,7 +126,7 @@ class AutoPauseController:
             finally:
                 self._gateways.release(name)
             if why:
-                self.note_use(name, why)
+                self.record_activity(name, why)
                 events.info("pause.called_off", cluster=name, reason=why)
 
     async def _pause(self, name: str) -> str:
@@ -136,23 +136,23 @@ class AutoPauseController:
         is_held = await self._gateways.hold(name, _HOLD_S, pausing=True)
         for delay_s in _ENDING_S:
             await self._clock.sleep(delay_s)
-            if why := pausing.why_called_off(self._gateways.sum_of(name), is_held=is_held):
+            if why := pausing.gateway_pause_blocker(self._gateways.sum_of(name), is_held=is_held):
                 return why
             state = await self._metadata.state()
-            if not (why := self._why_awake(state, name, await self._fresh_reports(state, name))):
+            if not (why := self._pause_blocker(state, name, await self._fresh_reports(state, name))):
                 break
         if why or self._used_s.get(name) != used_s:
             return why or self.awake_because.get(name, "clients are using it")
         await self._metadata.change(lambda now: pausing.pause(now, name, self._clock.now()))
         await self._clusters.end(name)
         self._gateways.release(name)
-        await self._upkeep.settle(name)
+        await self._controller.settle(name)
         events.info("cluster.paused", cluster=name)
         return ""
 
     async def _fresh_reports(self, state: State, name: str) -> dict[str, InstanceReport]:
         instances = state.instances_of(name)
-        reports = await asyncio.gather(*(self._agents.fresh_report(each.address) for each in instances))
+        reports = await asyncio.gather(*(self._rpc_clients.fresh_report(each.address) for each in instances))
         return {each.id: report for each, report in zip(instances, reports, strict=True)}
 
     async def wake(self, name: str, who: str) -> None:
@@ -161,7 +161,7 @@ class AutoPauseController:
         Aborts a pause that is not stored yet.
         """
         if (await self._metadata.state()).profile(name).capacity.pauses:
-            self.note_use(name, "clients are using it")
+            self.record_activity(name, "clients are using it")
             await uninterrupted(self._resume(name, who))
 
     async def _resume(self, name: str, who: str) -> None:
@@ -171,16 +171,16 @@ class AutoPauseController:
             state = await self._metadata.change(lambda now: pausing.resume(now, name, who, self._clock.now()))
             self.wakes[name] += 1
             self._woken.set()
-            self.note_use(name, "clients are using it")
+            self.record_activity(name, "clients are using it")
             try:
                 await self._start_writer(state, name)
             finally:
-                await self._upkeep.settle(name)
+                await self._controller.settle(name)
             events.info("cluster.resumed", cluster=name)
 
     async def _start_writer(self, state: State, name: str) -> None:
-        appointed = [it.writer for it in state.appointments(name)[:1]]
-        writers = [each for each in state.instances_of(name) if each.id in appointed]
+        promoted = [it.writer for it in state.appointments(name)[:1]]
+        writers = [each for each in state.instances_of(name) if each.id in promoted]
         for each in writers:
             self._machines.start(each, state.profile(name))
         await self._clusters.follow()

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from control_plane.agents import RpcClients
-from control_plane.asking import answers_of
+from control_plane.asking import gather_responses
 from control_plane.decisions.fork_points import (
     ANY_TIME,
     Bound,
@@ -46,9 +46,9 @@ _LOOK_AGAIN_S: Final = 0.02
 class RestorePointFinder:
     """The search for restore points in a volume's log."""
 
-    def __init__(self, metadata: Metadata, agents: RpcClients) -> None:
+    def __init__(self, metadata: Metadata, rpc_clients: RpcClients) -> None:
         self._metadata = metadata
-        self._agents = agents
+        self._rpc_clients = rpc_clients
 
     async def find(
         self, volume: PlacedVolume, bound: Bound | None, until_us: int = ANY_TIME
@@ -70,9 +70,9 @@ class RestorePointFinder:
                     try:
                         end = end_of_log(await self._ask_for_tails(volume), [g.id for g in volume.groups])
                         if (
-                            landing := await self._land(volume, end, bound, until_us, on_progress)
+                            restore_point := await self._land(volume, end, bound, until_us, on_progress)
                         ) is not None:
-                            return landing, end
+                            return restore_point, end
                     except QuorumLost as error:
                         reason = error
                     await asyncio.sleep(_LOOK_AGAIN_S)
@@ -131,7 +131,9 @@ class RestorePointFinder:
     ) -> dict[GroupId, list[CommitLookup]]:
         answers = await self._ask_all(
             volume,
-            lambda group, address: self._agents.look_back(volume.id, group, bound, end.timeline, address),
+            lambda group, address: self._rpc_clients.look_back(
+                volume.id, group, bound, end.timeline, address
+            ),
         )
         found: dict[GroupId, list[CommitLookup]] = {group.id: [] for group in volume.groups}
         for group, slot, answer in answers:
@@ -141,7 +143,7 @@ class RestorePointFinder:
 
     async def _ask_for_tails(self, volume: PlacedVolume) -> list[SegmentTail]:
         answers = await self._ask_all(
-            volume, lambda group, address: self._agents.tell_tail(volume.id, group, address)
+            volume, lambda group, address: self._rpc_clients.tell_tail(volume.id, group, address)
         )
         return [tail for _, slot, tail in answers if tail.slot == slot]
 
@@ -151,7 +153,7 @@ class RestorePointFinder:
         """Query every voting segment. Returns the group, slot and response of those that respond in time."""
         addresses = {node.id: node.address for node in await self._metadata.nodes()}
         voters = [(group.id, member) for group in volume.groups for member in group.voters]
-        answers = await answers_of(question(group, addresses[member.node]) for group, member in voters)
+        answers = await gather_responses(question(group, addresses[member.node]) for group, member in voters)
         return [
             (group, member.slot, answer)
             for (group, member), answer in zip(voters, answers, strict=True)

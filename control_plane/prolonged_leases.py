@@ -5,7 +5,7 @@ SQLite assumes a whole lease after its start. With etcd, each extension is writt
 grants none, and a new leader waits only for the volumes that are recorded.
 """
 
-from control_plane.decisions.council import with_prolonged
+from control_plane.decisions.council import with_extended
 from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock
@@ -31,7 +31,7 @@ class ExtendedLeases:
     def left_s(self, volume: int) -> float:
         return max(0.0, self._until_s.get(volume, self._others_until_s) - self._clock.monotonic())
 
-    async def prolong(self, volume: VolumeId) -> None:
+    async def extend(self, volume: VolumeId) -> None:
         """Extend a lease.
 
         Call this right after checking the writer's epoch, and confirm nothing if it raises.
@@ -39,12 +39,12 @@ class ExtendedLeases:
         self._until_s[volume] = self._clock.monotonic() + LEASE_S
         if (await self._metadata.state()).council.in_etcd:
             await self._metadata.change(
-                lambda state: with_prolonged(state, {*state.council.prolonged, volume}), always_write=True
+                lambda state: with_extended(state, {*state.council.prolonged, volume}), always_write=True
             )
 
-    async def forget_ended(self) -> None:
+    async def drop_expired(self) -> None:
         self._until_s = {id: until_s for id, until_s in self._until_s.items() if self.left_s(id)}
         if (await self._metadata.state()).council.prolonged:
             await self._metadata.change(
-                lambda state: with_prolonged(state, [it for it in state.council.prolonged if self.left_s(it)])
+                lambda state: with_extended(state, [it for it in state.council.prolonged if self.left_s(it)])
             )

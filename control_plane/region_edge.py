@@ -12,12 +12,12 @@ from google.protobuf.message import DecodeError
 
 from clients.instance import ask_writer
 from clients.regions import (
-    FIRST_STANDING,
+    FIRST_REGION_STATE,
     REGIONS,
-    charter_from,
     region_from,
-    standing_from,
-    standing_message,
+    region_state_from,
+    region_state_message,
+    topology_from,
 )
 from control_plane.agents import RpcClients
 from control_plane.decisions import regions as rules
@@ -56,19 +56,19 @@ class RegionHandlers:
 
     async def start(self, folder: Path) -> None:
         """Load the region state. `sixfold follow` leaves the initial one in `folder`."""
-        file = folder / FIRST_STANDING
+        file = folder / FIRST_REGION_STATE
         try:
-            first = standing_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
+            first = region_state_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
         except DecodeError as error:
             raise UnknownFormat(f"{file} is corrupt: run `sixfold follow` with an empty --dir") from error
         await self._regions.start(first)
         file.unlink(missing_ok=True)
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
-        regions, told = self._regions, charter_from(request.charter)
+        regions, told = self._regions, topology_from(request.charter)
         if request.region != regions.standing.own:
             raise InvalidRequest(f"another deployment is responding at the address of {request.region}")
-        await regions.change(lambda own: rules.heard(own, told))
+        await regions.change(lambda own: rules.merge_topology(own, told))
         progress = (
             await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
         )
@@ -94,17 +94,21 @@ class RegionHandlers:
         news = await ask_writer(self._transport, writer.address, volume.id)
         if news.refuses_readers:
             raise InvalidRequest(f"a primary with {news.refuses_readers} cannot have secondary regions")
-        first = rules.founded(replace(own, name=own.name or "region1"), news.login.user, *self._stamp())
-        standing = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
+        first = rules.new_global_database(
+            replace(own, name=own.name or "region1"), news.login.user, *self._stamp()
+        )
+        region_state = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
         await self._until(regions.survey, lambda it: it.serves, "the primary does not retain its log yet")
-        return standing_message(RegionState(standing.others[-1].name, standing.charter))
+        return region_state_message(RegionState(region_state.others[-1].name, region_state.charter))
 
     async def switchover(self, request: pb.SwitchoverRequest) -> pb.Standing | None:
-        standing = self._standing(request.database)
-        if standing.follows:
-            request.to = request.to or standing.own
+        region_state = self._region_state(request.database)
+        if region_state.follows:
+            request.to = request.to or region_state.own
             return await self._pass_on(request, 5 * _STEP_S)
-        return standing_message(await uninterrupted(self._hand_over(rules.follower(standing, request.to))))
+        return region_state_message(
+            await uninterrupted(self._hand_over(rules.follower(region_state, request.to)))
+        )
 
     async def _hand_over(self, to: Region) -> RegionState:
         regions = self._regions
@@ -121,13 +125,15 @@ class RegionHandlers:
             if not end:
                 raise VolumeBusy(f"{stays}, because its writer did not shut down cleanly; try again")
             await self._until(partial(regions.meet, to, end), lambda it: it.reached, behind)
-            return await regions.change(lambda now: rules.handed_over(now, pause, to.name, *self._stamp()))
+            return await regions.change(
+                lambda now: rules.commit_switchover(now, pause, to.name, *self._stamp())
+            )
         finally:
             await regions.change(rules.resumed)
 
     async def promote(self, request: pb.PromoteRequest) -> pb.Standing | None:
-        regions, charter = self._regions, rules.charter_of(self._regions.standing)
-        primary = charter.primary
+        regions, topology = self._regions, rules.topology_of(self._regions.standing)
+        primary = topology.primary
         may_live = regions.standing.follows and not request.force and primary.name not in regions.silent
         if may_live and (await regions.meet(primary)).serves:
             raise InvalidRequest(
@@ -136,7 +142,7 @@ class RegionHandlers:
             )
         own = await self._until(
             regions.survey,
-            lambda it: it.serves or charter.reign.is_undecided,
+            lambda it: it.serves or topology.primary_term.is_undecided,
             "this region cannot become the primary now",
         )
         surveyed = regions.standing
@@ -146,79 +152,85 @@ class RegionHandlers:
                 raise VolumeBusy("the primary has just changed: see `sixfold regions`")
             return rules.promoted(now, own, *self._stamp())
 
-        return standing_message(await regions.change(rule))
+        return region_state_message(await regions.change(rule))
 
     async def catch_up(self, request: pb.CatchUpRequest) -> pb.Standing | None:
-        regions, standing = self._regions, self._regions.standing
-        if standing.follows and standing.charter:
-            primary = standing.charter.primary
-            behind = f"{standing.own} is a secondary region, and may lack recent commits of {primary.name}"
+        regions, region_state = self._regions, self._regions.standing
+        if region_state.follows and region_state.charter:
+            primary = region_state.charter.primary
+            behind = (
+                f"{region_state.own} is a secondary region, and may lack recent commits of {primary.name}"
+            )
             # A request that names a position gets a fresh response.
             told = await regions.meet(primary, (await regions.survey()).position)
             if not told.serves:
                 raise VolumeBusy(f"{behind}: {told.problem}")
             await self._until(partial(regions.survey, told.position), lambda it: it.reached, behind)
-        return standing_message(regions.standing)
+        return region_state_message(regions.standing)
 
     async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
-        if self._standing(request.database).follows:
+        if self._region_state(request.database).follows:
             return await self._pass_on(request)
-        return standing_message(await self._regions.change(lambda now: rules.limited(now, request.max_lag_s)))
+        return region_state_message(
+            await self._regions.change(lambda now: rules.limited(now, request.max_lag_s))
+        )
 
     async def leave(self, request: pb.LeaveRequest) -> pb.Standing | None:
         """Remove a region.
 
         A secondary returns its last state: if that still lists it, the primary was not told.
         """
-        regions, standing = self._regions, self._standing(request.database)
-        if not standing.follows:
-            return standing_message(await regions.change(lambda now: rules.without(now, request.region)))
-        if request.region not in ("", standing.own):
+        regions, region_state = self._regions, self._region_state(request.database)
+        if not region_state.follows:
+            return region_state_message(await regions.change(lambda now: rules.without(now, request.region)))
+        if request.region not in ("", region_state.own):
             return await self._pass_on(request)
         try:
-            await self._pass_on(pb.LeaveRequest(region=standing.own))
+            await self._pass_on(pb.LeaveRequest(region=region_state.own))
         except VolumeError as error:
             events.warning("region.left_unheard", reason=str(error))
-        last, charter = regions.standing, rules.charter_of(standing)
-        own = replace(charter.primary, name=standing.own)  # its first secondary will correct the addresses
-        await regions.change(lambda _: rules.founded(own, charter.user, *self._stamp()))
+        last, topology = regions.standing, rules.topology_of(region_state)
+        own = replace(
+            topology.primary, name=region_state.own
+        )  # its first secondary will correct the addresses
+        await regions.change(lambda _: rules.new_global_database(own, topology.user, *self._stamp()))
         await self._until(
             regions.survey,
             lambda it: it.serves,
             f"{own.name} was detached, but is not accepting connections yet",
         )
-        return standing_message(last)
+        return region_state_message(last)
 
     async def status(self) -> pb.GlobalStatus | None:
         if self._regions.standing.others:
             await self._regions.note_own_backup()
         return global_status(self._regions, await self._metadata.volumes(), self._clock.now())
 
-    def _standing(self, database: str) -> RegionState:
+    def _region_state(self, database: str) -> RegionState:
         """Return the region state.
 
         Rejects a request that another region has forwarded, unless this is its primary.
         """
-        standing = self._regions.standing
-        if database and (database != rules.charter_of(standing).id or standing.follows):
+        region_state = self._regions.standing
+        if database and (database != rules.topology_of(region_state).id or region_state.follows):
             raise InvalidRequest("the primary has changed: see `sixfold regions`")
-        return standing
+        return region_state
 
     async def _pass_on(
         self, request: pb.SwitchoverRequest | pb.LimitLagRequest | pb.LeaveRequest, timeout_s: float = 5.0
     ) -> pb.Standing | None:
-        charter = rules.charter_of(self._regions.standing)
-        request.database = charter.id
+        topology = rules.topology_of(self._regions.standing)
+        request.database = topology.id
         try:
             reply = await REGIONS.ask(
-                self._regions.abroad, charter.primary.control, request, pb.Standing, timeout_s
+                self._regions.region_transport, topology.primary.control, request, pb.Standing, timeout_s
             )
         except (PeerUnavailable, DeadlineExceeded) as error:
             raise VolumeBusy(
-                f"the primary {charter.primary.name} is unreachable; if it is lost, run `sixfold promote`"
+                f"the primary {topology.primary.name} is unreachable; if it is lost, run `sixfold promote`"
             ) from error
-        return standing_message(
-            await self._regions.change(lambda now: rules.heard(now, charter_from(reply.charter)))
+        return region_state_message(
+            await self._regions.change(lambda now: rules.merge_topology(now, topology_from(reply.charter)))
         )
 
     async def _until(

@@ -16,16 +16,16 @@ from volume.regions import Region
 def global_status(
     regions: RegionController, volumes: Iterable[PlacedVolume], now_s: float
 ) -> pb.GlobalStatus | None:
-    standing, charter = regions.standing, regions.standing.charter
-    if charter is None or not standing.others:
+    region_state, topology = regions.standing, regions.standing.charter
+    if topology is None or not region_state.others:
         return None
     return pb.GlobalStatus(
-        own=standing.own,
-        primary=charter.reign.primary,
-        max_lag_s=charter.max_lag_s,
-        members=[_member(it, regions, now_s, follows=it != charter.primary) for it in charter.regions],
-        reigns=[pb.Reign(**asdict(each)) for each in charter.reigns],
-        trouble=regions.stuck if charter.region(standing.own) else "the primary has removed it",
+        own=region_state.own,
+        primary=topology.primary_term.primary,
+        max_lag_s=topology.max_lag_s,
+        members=[_member(it, regions, now_s, follows=it != topology.primary) for it in topology.regions],
+        reigns=[pb.Reign(**asdict(each)) for each in topology.reigns],
+        trouble=regions.stuck if topology.region(region_state.own) else "the primary has removed it",
         lost=[each.name for each in volumes if re.fullmatch(rf"{LOST}\d+", each.name)],
     )
 

@@ -57,9 +57,9 @@ class RegionController:
         clusters: Clusters,
         transport: Transport,
         clock: Clock,
-        abroad: Transport | None = None,
+        region_transport: Transport | None = None,
     ) -> None:
-        self.abroad: Final = abroad or transport
+        self.region_transport: Final = region_transport or transport
         """The transport to the other regions."""
         self.standing = RegionState()
         self.stuck = ""
@@ -88,7 +88,7 @@ class RegionController:
         """
         await self.change(lambda own: rules.resumed(first if first and not own.charter else own))
 
-    async def meet_all(self) -> None:
+    async def exchange_with_all(self) -> None:
         """Exchange the topology with all other regions.
 
         Call this before any instance gets an assignment: another region may have been promoted while this one
@@ -114,14 +114,18 @@ class RegionController:
         return await uninterrupted(self._change(rule))
 
     async def _change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
-        state = await self._metadata.change(lambda state: rules.with_standing(state, rule(state.standing)))
+        state = await self._metadata.change(
+            lambda state: rules.with_region_state(state, rule(state.standing))
+        )
         old, new = self.standing, state.standing
-        if new != old and (charter := new.charter):
+        if new != old and (topology := new.charter):
             self.standing, self._changed_s = new, self._clock.monotonic()
-            if old.charter is None or old.charter.mark != charter.mark:
+            if old.charter is None or old.charter.mark != topology.mark:
                 self._seen, self._tries, self.stuck = {}, 0, ""
-                events.info("region.primary", primary=charter.reign.primary, term=charter.reign.term)
-            self._clusters.directory.lead_to_primary(charter if new.follows else None)
+                events.info(
+                    "region.primary", primary=topology.primary_term.primary, term=topology.primary_term.term
+                )
+            self._clusters.directory.route_to_primary(topology if new.follows else None)
             self._clusters.wake()
             self._news.set()
         return new
@@ -130,9 +134,9 @@ class RegionController:
         assert self.standing.charter is not None
         try:
             told, progress, self.lacks_backup[region.name] = await meet(
-                self.abroad, region, self.standing.charter, awaits, _MEET_S
+                self.region_transport, region, self.standing.charter, awaits, _MEET_S
             )
-            await self.change(lambda own: rules.heard(own, told))
+            await self.change(lambda own: rules.merge_topology(own, told))
         except VolumeError as error:
             progress = Progress(problem=_problem_with(region, error))
             self.silent.add(region.name)
@@ -187,31 +191,31 @@ class RegionController:
     async def user(self) -> str:
         """Return the database role with which secondary regions log in to this one."""
         writer = await self.writer()
-        seen = self._clusters.failover_of(MAIN_VOLUME).attendance.seen.get(writer.id)
+        seen = self._clusters.failover_of(MAIN_VOLUME).instance_watch.seen.get(writer.id)
         if seen is None or seen.report is None or not seen.report.serves:
             raise VolumeBusy(f"{writer.id} is not accepting connections yet; try again")
         return login_from(seen.report.login).user
 
     async def _act(self) -> float | None:
         """Run one round. Returns the time until the next, or None if only a change needs one."""
-        own, standing = await self.survey(), self.standing
-        assert standing.charter is not None
+        own, region_state = await self.survey(), self.standing
+        assert region_state.charter is not None
         try:
             if own.diverged and not self.stuck:
-                await self._go_back(standing.charter.reign.term)
-            elif own.serves and not standing.follows:
-                mark, user = standing.charter.mark, await self.user()
+                await self._go_back(region_state.charter.primary_term.term)
+            elif own.serves and not region_state.follows:
+                mark, user = region_state.charter.mark, await self.user()
                 await self.change(lambda now: rules.served(now, mark, own.parting, user))
-                return until_tick(_LOOK_S) if standing.others else None
+                return until_tick(_LOOK_S) if region_state.others else None
         except VolumeError as error:
             events.info("region.round_failed", reason=str(error))
-        is_settled = standing.follows and not own.problem
+        is_settled = region_state.follows and not own.problem
         hurries = not is_settled and self._clock.monotonic() < self._changed_s + _HURRY_S
         return SOON_S if hurries else until_tick(_LOOK_S)
 
     async def _go_back(self, term: int) -> None:
         """Fail back: keep the volume as a snapshot, and backtrack to a time before the divergence point."""
-        if (time_s := rules.way_back_s(self.standing, self._tries)) <= 0:
+        if (time_s := rules.failback_time_s(self.standing, self._tries)) <= 0:
             self.stuck = "its data has diverged from the primary's"
             return
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):

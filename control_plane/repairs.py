@@ -60,7 +60,7 @@ class RepairController:
     def __init__(
         self,
         metadata: Metadata,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         observer: NodePoller,
         clock: Clock,
         patience: RepairTimeouts,
@@ -69,7 +69,7 @@ class RepairController:
         """`is_asking` tells whether a request to create a segment of that group is pending at the node."""
         self._metadata = metadata
         self._batches = ChangeBatcher(metadata)
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._observer = observer
         self._clock = clock
         self._patience = patience
@@ -104,7 +104,7 @@ class RepairController:
 
     async def _drop_orphan(self, orphan: OrphanSegment, address: str) -> None:
         try:
-            await self._agents.drop_segment(
+            await self._rpc_clients.drop_segment(
                 orphan.volume, Group(orphan.group, orphan.drop_epoch, ()), address
             )
         except VolumeError as error:
@@ -185,7 +185,7 @@ class RepairController:
                 case Revert():
                     await self._revert(step)
                 case Drop():
-                    await self._agents.drop_segment(step.volume.id, step.group, nodes[step.node].address)
+                    await self._rpc_clients.drop_segment(step.volume.id, step.group, nodes[step.node].address)
                 case EndLoss():
                     await self._metadata.set_loss_accepted(step.volume.name, step.group.id, False)
                     events.info("group.read_quorum_again", volume=step.volume.name, group=step.group.id)
@@ -225,7 +225,9 @@ class RepairController:
         async def tell(member: SlotHolder) -> None:
             # The node is unreachable or lacks the segment; the others may suffice.
             with suppress(VolumeError):
-                told[member.node] = await self._agents.set_membership(volume, group, member, nodes, Epoch(0))
+                told[member.node] = await self._rpc_clients.set_membership(
+                    volume, group, member, nodes, Epoch(0)
+                )
 
         answering = self._observer.answering()
         await asyncio.gather(*(tell(member) for member in group.members if member.node in answering))
@@ -238,7 +240,9 @@ class RepairController:
         volume, group, new = step.volume, step.group, step.replacement
         # Before the new member gets a vote, it takes over the epoch promises and the lease that the group has
         # granted.
-        told = await self._agents.set_membership(volume, group, new, nodes, step.promised, step.lease_left_s)
+        told = await self._rpc_clients.set_membership(
+            volume, group, new, nodes, step.promised, step.lease_left_s
+        )
         if step.lease_left_s and not told.keeps_lease:
             return  # a later round finishes, when the lease has expired
         after = (await self._end_change(step, keep_new=True)).volume(volume.name)

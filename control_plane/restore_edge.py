@@ -24,8 +24,8 @@ class RestoreHandlers:
         access = ObjectStoreAccess(request.access.url, dict(request.access.keys))
         access.check()
         time_us = request.time_us if request.HasField("time_us") else None
-        wish = RestoreSpec(request.name, access.url, time_us, request.snapshot)
-        await uninterrupted(self._restores.begin(access, wish))
+        spec = RestoreSpec(request.name, access.url, time_us, request.snapshot)
+        await uninterrupted(self._restores.begin(access, spec))
 
 
 def restore_status(state: State, cluster: str, reports: Iterable[NodeReport]) -> RestoreStatus | None:

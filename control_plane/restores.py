@@ -14,10 +14,10 @@ from typing import Final
 
 from archive.contents import BackupIndex
 from archive.holds import RENEW_S, hold, release
-from archive.recipes import RestorePlan, recipe_at, recipe_of_snapshot
+from archive.recipes import RestorePlan, plan_restore, plan_snapshot_restore
 from archive.store import BackupStore
 from control_plane.agents import RpcClients
-from control_plane.asking import answers_of
+from control_plane.asking import gather_responses
 from control_plane.decisions import restoring
 from control_plane.decisions.model import (
     RESTORING,
@@ -60,50 +60,50 @@ class RestoreController:
     def __init__(
         self,
         metadata: Metadata,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         observer: NodePoller,
         keyring: Keyring,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         make_cluster: Callable[[str], Awaitable[None]],
     ) -> None:
         """`make_cluster` gives the prepared volume this name and a writer."""
         self._metadata = metadata
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._observer = observer
         self._keyring = keyring
         self._clock = clock
-        self._dice = dice
+        self._rng = rng
         self._make_cluster = make_cluster
         self._started_s = clock.monotonic()
-        self._recipes: dict[VolumeId, RestorePlan] = {}
+        self._restore_plans: dict[VolumeId, RestorePlan] = {}
         self._preparing: dict[str, asyncio.Task[None]] = {}
         self._renew_at_s: dict[str, float] = {}
         self._turn = asyncio.Lock()
         self._news = asyncio.Event()
 
-    async def begin(self, access: ObjectStoreAccess, wish: RestoreSpec) -> None:
+    async def begin(self, access: ObjectStoreAccess, spec: RestoreSpec) -> None:
         """Record the restore, unless it is already in progress. `run` does the rest."""
         archive, holder = (
             BackupStore(self._keyring.connect(access)),
-            f"restore {self._dice.getrandbits(64):016x}",
+            f"restore {self._rng.getrandbits(64):016x}",
         )
         try:
-            recipe = await self._plan(archive, wish, holder)
+            restore_plan = await self._plan(archive, spec, holder)
             async with self._turn:
                 self._keyring.remember(access)
                 self._news.set()
-                if not restoring.is_begun(await self._metadata.state(), wish):
-                    await self._record(wish, holder, recipe)
+                if not restoring.is_begun(await self._metadata.state(), spec):
+                    await self._record(spec, holder, restore_plan)
         finally:
             await self._release_if_unused(archive, holder)
 
-    async def _plan(self, archive: BackupStore, wish: RestoreSpec, holder: str) -> RestorePlan:
+    async def _plan(self, archive: BackupStore, spec: RestoreSpec, holder: str) -> RestorePlan:
         await self._until_nodes_answer()
         index = await self._hold(archive, holder)
-        if wish.snapshot:
-            return await recipe_of_snapshot(archive, index, wish.snapshot)
-        return await recipe_at(archive, index, wish.time_us, round(1e6 * self._clock.now()))
+        if spec.snapshot:
+            return await plan_snapshot_restore(archive, index, spec.snapshot)
+        return await plan_restore(archive, index, spec.time_us, round(1e6 * self._clock.now()))
 
     async def _hold(self, archive: BackupStore, holder: str) -> BackupIndex:
         index = await hold(archive, holder, self._clock.now())
@@ -152,8 +152,8 @@ class RestoreController:
             else:
                 access = self._keyring.access(restored.wish.url)
                 stuck = {node for node, it in reports.items() if any(s.remote_problem for s in it.segments)}
-                await answers_of(
-                    self._agents.set_keys(access, it.address) for it in state.nodes if it.id in stuck
+                await gather_responses(
+                    self._rpc_clients.set_keys(access, it.address) for it in state.nodes if it.id in stuck
                 )
                 if self._clock.now() >= self._renew_at_s.get(restored.holder, 0.0):
                     with suppress(VolumeError):  # storage nodes report errors of the object store
@@ -162,7 +162,7 @@ class RestoreController:
 
     async def _complete(self, id: VolumeId, restored: RestoreState) -> None:
         state = await self._metadata.change(partial(restoring.note_restore, id=id, complete=True))
-        self._recipes.pop(id, None)
+        self._restore_plans.pop(id, None)
         if not state.records[id].deleted:
             events.info("restore.complete", cluster=restored.wish.name)
         await self._release_if_unused(BackupStore(self._keyring.open(restored.wish.url)), restored.holder)
@@ -174,13 +174,13 @@ class RestoreController:
                 return
             await self._clock.sleep(_LOOK_S)
 
-    async def _record(self, wish: RestoreSpec, holder: str, recipe: RestorePlan) -> None:
+    async def _record(self, spec: RestoreSpec, holder: str, restore_plan: RestorePlan) -> None:
         fit, now_us = self._observer.fit() - self._observer.refusing(), int(1e6 * self._clock.now())
         state = await self._metadata.change(
-            lambda it: restoring.begin_restore(it, wish, holder, recipe, fit, now_us)
+            lambda it: restoring.begin_restore(it, spec, holder, restore_plan, fit, now_us)
         )
-        self._recipes[state.volume(wish.name + RESTORING).id] = recipe
-        events.info("restore.begun", cluster=wish.name, url=wish.url, lsn=recipe.mark.lsn)
+        self._restore_plans[state.volume(spec.name + RESTORING).id] = restore_plan
+        events.info("restore.begun", cluster=spec.name, url=spec.url, lsn=restore_plan.mark.lsn)
 
     async def _prepare(self, name: str) -> None:
         """Prepare the volume until the cluster exists, the restore has failed, or a user has deleted it."""
@@ -188,12 +188,12 @@ class RestoreController:
         while (state := await self._metadata.state()).has_volume(name + RESTORING):
             volume = state.volume(name + RESTORING)
             try:
-                if volume.id not in self._recipes:
+                if volume.id not in self._restore_plans:
                     await self._begin_again(volume)
-                elif await self._make_segments(volume, self._recipes[volume.id]):
+                elif await self._make_segments(volume, self._restore_plans[volume.id]):
                     await self._make_cluster(name)
             except _FINAL as error:
-                self._recipes.pop(volume.id, None)
+                self._restore_plans.pop(volume.id, None)
                 if (attempts := attempts + 1) >= _ATTEMPTS:
                     events.error("restore.failed", cluster=name, reason=str(error))
                     await self._metadata.change(partial(restoring.fail_restore, name=name, why=str(error)))
@@ -202,48 +202,48 @@ class RestoreController:
 
     async def _begin_again(self, volume: PlacedVolume) -> None:
         assert volume.restored is not None
-        wish, holder = volume.restored.wish, volume.restored.holder
-        recipe = await self._plan(BackupStore(self._keyring.open(wish.url)), wish, holder)
+        spec, holder = volume.restored.wish, volume.restored.holder
+        restore_plan = await self._plan(BackupStore(self._keyring.open(spec.url)), spec, holder)
         async with self._turn:
             if await self._is_wanted(volume):
-                await self._record(wish, holder, recipe)
+                await self._record(spec, holder, restore_plan)
 
     async def _is_wanted(self, volume: PlacedVolume) -> bool:
         return any(each.id == volume.id for each in await self._metadata.volumes())
 
-    async def _make_segments(self, volume: PlacedVolume, recipe: RestorePlan) -> bool:
+    async def _make_segments(self, volume: PlacedVolume, restore_plan: RestorePlan) -> bool:
         """Create the segments from the backup. Returns False if the volume was deleted in the meantime."""
         made: set[tuple[GroupId, NodeId]] = set()
-        patient_until_s = self._clock.monotonic() + _NODES_S
+        deadline_s = self._clock.monotonic() + _NODES_S
         while await self._is_wanted(volume):
             left = [
                 (g, member) for g in volume.groups for member in g.members if (g.id, member.node) not in made
             ]
-            answers = await asyncio.gather(*(self._ask(volume, recipe, *each) for each in left))
+            answers = await asyncio.gather(*(self._ask(volume, restore_plan, *each) for each in left))
             made |= {(g.id, member.node) for (g, member), it in zip(left, answers, strict=True) if it is True}
             errors = [each for each in answers if isinstance(each, VolumeError)]
             copies = Counter(group for group, _ in made)
             if any(copies[group.id] < WRITE_QUORUM for group in volume.groups):
                 if final := next((each for each in errors if isinstance(each, _FINAL)), None):
                     raise final
-            elif False not in answers and (not errors or self._clock.monotonic() > patient_until_s):
+            elif False not in answers and (not errors or self._clock.monotonic() > deadline_s):
                 await self._metadata.change(partial(restoring.note_made, id=volume.id, made=made))
                 return await self._is_wanted(volume)
             await self._wait_for(volume, str(errors[0]) if errors else "")
         return False
 
     async def _ask(
-        self, volume: PlacedVolume, recipe: RestorePlan, group: Group, member: SlotHolder
+        self, volume: PlacedVolume, restore_plan: RestorePlan, group: Group, member: SlotHolder
     ) -> bool | VolumeError:
         assert volume.restored is not None
         access = self._keyring.access(volume.restored.wish.url)
         nodes = {node.id: node for node in await self._metadata.nodes()}
         try:
-            return await self._agents.restore_segment(volume, group, member, nodes, access, recipe)
+            return await self._rpc_clients.restore_segment(volume, group, member, nodes, access, restore_plan)
         except VolumeError as error:
             return type(error)(f"{member.node}: {error}")
 
     async def _wait_for(self, volume: PlacedVolume, problem: str) -> None:
         await self._metadata.change(partial(restoring.note_restore, id=volume.id, problem=problem))
         if problem:
-            await self._clock.sleep(_ROUND_S * self._dice.uniform(0.5, 1.0))
+            await self._clock.sleep(_ROUND_S * self._rng.uniform(0.5, 1.0))

@@ -10,7 +10,7 @@ from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
 from proto import rights_pb2 as pb
 from runtime.clock import Clock
-from runtime.tls import authority_hash
+from runtime.tls import ca_hash
 from volume.rights import right_called
 
 
@@ -60,4 +60,4 @@ class AccessHandlers:
 
 def _with_authority(secret: str, state: State) -> str:
     """Append the CA's hash, with which the token's holder can verify the control plane."""
-    return f"{secret}.{authority_hash(state.trust.authority)}" if state.trust else secret
+    return f"{secret}.{ca_hash(state.trust.authority)}" if state.trust else secret

@@ -61,14 +61,14 @@ class Autoscaler:
         metadata: Metadata,
         observer: NodePoller,
         clusters: Clusters,
-        upkeep: ClusterController,
+        controller: ClusterController,
         machines: Machines,
         clock: Clock,
     ) -> None:
         self._metadata = metadata
         self._observer = observer
         self._clusters = clusters
-        self._upkeep = upkeep
+        self._controller = controller
         self._machines = machines
         self._clock = clock
         self._watched: dict[str, tuple[ScalingPolicy, dict[str, _Gauge]]] = {}
@@ -129,7 +129,7 @@ class Autoscaler:
                     )
             self._clusters.wake()
         else:
-            await self._upkeep.change(name, record)
+            await self._controller.change(name, record)
         events.info("scaling.step", cluster=name, step=str(step))
 
 

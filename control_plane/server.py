@@ -57,7 +57,7 @@ class ControlServer:
         metadata: Metadata,
         volumes: Volumes,
         observer: NodePoller,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         clusters: Clusters,
         machines: Machines,
         end: Callable[[], None],
@@ -73,7 +73,7 @@ class ControlServer:
         self._metadata = metadata
         self._volumes = volumes
         self._observer = observer
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._clusters = clusters
         self._machines = machines
         self._end = end
@@ -84,9 +84,9 @@ class ControlServer:
         self._conflicts = conflicts
 
     def handlers(self) -> Handlers:
-        own = CONTROL.answered_by(self, VolumeHandlers(self._metadata, self._observer, self._clusters))
-        backup = BACKUP.answered_by(self._backup) if self._backup else Handlers()
-        regions = REGIONS.answered_by(self._regions) if self._regions else Handlers()
+        own = CONTROL.handlers_of(self, VolumeHandlers(self._metadata, self._observer, self._clusters))
+        backup = BACKUP.handlers_of(self._backup) if self._backup else Handlers()
+        regions = REGIONS.handlers_of(self._regions) if self._regions else Handlers()
         return own | backup | regions
 
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
@@ -150,7 +150,7 @@ class ControlServer:
         return added
 
     async def _check_identity(self, added: Node) -> None:
-        id, az = await self._agents.who_is(added.address)
+        id, az = await self._rpc_clients.who_is(added.address)
         if (id, az) != (added.id, added.az):
             raise InvalidRequest(
                 f"cannot add {added.id} in {added.az}: {id} in {az} is listening at {added.address}"
@@ -196,8 +196,8 @@ class ControlServer:
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
         refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
         async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a failover"):
-            appointment = await self._clusters.failover_of(request.cluster).hand_over(request.to)
-        return pb.FailoverReply(writer=appointment.writer, term=appointment.term)
+            writer_term = await self._clusters.failover_of(request.cluster).hand_over(request.to)
+        return pb.FailoverReply(writer=writer_term.writer, term=writer_term.term)
 
     async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
         state, cluster = await self._metadata.state(), request.cluster or MAIN_VOLUME
@@ -279,7 +279,7 @@ class ControlServer:
 
     async def _scrub_of(self, node: Node, start: bool) -> tuple[str, pb.NodeScrub]:
         try:
-            return node.id, pb.NodeScrub(report=await self._agents.scrub(node.address, start=start))
+            return node.id, pb.NodeScrub(report=await self._rpc_clients.scrub(node.address, start=start))
         except VolumeError as error:
             return node.id, pb.NodeScrub(error=f"{type(error).__name__}: {error}")
 
@@ -351,12 +351,12 @@ class ControlServer:
 
     async def shutdown(self, request: pb.ShutdownRequest) -> None:
         """Stop the deployment, even if the caller disconnects: half of it must not be left running."""
-        await uninterrupted(self._end_all())
+        await uninterrupted(self._stop_all())
 
-    async def _end_all(self) -> None:
+    async def _stop_all(self) -> None:
         if self._backup:
             await self._backup.backups.write_last_log()
-        await self._machines.end_all()
+        await self._machines.stop_all()
         self._end()
 
 

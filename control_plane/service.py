@@ -6,7 +6,7 @@ import sqlite3
 import sys
 from typing import Any
 
-from clients.trust import with_upkeep
+from clients.trust import with_tls_renewal
 from control_plane.audit import AuditLog
 from control_plane.config import Config
 from control_plane.configured import record_processes
@@ -20,7 +20,7 @@ from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
 from control_plane.own_machine import LoopbackMachine
 from control_plane.parts import Components
-from control_plane.trust import adopt_authority
+from control_plane.trust import adopt_ca
 from control_plane.upkeep import start_known
 from launcher.local_cluster import DataDirectory, LocalClusterError
 from launcher.nursery import ForkServer
@@ -35,7 +35,7 @@ from volume.errors import InvalidRequest, VolumeError
 log = events.get_logger("control")
 
 
-async def serve(config: Config, nursery: ForkServer | None, stop: asyncio.Event) -> int:
+async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Event) -> int:
     clock = RealClock()
     key = cluster_key(config.encryption)  # now, so that becoming the leader does not wait for a key service
     leadership = Leadership(config.dir, config.machine, config.listen, clock, tls=config.tls)
@@ -44,13 +44,13 @@ async def serve(config: Config, nursery: ForkServer | None, stop: asyncio.Event)
     metadata = Metadata(
         store, lambda old, new: leadership.files.carry(with_events(old, new, clock.now())), key
     )
-    machines = await _take_over_machines(config, metadata, nursery, clock)
+    machines = await _take_over_machines(config, metadata, fork_server, clock)
     first = await record_processes(config, metadata)
-    await adopt_authority(metadata, config.tls)
+    await adopt_ca(metadata, config.tls)
     parts = Components(config, first, metadata, machines, clock)
     await parts.assemble(leadership, stop.set)
-    if config.local_cluster and nursery:
-        parts.loops.append(SupervisorProcess(DataDirectory(config.local_cluster), nursery).run)
+    if config.local_cluster and fork_server:
+        parts.loops.append(SupervisorProcess(DataDirectory(config.local_cluster), fork_server).run)
 
     audit = AuditLog(metadata, clock, parts.registry)
     owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
@@ -59,7 +59,7 @@ async def serve(config: Config, nursery: ForkServer | None, stop: asyncio.Event)
     server = await parts.transport.serve(config.listen, guard.before(parts.handlers), guard)
     metrics = await serve_metrics(*host_and_port(config.metrics), parts.registry)
     log.info("control.started", address=server.address)
-    await parts.regions.meet_all()
+    await parts.regions.exchange_with_all()
     supervising = asyncio.gather(*(loop() for loop in parts.loops), audit.run())
     try:
         return await _until_stopped(supervising, stop)
@@ -77,7 +77,7 @@ async def serve(config: Config, nursery: ForkServer | None, stop: asyncio.Event)
 
 
 async def _take_over_machines(
-    config: Config, metadata: Metadata, nursery: ForkServer | None, clock: Clock
+    config: Config, metadata: Metadata, fork_server: ForkServer | None, clock: Clock
 ) -> Machines:
     """Choose how processes are run, and hand over the instances that the metadata lists."""
     state = await metadata.state()
@@ -88,7 +88,7 @@ async def _take_over_machines(
         raise InvalidRequest("this deployment runs on several machines: start it with `sixfold up`")
     elif config.local_cluster:
         machines = LoopbackMachine(
-            DataDirectory(config.local_cluster), clock, random.Random(), nursery=nursery
+            DataDirectory(config.local_cluster), clock, random.Random(), fork_server=fork_server
         )
     else:
         machines = ContainerMachines(clock)
@@ -105,11 +105,11 @@ async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) 
     return 0
 
 
-def run(config: Config, nursery: ForkServer | None) -> int:
-    """Run the control plane. `nursery` is the fork server for the processes of a loopback deployment."""
+def run(config: Config, fork_server: ForkServer | None) -> int:
+    """Run the control plane. `fork_server` is the fork server for the processes of a loopback deployment."""
     events.configure(config.dir / "log" / f"{config.id}.log")
     try:
-        return lifecycle.run(with_upkeep(lambda stop: serve(config, nursery, stop), config.tls))
+        return lifecycle.run(with_tls_renewal(lambda stop: serve(config, fork_server, stop), config.tls))
     except (OSError, sqlite3.Error, LocalClusterError, VolumeError) as error:
         print(f"control_plane: {type(error).__name__}: {error}", file=sys.stderr)
         return 1

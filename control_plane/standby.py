@@ -36,7 +36,7 @@ class Standby:
         self._leader = leader
         self._tls = tls
         self._server: asyncio.Server | None = None
-        self._lobby = PendingConnections()
+        self._pending_connections = PendingConnections()
         """The connections that are waiting for the leader.
 
         The leader's own limits bound those that it has accepted.
@@ -52,7 +52,7 @@ class Standby:
         self._passing.add(task := asyncio.create_task(self._pass_on(caller)))
         task.add_done_callback(self._passing.discard)
         task.add_done_callback(lambda _: caller.end())
-        self._lobby.enter(caller.end, caller.who)
+        self._pending_connections.enter(caller.end, caller.who)
 
     async def _pass_on(self, caller: "_Relayed") -> None:
         try:
@@ -61,7 +61,7 @@ class Standby:
         except TimeoutError:
             return
         finally:
-            self._lobby.leave(caller.end)
+            self._pending_connections.leave(caller.end)
         while not caller.is_over and self._leader() in (address, ""):
             with suppress(TimeoutError):
                 await asyncio.wait_for(caller.closed.wait(), 1.0)

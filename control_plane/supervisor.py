@@ -44,7 +44,7 @@ class StorageController:
         gauges: Gauges,
         segment_size: int | None,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
     ) -> None:
         """`segment_size` is that of the volume of `main`, or None if a restore creates that volume."""
         self._observer = observer
@@ -54,7 +54,7 @@ class StorageController:
         self._gauges = gauges
         self._segment_size = segment_size
         self._clock = clock
-        self._dice = dice
+        self._rng = rng
         self._health: dict[NodeId, Health] = {}
         self._seen: object = None
 
@@ -72,11 +72,11 @@ class StorageController:
             except (VolumeError, OSError, LocalClusterError) as error:
                 events.warning("supervisor.round_failed", reason=f"{type(error).__name__}: {error}")
             if await self._volumes.are_settled():
-                await self._clock.sleep(until_tick(QUIET_EVERY_S if self._has_news() else IDLE_EVERY_S))
+                await self._clock.sleep(until_tick(QUIET_EVERY_S if self._has_changed() else IDLE_EVERY_S))
             else:
-                await self._clock.sleep(CLUSTER_EVERY_S * (0.75 + self._dice.random() / 2))
+                await self._clock.sleep(CLUSTER_EVERY_S * (0.75 + self._rng.random() / 2))
 
-    def _has_news(self) -> bool:
+    def _has_changed(self) -> bool:
         """Has a segment changed since the last call?"""
         before, self._seen = (
             self._seen,
@@ -90,7 +90,7 @@ class StorageController:
         if self._segment_size is not None:
             await self._volumes.create_main(self._segment_size)
         await self._volumes.create_missing()
-        await self._volumes.leases.forget_ended()
+        await self._volumes.leases.drop_expired()
         await self._repairs.act()
         await self._volumes.windows.act()
         await self._gauges.update(self._observer, self._machines)

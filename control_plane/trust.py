@@ -16,7 +16,7 @@ from runtime.tls import AUTHORITY_KEY_FILE, CERTIFICATE_FILE, Policy, Tls, write
 from volume.errors import InvalidRequest
 
 
-async def adopt_authority(metadata: Metadata, tls: Tls | None) -> None:
+async def adopt_ca(metadata: Metadata, tls: Tls | None) -> None:
     """Move a new CA's key from the TLS directory into the metadata, and bring that directory up to date.
 
     So this machine has a valid certificate, however long the deployment was stopped. Raises InvalidRequest.
@@ -45,7 +45,7 @@ def name_of(tls: Tls) -> str:
     return name_in((tls.folder / CERTIFICATE_FILE).read_text())
 
 
-def trust_of(state: State) -> Pki:
+def pki_of(state: State) -> Pki:
     if state.trust is None:
         raise InvalidRequest(
             "this deployment has no certificates: `sixfold up --listen ADDRESS` creates them"
@@ -75,7 +75,7 @@ def certify(
     """Issue a certificate for the machine or engine of this name. Raises InvalidRequest."""
     from runtime.certificates import CertificateAuthority, sign
 
-    trust = trust_of(state)
+    trust = pki_of(state)
     return sign(
         CertificateAuthority(trust.authority, trust.key), request, name, hosts, now, is_engine=is_engine
     )
@@ -85,7 +85,7 @@ def renewed(state: State, certificate: str, name: str, now: float) -> str:
     """Return a renewal of the machine's certificate, or "" if none is due yet. Raises InvalidRequest."""
     from runtime.certificates import CertificateAuthority, renew
 
-    trust = trust_of(state)
+    trust = pki_of(state)
     return renew(CertificateAuthority(trust.authority, trust.key), certificate, name, now)
 
 

@@ -11,7 +11,7 @@ from clients.trust import policy_message
 from control_plane.decisions.state import State
 from control_plane.decisions.trust import Pki, RegionToken
 from control_plane.metadata.metadata import Metadata
-from control_plane.trust import certify, name_of, policy_of, renewed, trust_of
+from control_plane.trust import certify, name_of, pki_of, policy_of, renewed
 from proto import trust_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.callers import caller
@@ -58,15 +58,15 @@ class PkiHandlers:
             return state
 
         state = await self._metadata.change(rule)
-        reply.authority = trust_of(state).authority
+        reply.authority = pki_of(state).authority
         reply.policy.CopyFrom(policy_message(policy_of(state)))
         return reply
 
     def _with_name(self, state: State, name: str) -> State:
-        from runtime.certificates import make_authority  # a large import
+        from runtime.certificates import make_ca  # a large import
 
         if (trust := state.trust) is None:
-            authority = make_authority("cluster", self._clock.now())
+            authority = make_ca("cluster", self._clock.now())
             trust = Pki(authority.certificate, authority.key, accepts_plain=True)
         if len(names := {*trust.names, name}) > _NAMES_MAX:
             raise InvalidRequest(f"the deployment has reached the limit of {_NAMES_MAX} certificate names")
@@ -75,8 +75,8 @@ class PkiHandlers:
     async def revoke(self, request: pb.RevokeRequest) -> None:
         name, tls = request.name, self._transport.tls
         state = await self._metadata.state()
-        if name not in trust_of(state).names:
-            known = ", ".join(trust_of(state).names) or "none; `sixfold leave NAME` removes a machine"
+        if name not in pki_of(state).names:
+            known = ", ".join(pki_of(state).names) or "none; `sixfold leave NAME` removes a machine"
             raise InvalidRequest(f"no certificate is named {name!r}. Certificates: {known}")
         if name == caller().name or (tls is not None and name == name_of(tls)):
             raise InvalidRequest(
@@ -94,7 +94,7 @@ class PkiHandlers:
                     " Issue one with `sixfold certificate`, then start the process with --tls"
                 )
             state = await self._change(lambda trust: replace(trust, accepts_plain=False))
-        names = {*trust_of(state).names, *(each.name for each in state.machines)}
+        names = {*pki_of(state).names, *(each.name for each in state.machines)}
         return pb.SecureReply(names=sorted(names - set(policy_of(state).removed)))
 
     async def _without_certificate(self, state: State) -> list[str]:
@@ -130,7 +130,7 @@ class PkiHandlers:
             stream.cancel()
 
     async def _change(self, rule: Callable[[Pki], Pki]) -> State:
-        state = await self._metadata.change(lambda state: replace(state, trust=rule(trust_of(state))))
+        state = await self._metadata.change(lambda state: replace(state, trust=rule(pki_of(state))))
         if tls := self._transport.tls:
             write_policy(tls.folder, policy_of(state))
         return state
@@ -172,5 +172,5 @@ class PkiHandlers:
 
     async def get_policy(self, request: pb.GetPolicyRequest) -> pb.Policy:
         state = await self._metadata.state()
-        trust_of(state)
+        pki_of(state)
         return policy_message(policy_of(state))

@@ -64,7 +64,7 @@ class ClusterController:
             return
         async with self._clusters.turn(name):
             if self._is_due(await self._metadata.state(), name):
-                await self._clusters.delete_in_turn(name)
+                await self._clusters.delete_locked(name)
             await self.settle(name)
 
     async def change(self, name: str, rule: Rule) -> None:

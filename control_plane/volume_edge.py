@@ -33,8 +33,8 @@ class VolumeHandlers:
 
         This completes even if the caller disconnects, who then finds the fork in the list.
         """
-        landing = await uninterrupted(self._clusters.forks.fork(*_checked(request)))
-        return pb.ForkVolumeReply(landed=moment_of(landing))
+        restore_point = await uninterrupted(self._clusters.forks.fork(*_checked(request)))
+        return pb.ForkVolumeReply(landed=moment_of(restore_point))
 
     async def create_cluster(self, request: pb.CreateClusterRequest) -> pb.CreateClusterReply:
         fork, engine = request.fork, engine_called(request.engine) if request.engine else None
@@ -47,12 +47,12 @@ class VolumeHandlers:
             raise InvalidRequest(
                 f"cannot copy {source}: a copy must have the engine of its source, which is {found.label}"
             )
-        landing, instance = await uninterrupted(self._clusters.create(source, name, bound))
-        return pb.CreateClusterReply(landed=moment_of(landing), instance=instance)
+        restore_point, instance = await uninterrupted(self._clusters.create(source, name, bound))
+        return pb.CreateClusterReply(landed=moment_of(restore_point), instance=instance)
 
     async def find_point(self, request: pb.FindPointRequest) -> pb.FindPointReply:
-        landing = await self._clusters.forks.find(request.volume or MAIN_VOLUME, bound_of(request.at))
-        return pb.FindPointReply(landed=moment_of(landing))
+        restore_point = await self._clusters.forks.find(request.volume or MAIN_VOLUME, bound_of(request.at))
+        return pb.FindPointReply(landed=moment_of(restore_point))
 
     async def set_window(self, request: pb.SetWindowRequest) -> None:
         await self._metadata.set_window(request.volume or MAIN_VOLUME, request.window_s)
@@ -62,7 +62,7 @@ class VolumeHandlers:
         past = {each.volume: each for each in await self._metadata.past()}
         reports = [each for seen in self._observer.node_reports().values() for each in seen.report.segments]
         state = await self._metadata.state()
-        members = {each.volume: each.id for each in state.seated()}
+        members = {each.volume: each.id for each in state.members_with_volume()}
         reply = pb.GetClustersReply()
         for volume in volumes:
             moments = await self._metadata.moments(volume.name)
@@ -86,10 +86,10 @@ class VolumeHandlers:
         refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
         refuse_backtrack((await self._metadata.state()).standing, request.cluster or MAIN_VOLUME)
         async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a backtrack"):
-            landing, appointment, left_s = await uninterrupted(
+            restore_point, writer_term, left_s = await uninterrupted(
                 self._clusters.backtrack(request.cluster or MAIN_VOLUME, request.time_us)
             )
-        return pb.BacktrackReply(landed=moment_of(landing), term=appointment.term, left_s=left_s)
+        return pb.BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
 
 
 def _checked(request: pb.ForkVolumeRequest) -> tuple[str, str, Bound | None]:
@@ -106,8 +106,8 @@ def bound_of(at: pb.Moment) -> Bound | None:
     return Bound(Lsn(at.lsn) if at.lsn else ANY_LSN, at.time_us or ANY_TIME)
 
 
-def moment_of(landing: RestorePoint) -> pb.Moment:
-    return pb.Moment(lsn=landing.point.lsn, time_us=landing.time_us)
+def moment_of(restore_point: RestorePoint) -> pb.Moment:
+    return pb.Moment(lsn=restore_point.point.lsn, time_us=restore_point.time_us)
 
 
 def facts_of(

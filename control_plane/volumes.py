@@ -10,7 +10,7 @@ from typing import Final
 
 from control_plane.agents import RpcClients
 from control_plane.batches import ChangeBatcher
-from control_plane.decisions.kept_history import is_unmade_fork
+from control_plane.decisions.kept_history import is_incomplete_fork
 from control_plane.decisions.model import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
 from control_plane.decisions.placement import place
 from control_plane.decisions.reconcile import CreateSegment, plan_segments
@@ -54,15 +54,15 @@ class Volumes:
     def __init__(
         self,
         metadata: Metadata,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         observer: NodePoller,
         clock: Clock,
         first_engine: EngineName = EngineName.POSTGRES,
     ) -> None:
-        self.windows: Final = RetentionController(metadata, agents, observer, clock)
+        self.windows: Final = RetentionController(metadata, rpc_clients, observer, clock)
         self._metadata = metadata
         self._batches = ChangeBatcher(metadata)
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._observer = observer
         self.clock: Final = clock
         self._first_engine = first_engine
@@ -83,9 +83,9 @@ class Volumes:
             await self.ensure_created(name, group.id)
         # This is checked last: creating segments can take seconds, and another writer may be promoted in the
         # meantime.
-        appointed = await self._metadata.appointments(name)
-        if appointed and appointed[0].writer != instance:
-            raise StaleEpoch(f"open volume {name}: {appointed[0].writer} writes it, not {instance}")
+        promoted = await self._metadata.appointments(name)
+        if promoted and promoted[0].writer != instance:
+            raise StaleEpoch(f"open volume {name}: {promoted[0].writer} writes it, not {instance}")
         granted = await self._metadata.grant_epoch(name, instance, int(1e6 * self.clock.now()))
         events.info("epoch.granted", volume=name, epoch=granted.epoch, writer=instance)
         return granted
@@ -95,11 +95,11 @@ class Volumes:
         volume = await self._metadata.volume(name)
         if epoch and epoch < volume.epoch:
             raise StaleEpoch(f"confirm epoch {epoch} of {name}: {volume.epoch} is granted to {volume.writer}")
-        appointed = await self._metadata.appointments(name)
-        if epoch and appointed and appointed[0].writer != volume.writer:
-            raise StaleEpoch(f"confirm epoch {epoch} of {name}: {appointed[0].writer} is to write it now")
+        promoted = await self._metadata.appointments(name)
+        if epoch and promoted and promoted[0].writer != volume.writer:
+            raise StaleEpoch(f"confirm epoch {epoch} of {name}: {promoted[0].writer} is to write it now")
         if epoch:
-            await self.leases.prolong(volume.id)
+            await self.leases.extend(volume.id)
         return volume
 
     def lease_left_s(self, volume: VolumeId) -> float:
@@ -147,7 +147,7 @@ class Volumes:
     async def _give_up_forks(self, volumes: Sequence[PlacedVolume]) -> None:
         """Delete forks that are not complete in time, so that their source need not keep its history for them."""
         now = self.clock.monotonic()
-        unmade = {volume.id: volume for volume in volumes if is_unmade_fork(volume)}
+        unmade = {volume.id: volume for volume in volumes if is_incomplete_fork(volume)}
         self._unmade_since_s = {id: self._unmade_since_s.get(id, now) for id in unmade}
         for id, since_s in self._unmade_since_s.items():
             if now - since_s > UNMADE_S:
@@ -202,9 +202,9 @@ class Volumes:
         waiting = {self._begin(wanted, nodes) for wanted in plan}
         made = 0
         while waiting:
-            patience_s = SLOW_NODE_S if made >= enough else None  # each request has a deadline of its own
+            timeout_s = SLOW_NODE_S if made >= enough else None  # each request has a deadline of its own
             done, waiting = await asyncio.wait(
-                waiting, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
+                waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
             )
             made += sum(task.result() for task in done)
             if not done:
@@ -234,7 +234,7 @@ class Volumes:
             return mark_created(state, next(names, volume.name), group.id, member.slot, member.node)
 
         try:
-            await self._agents.create_segment(volume, group, member, nodes)
+            await self._rpc_clients.create_segment(volume, group, member, nodes)
             await self._batches.change(note)
         except VolumeError as error:
             if isinstance(error, SegmentFailed):

@@ -10,7 +10,7 @@ from control_plane.decisions.kept_history import (
     forkable_from,
     is_cut_short,
     is_due,
-    is_unmade_fork,
+    is_incomplete_fork,
     time_of,
     window_from,
 )
@@ -28,9 +28,11 @@ events = get_logger("control.windows")
 class RetentionController:
     """The controller of the retention windows."""
 
-    def __init__(self, metadata: Metadata, agents: RpcClients, observer: NodePoller, clock: Clock) -> None:
+    def __init__(
+        self, metadata: Metadata, rpc_clients: RpcClients, observer: NodePoller, clock: Clock
+    ) -> None:
         self._metadata = metadata
-        self._agents = agents
+        self._rpc_clients = rpc_clients
         self._observer = observer
         self._clock = clock
         self.archived_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
@@ -51,7 +53,7 @@ class RetentionController:
         held, backed_up = self._segments(), needed_by_backups(await self._metadata.state())
         live = {each.id for each in volumes}
         self.short_since_s = {id: since_s for id, since_s in self.short_since_s.items() if id in live}
-        unmade = [each for each in volumes if is_unmade_fork(each)]
+        unmade = [each for each in volumes if is_incomplete_fork(each)]
         for volume in volumes:
             own = held.get(volume.id, [])
             history = self._observer.deployment_clock.history()
@@ -95,7 +97,7 @@ class RetentionController:
         return await self._metadata.note_moment(volume.name, present, needed_since_s)
 
     async def _tell(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
-        told = (self._agents.set_window(volume.id, begins, address) for address in addresses)
+        told = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)
         for outcome in await asyncio.gather(*told, return_exceptions=True):
             if isinstance(outcome, BaseException) and not isinstance(outcome, VolumeError):
                 raise outcome

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import Final
 
 from control_plane.agents import RpcClients
-from control_plane.asking import answers_of
+from control_plane.asking import gather_responses
 from control_plane.decisions.model import NodeReport, PlacedVolume, SegmentReport
 from control_plane.metadata.metadata import Metadata
 from volume.ids import GroupId
@@ -23,25 +23,27 @@ _ANSWER_S_MAX: Final = 1.0
 class LeaseStatus(Enum):
     """The result of a lease check: the writer is alive, overdue, or lost."""
 
-    HEARD = auto()
+    ALIVE = auto()
     OVERDUE = auto()
-    MISSED = auto()
+    LOST = auto()
 
 
-async def ask_storage(writer: str, name: str, metadata: Metadata, agents: RpcClients) -> LeaseStatus:
+async def check_writer_lease(
+    writer: str, name: str, metadata: Metadata, rpc_clients: RpcClients
+) -> LeaseStatus:
     """Check whether this instance could be writing the named volume now."""
     volume = await metadata.volume(name)
     if volume.writer != writer or not volume.groups:
-        return LeaseStatus.MISSED  # it has not opened the volume yet
+        return LeaseStatus.LOST  # it has not opened the volume yet
     addresses = {node.id: node.address for node in await metadata.nodes()}
-    answers = await answers_of(
-        agents.node_status(addresses[member.node], _ANSWER_S_MAX) for member in volume.groups[0].voters
+    answers = await gather_responses(
+        rpc_clients.node_status(addresses[member.node], _ANSWER_S_MAX) for member in volume.groups[0].voters
     )
     segments = [each for report in answers if report is not None for each in _of_group_0(report, volume)]
     if sum(not each.hears_writer for each in segments) >= READ_QUORUM:
-        return LeaseStatus.MISSED
+        return LeaseStatus.LOST
     is_overdue = sum(each.writer_is_overdue for each in segments) >= READ_QUORUM
-    return LeaseStatus.OVERDUE if is_overdue else LeaseStatus.HEARD
+    return LeaseStatus.OVERDUE if is_overdue else LeaseStatus.ALIVE
 
 
 def _of_group_0(report: NodeReport, volume: PlacedVolume) -> list[SegmentReport]:

@@ -5,7 +5,7 @@ import random
 import sys
 from typing import Final
 
-from clients.trust import with_upkeep
+from clients.trust import with_tls_renewal
 from db_instance.config import InstanceConfig, parse_arguments
 from db_instance.engines.engine import EngineError
 from db_instance.engines.kinds import kind_of
@@ -76,7 +76,7 @@ def main() -> int:
     config = parse_arguments()
     enter_own_namespace()
     events.configure(config.dir / "log" / f"{config.id}.log")
-    return run(with_upkeep(lambda stopping: serve(config, stopping), config.tls))
+    return run(with_tls_renewal(lambda stopping: serve(config, stopping), config.tls))
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ class DbInstance:
         config: InstanceConfig,
         transport: Transport,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         kind: EngineKind[Any],
         new_mount: NewMount,
         cache_files: CacheFiles,
@@ -53,8 +53,8 @@ class DbInstance:
         self.config = config
         self.local_cache = LocalCache(cache_files, config.local_cache_bytes)
         self.governor = CapacityController(str(config.dir))
-        self.tally = UsageCounters(clock, cpu_s)
-        self.orders = Assignment()
+        self.usage_counters = UsageCounters(clock, cpu_s)
+        self.assignment = Assignment()
         """The newest ones."""
         self.life: InstanceRole | None = None
         self.version = 1
@@ -66,21 +66,23 @@ class DbInstance:
         self._ordered = asyncio.Event()
         programs = kind.find_programs(config.mysql if config.engine is EngineName.MYSQL else config.postgres)
         kind.check_settings(programs, config.settings)
-        self.tuning = ParameterApplier(partial(kind.check_settings, programs), clock, self._on_change)
+        self.parameter_applier = ParameterApplier(
+            partial(kind.check_settings, programs), clock, self._on_change
+        )
         lease = LeaseFile(config.dir / "lease")
-        self._around = InstanceContext(
+        self._context = InstanceContext(
             config,
             transport,
             clock,
-            dice,
+            rng,
             kind,
             programs,
             new_mount,
             lease,
             self.local_cache,
-            self.tally,
+            self.usage_counters,
             self._on_change,
-            self.tuning,
+            self.parameter_applier,
             Identity(config.tls, config.id, host_and_port(config.sql)[0]) if config.tls else None,
             self.governor,
         )
@@ -97,21 +99,21 @@ class DbInstance:
     @property
     def serves(self) -> bool:
         """Does this instance answer clients, from the volume that its newest orders name?"""
-        life, wanted = self.life, self.orders.database
-        if isinstance(life, Writer) and life.database.standing.course != wanted.standing.course:
+        role, wanted = self.life, self.assignment.database
+        if isinstance(role, Writer) and role.database.standing.course != wanted.standing.course:
             return False
-        if isinstance(life, MemberWriter) and life.orders.generation != self.orders.term:
+        if isinstance(role, MemberWriter) and role.assignment.generation != self.assignment.term:
             return False
-        return life is not None and life.serves and life.database.volume == wanted.volume
+        return role is not None and role.serves and role.database.volume == wanted.volume
 
-    def take(self, orders: Assignment) -> None:
+    def take(self, assignment: Assignment) -> None:
         """Accept orders. Nothing changes if they are of an older term or standing, or the same as before."""
-        if orders.database.standing.serial < self.orders.database.standing.serial:
+        if assignment.database.standing.serial < self.assignment.database.standing.serial:
             return
-        if orders.term >= self.orders.term and orders != self.orders:
-            self.orders = orders
-            self.tuning.take(orders.wishes_for(self.config.id), orders.restarts)
-            self.governor.take(orders.capacity)
+        if assignment.term >= self.assignment.term and assignment != self.assignment:
+            self.assignment = assignment
+            self.parameter_applier.take(assignment.desired_parameters(self.config.id), assignment.restarts)
+            self.governor.take(assignment.capacity)
             self._ordered.set()
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:
@@ -126,9 +128,9 @@ class DbInstance:
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until told to stop. Raises EngineError, CannotMount or OSError if this process cannot go on."""
-        around, identity = self._around, self._around.identity
+        context, identity = self._context, self._context.identity
         chores = (
-            [identity.keep_certified(around.transport, self.config.control, around.clock)] if identity else []
+            [identity.renew_loop(context.transport, self.config.control, context.clock)] if identity else []
         )
         try:
             await until_first_ends(self._live(), stopping.wait(), *chores)
@@ -140,34 +142,34 @@ class DbInstance:
 
     async def try_start(self, files: Mapping[str, bytes]) -> None:
         """Raise EngineError if this instance could not start a writer. `files`: from the present writer's engine."""
-        if try_start := self._around.kind.try_start:
-            await try_start(self._around.programs, self.config.settings, files, self.config.dir)
+        if try_start := self._context.kind.try_start:
+            await try_start(self._context.programs, self.config.settings, files, self.config.dir)
 
     async def _live(self) -> None:
         """Live one life after another, as ordered."""
         await self._ordered.wait()
-        if self._around.identity is not None:
-            await self._around.identity.is_ready.wait()
+        if self._context.identity is not None:
+            await self._context.identity.is_ready.wait()
         while True:
-            orders = self.orders
-            self.life = life = self._role_in(orders)(self._around, orders)
+            assignment = self.assignment
+            self.life = role = self._role_in(assignment)(self._context, assignment)
             self._on_change()
-            events.info("instance.role", role=life.role, term=orders.term, writer=orders.writer)
+            events.info("instance.role", role=role.role, term=assignment.term, writer=assignment.writer)
             try:
-                await until_first_ends(life.run(), self._until_refused(life))
+                await until_first_ends(role.run(), self._until_refused(role))
             except VolumeError as error:
                 events.warning(
-                    "instance.life_over", role=life.role, reason=f"{type(error).__name__}: {error}"
+                    "instance.life_over", role=role.role, reason=f"{type(error).__name__}: {error}"
                 )
 
-    def _role_in(self, orders: Assignment) -> type[Writer | Reader]:
-        if orders.group is not None:
+    def _role_in(self, assignment: Assignment) -> type[Writer | Reader]:
+        if assignment.group is not None:
             return MemberWriter
-        return Writer if orders.writer == self.config.id else Reader
+        return Writer if assignment.writer == self.config.id else Reader
 
-    async def _until_refused(self, life: InstanceRole) -> None:
+    async def _until_refused(self, role: InstanceRole) -> None:
         """Pass new orders on to the life. Return when they ask for another life."""
-        while life.accept(self.orders) and type(life) is self._role_in(self.orders):
+        while role.accept(self.assignment) and type(role) is self._role_in(self.assignment):
             self._ordered.clear()
             await self._ordered.wait()
 

@@ -49,16 +49,16 @@ class InstanceContext:
     config: InstanceConfig
     transport: Transport
     clock: Clock
-    dice: random.Random
+    rng: random.Random
     kind: EngineKind[Any]
     programs: object
     new_mount: NewMount
     lease: LeaseFile
     local_cache: LocalCache
-    tally: UsageCounters
+    usage_counters: UsageCounters
     on_change: Callable[[], None]
     """Called when `phase` has changed."""
-    tuning: ParameterApplier
+    parameter_applier: ParameterApplier
     identity: Identity | None = None
     governor: CapacityController = field(default_factory=CapacityController)
 
@@ -66,24 +66,24 @@ class InstanceContext:
 class InstanceRole(ABC):
     role: Role
 
-    def __init__(self, around: InstanceContext, orders: Assignment, phase: str) -> None:
-        self.around = around
-        self.database = orders.database
+    def __init__(self, context: InstanceContext, assignment: Assignment, phase: str) -> None:
+        self.context = context
+        self.database = assignment.database
         self.activity = Activity(0, 0)
-        self.start_pages: Final = StartPages(around.config.dir)
+        self.start_pages: Final = StartPages(context.config.dir)
         self.engine: Engine | None = None
         """The newest run of the engine."""
         self._phase = phase
         self._asking = asyncio.Lock()
         self._asked_s = 0.0
-        self._storage_when_asked = around.tally.storage()
+        self._storage_when_asked = context.usage_counters.storage()
 
     @abstractmethod
     async def run(self) -> None:
         """Serve until cancelled. Raises what ends this life: VolumeError, EngineError, CannotMount."""
 
     @abstractmethod
-    def accept(self, orders: Assignment) -> bool:
+    def accept(self, assignment: Assignment) -> bool:
         """Follow new orders. Returns False if they ask for another life."""
 
     @property
@@ -104,51 +104,51 @@ class InstanceRole(ABC):
     def phase(self, phase: str) -> None:
         if phase != self._phase:
             self._phase = phase
-            self.around.on_change()
+            self.context.on_change()
 
     def mounted(
         self, store: PageStore, *, write_back: bool = False
     ) -> AbstractAsyncContextManager[ServedFiles]:
-        around, config = self.around, self.around.config
+        context, config = self.context, self.context.config
         return served_files(
             store,
             config.dir,
-            around.clock,
+            context.clock,
             config.cache_bytes,
-            around.kind.files,
-            around.new_mount,
+            context.kind.files,
+            context.new_mount,
             sealed=config.encryption is not None,
             write_back=write_back,
         )
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
         """A new run of the engine, which will listen on these addresses."""
-        around, place = self.around, self.place(served, addresses)
-        self.engine = around.kind.new(place, around.programs, around.config.settings, around.clock)
+        context, place = self.context, self.place(served, addresses)
+        self.engine = context.kind.new(place, context.programs, context.config.settings, context.clock)
         return self.engine
 
     def place(self, served: ServedFiles, addresses: Iterable[str]) -> EngineEnvironment:
-        around, config = self.around, self.around.config
+        context, config = self.context, self.context.config
         return EngineEnvironment(
             volume=served.mount.folder,
             read=served.files.read_file,
             copy_in=served.files.copy_in,
             make_durable=served.files.flush,
             local=config.dir,
-            lease=around.lease,
+            lease=context.lease,
             addresses=tuple(host_and_port(address)[0] for address in addresses),
             port=host_and_port(config.sql)[1],
             owner=served.owner,
             password=config.password,
             keeps_password=config.keeps_password,
             locale=config.locale,
-            identity=around.identity,
+            identity=context.identity,
             device=served.mount.device,
             abort_mount=served.mount.abort,
             key_file=config.key_file,
-            people=AccessClient(around.transport, config.control),
+            people=AccessClient(context.transport, config.control),
             scratch=served.scratch,
-            memory_bytes=around.governor.least_bytes,
+            memory_bytes=context.governor.least_bytes,
         )
 
     async def until_engine_ended(self) -> None:
@@ -156,19 +156,19 @@ class InstanceRole(ABC):
         if self.engine is not None:
             await self.engine.ended
 
-    async def stay_tuned(self, engine: Engine) -> None:
+    async def keep_parameters_applied(self, engine: Engine) -> None:
         """Apply the options to an engine that is ready. Returns when the engine must start again."""
-        tuning = self.around.tuning
-        await until_first_ends(tuning.keep_applied(engine), tuning.until_restart())
+        parameter_applier = self.context.parameter_applier
+        await until_first_ends(parameter_applier.keep_applied(engine), parameter_applier.until_restart())
         events.info("instance.restarts")
-        self.phase = f"restarting: {self.around.kind.name} ends"
+        self.phase = f"restarting: {self.context.kind.name} ends"
 
     async def watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         """Return when the engine or one of `others` has ended. Raises the error that ended it."""
-        around = self.around
+        context = self.context
         # Without a lease the engine is being killed, and a failover may wait for its end.
-        governing = around.governor.govern(
-            lambda: self.serves and around.lease.until_s > around.clock.monotonic(), around.clock
+        governing = context.governor.adjust_capacity(
+            lambda: self.serves and context.lease.until_s > context.clock.monotonic(), context.clock
         )
         await until_first_ends(self._watch(engine, others), governing)
 
@@ -193,21 +193,25 @@ class InstanceRole(ABC):
 
     def _is_activity_current(self, engine: ReportsIdleness) -> bool:
         """Would a query find the same activity again? A background worker shows in the use of the volume."""
-        is_recent = self.around.clock.monotonic() - self._asked_s < _IDLE_ACTIVITY_S
+        is_recent = self.context.clock.monotonic() - self._asked_s < _IDLE_ACTIVITY_S
         return (
-            is_recent and self.around.tally.storage() == self._storage_when_asked and engine.is_still_idle()
+            is_recent
+            and self.context.usage_counters.storage() == self._storage_when_asked
+            and engine.is_still_idle()
         )
 
     async def ask_activity(self, engine: Engine) -> None:
-        asked_s = self._asked_s = self.around.clock.monotonic()
-        self._storage_when_asked = self.around.tally.storage()
+        asked_s = self._asked_s = self.context.clock.monotonic()
+        self._storage_when_asked = self.context.usage_counters.storage()
         if await self.refresh_activity(engine):
             self._count_activity(engine)
             self.check_activity(asked_s)
 
     def _count_activity(self, engine: Engine) -> None:
         follows = self.role is Role.WRITER and self.database.standing.follows
-        self.around.tally.take(engine, self.activity, follows=follows, acus=self.around.governor.acus)
+        self.context.usage_counters.take(
+            engine, self.activity, follows=follows, acus=self.context.governor.acus
+        )
 
     async def refresh_activity(self, engine: Engine) -> bool:
         """False if the engine is busy or ending."""

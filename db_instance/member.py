@@ -36,9 +36,9 @@ _PHASES: Final = {
 
 
 class MemberWriter(Writer):
-    def __init__(self, around: InstanceContext, orders: Assignment) -> None:
-        assert orders.group is not None
-        self.orders = orders.group
+    def __init__(self, context: InstanceContext, assignment: Assignment) -> None:
+        assert assignment.group is not None
+        self.assignment = assignment.group
         self.view = _OUTSIDE
         self.run_id = ""
         self.position = "", 0
@@ -49,39 +49,39 @@ class MemberWriter(Writer):
         self._member: MemberEngine | None = None
         self._has_entered = False
         self._ordered = asyncio.Event()
-        super().__init__(around, orders)
-        self.volume_name = orders.group.volume
+        super().__init__(context, assignment)
+        self.volume_name = assignment.group.volume
 
-    def accept(self, orders: Assignment) -> bool:
-        if not super().accept(orders) or orders.group is None:
+    def accept(self, assignment: Assignment) -> bool:
+        if not super().accept(assignment) or assignment.group is None:
             return False
-        is_next = orders.group.generation != self.orders.generation
-        if (is_next and self._has_entered) or orders.group.seats != self.orders.seats:
+        is_next = assignment.group.generation != self.assignment.generation
+        if (is_next and self._has_entered) or assignment.group.seats != self.assignment.seats:
             self._left = True
             return False
         self.outdated &= not is_next
-        self.orders = orders.group
+        self.assignment = assignment.group
         self._ordered.set()
         if is_next:
-            self.around.on_change()
+            self.context.on_change()
         return True
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
         """The cluster endpoint belongs to the relay that leads to all members."""
-        around, config = self.around, self.around.config
-        if around.kind.new_member is None:
-            raise EngineError(f"{around.kind.name} has only one writer")
-        place, seat = self.place(served, [config.sql]), (self.orders, config.id)
+        context, config = self.context, self.context.config
+        if context.kind.new_member is None:
+            raise EngineError(f"{context.kind.name} has only one writer")
+        place, etcd_member = self.place(served, [config.sql]), (self.assignment, config.id)
         self._has_entered = False
-        self.engine = self._member = around.kind.new_member(
-            place, around.programs, config.settings, around.clock, *seat
+        self.engine = self._member = context.kind.new_member(
+            place, context.programs, config.settings, context.clock, *etcd_member
         )
         return self.engine
 
     async def catch_up(self) -> None:
         """Return once this volume has all that any member has acknowledged so far. Raises VolumeBusy."""
         if self._member is None or self.view.state is not MemberState.ONLINE:
-            raise VolumeBusy(f"{self.around.config.id} is not among the writers now")
+            raise VolumeBusy(f"{self.context.config.id} is not among the writers now")
         try:
             await self._member.catch_up()
         except EngineError as error:
@@ -104,13 +104,16 @@ class MemberWriter(Writer):
 
     async def _enter(self, engine: MemberEngine) -> None:
         self.position = await engine.position()
-        self.run_id = f"{self.around.dice.getrandbits(64):016x}"
+        self.run_id = f"{self.context.rng.getrandbits(64):016x}"
         self._show(GroupView(MemberState.WAITING))
-        while self.run_id not in (self.orders.joins, self.orders.founding and self.orders.founding.run):
+        while self.run_id not in (
+            self.assignment.joins,
+            self.assignment.founding and self.assignment.founding.run,
+        ):
             self._ordered.clear()
             await self._ordered.wait()
         self._has_entered = True
-        if (founding := self.orders.founding) and founding.run == self.run_id:
+        if (founding := self.assignment.founding) and founding.run == self.run_id:
             self._show(GroupView(MemberState.FOUNDING))
             await engine.found(dict(founding.positions))
         else:
@@ -130,7 +133,7 @@ class MemberWriter(Writer):
                 raise
             if self.view.state is not MemberState.FOUNDING or view.state is not MemberState.JOINING:
                 self._show(view)
-            await self.around.clock.sleep(until_tick(_LOOK_S) if self.serves else _LOOK_SOON_S)
+            await self.context.clock.sleep(until_tick(_LOOK_S) if self.serves else _LOOK_SOON_S)
 
     async def _look(self, engine: MemberEngine) -> GroupView:
         view = await engine.view()
@@ -144,7 +147,7 @@ class MemberWriter(Writer):
 
     def _has_majority(self, view: GroupView) -> bool:
         """The engine itself counts only the members that are in the group now."""
-        return view.state is MemberState.ONLINE and view.reachable >= majority_of(len(self.orders.peers))
+        return view.state is MemberState.ONLINE and view.reachable >= majority_of(len(self.assignment.peers))
 
     def _show(self, view: GroupView) -> None:
         before, served, self.view = self.view, self.serves, view
@@ -154,6 +157,9 @@ class MemberWriter(Writer):
             self.left_because = self.phase
         if (view.state, view.sees) != (before.state, before.sees):
             events.info(
-                "member.state", state=view.state, sees=" ".join(view.sees), generation=self.orders.generation
+                "member.state",
+                state=view.state,
+                sees=" ".join(view.sees),
+                generation=self.assignment.generation,
             )
-            self.around.on_change()
+            self.context.on_change()

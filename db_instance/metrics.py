@@ -26,39 +26,39 @@ class _InstanceCollector:
             yield GaugeMetricFamily(
                 "sixfold_acus_limit", "1 while a cgroup enforces the capacity", value=bool(governor.limited)
             )
-        if (life := self._instance.life) is None:
+        if (role := self._instance.life) is None:
             return
-        activity = life.activity
+        activity = role.activity
         yield GaugeMetricFamily("sixfold_connections", "Client connections", value=activity.connections)
         yield GaugeMetricFamily(
             "sixfold_wal_bytes", "WAL since the last checkpoint", value=activity.redo_bytes
         )
-        yield GaugeMetricFamily("sixfold_serves", "1 while endpoints route clients here", value=life.serves)
+        yield GaugeMetricFamily("sixfold_serves", "1 while endpoints route clients here", value=role.serves)
         yield CounterMetricFamily(
             "sixfold_conflict_disconnects",
             "Sessions of MySQL that were disconnected because they held up replication",
             value=activity.conflict_disconnects,
         )
-        if isinstance(life, Reader):
+        if isinstance(role, Reader):
             yield CounterMetricFamily(
                 "sixfold_fell_behind",
                 "Restarts of the reader after its replication stalled",
-                value=life.times_behind,
+                value=role.times_behind,
             )
             yield GaugeMetricFamily("sixfold_lag_bytes", "WAL still to be replayed", value=activity.lag_bytes)
             yield GaugeMetricFamily(
-                "sixfold_private_bytes", "Size of the reader's local overlay", value=life.private_bytes
+                "sixfold_private_bytes", "Size of the reader's local overlay", value=role.private_bytes
             )
-        if isinstance(life, MemberWriter):
-            yield from _group_metrics(life.view)
-        if isinstance(life, Writer) and (volume := life.volume) is not None:
+        if isinstance(role, MemberWriter):
+            yield from _group_metrics(role.view)
+        if isinstance(role, Writer) and (volume := role.volume) is not None:
             yield GaugeMetricFamily(
                 "sixfold_stale_indexes",
                 "Indexes that wait for `sixfold reindex`",
                 value=len(activity.stale_indexes),
             )
             yield GaugeMetricFamily(
-                "sixfold_engine_upgrading", "1 while the engine upgrades the data", value=bool(life.upgrade)
+                "sixfold_engine_upgrading", "1 while the engine upgrades the data", value=bool(role.upgrade)
             )
             yield from volume.metrics()
 

@@ -43,7 +43,7 @@ class Assignment:
     reached_at: tuple[str, ...] = ()
     capacity: Capacity = NO_CAPACITY
 
-    def wishes_for(self, instance: str) -> DesiredParameters:
+    def desired_parameters(self, instance: str) -> DesiredParameters:
         # Of several writers only one makes accounts: the same statement on two members would conflict.
         maker = self.group.peers[0].id if self.group and self.group.peers else self.writer
         return DesiredParameters(

@@ -20,37 +20,39 @@ _LAG_LOOK_S: Final = 0.25
 
 
 class RegionReplication:
-    def __init__(self, standing: RegionState, clock: Clock) -> None:
-        self.standing = standing
+    def __init__(self, region_state: RegionState, clock: Clock) -> None:
+        self.standing = region_state
         self.halted: Progress | None = None
         """Why the engine must not start in this life."""
         self._clock = clock
         self._holds_for: tuple[str, ...] = ()
         self._news = asyncio.Event()
 
-    def accept(self, standing: RegionState) -> None:
-        self.standing = standing
+    def accept(self, region_state: RegionState) -> None:
+        self.standing = region_state
         self._news.set()
 
     async def prepare(self, shipping: LogShipping) -> None:
         """Call this before the engine starts. It may set `halted`."""
-        charter = self.standing.charter
-        assert charter is not None
-        primary = charter.reign.primary
+        topology = self.standing.charter
+        assert topology is not None
+        primary = topology.primary_term.primary
         if self.standing.pause:
             end = await shipping.final_position()
             self.halted = Progress(position=end, paused=True, problem="handing over to another region")
         elif not self.standing.follows:
-            reign = charter.reign
-            await shipping.set_mark(charter.mark, parts=not reign.begun, loses_commits=reign.is_undecided)
+            primary_term = topology.primary_term
+            await shipping.set_mark(
+                topology.mark, parts=not primary_term.begun, loses_commits=primary_term.is_undecided
+            )
             self._holds_for = self._guarantors()
             await shipping.hold_commits(self._holds_for)
-        elif charter.reign.is_undecided:
+        elif topology.primary_term.is_undecided:
             self.halted = Progress(problem=f"waiting for {primary}, which was promoted")
         elif (
-            ends := charter.partings_since(await shipping.mark())
+            ends := topology.divergences_since(await shipping.mark())
         ) is not None and await shipping.can_follow(ends):
-            await shipping.set_mark(charter.mark, parts=False)
+            await shipping.set_mark(topology.mark, parts=False)
         else:
             self.halted = Progress(diverged=True, problem=f"going back: it has changes that {primary} lacks")
 
@@ -86,6 +88,6 @@ class RegionReplication:
 
     def _guarantors(self) -> tuple[str, ...]:
         """The regions of which one must be near. None if the lag has no limit."""
-        standing = self.standing
-        is_limited = standing.charter and standing.charter.max_lag_s and not standing.follows
-        return tuple(each.name for each in standing.others) if is_limited else ()
+        region_state = self.standing
+        is_limited = region_state.charter and region_state.charter.max_lag_s and not region_state.follows
+        return tuple(each.name for each in region_state.others) if is_limited else ()

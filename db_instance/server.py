@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from clients.capacity import capacity_from
 from clients.instance import INSTANCE, group_from, options_from
-from clients.regions import standing_from
+from clients.regions import region_state_from
 from db_instance.engines.engine import (
     AdmitsGateways,
     ChecksTables,
@@ -40,16 +40,16 @@ class InstanceService:
     def __init__(self, instance: DbInstance) -> None:
         self._instance = instance
         self._cpus = usable_cpus()
-        self._last_orders: pb.AttendRequest | None = None
+        self._last_assignment: pb.AttendRequest | None = None
         """The last AttendRequest, without the fields that say how long to wait."""
 
     def handlers(self) -> Handlers:
-        return INSTANCE.answered_by(self)
+        return INSTANCE.handlers_of(self)
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
-        life = self._instance.life
-        asks = request.fresh and life is not None and life.serves
-        if asks and life and life.engine and not await life.refresh_activity(life.engine):
+        role = self._instance.life
+        asks = request.fresh and role is not None and role.serves
+        if asks and role and role.engine and not await role.refresh_activity(role.engine):
             raise VolumeBusy(f"the engine of {self._instance.config.id} is not responding")
         return self._report()
 
@@ -60,22 +60,22 @@ class InstanceService:
             )
         known_version, wait_s = request.known_version, request.wait_ms / 1000
         request.known_version = request.wait_ms = 0
-        if request != self._last_orders:
-            self._take_orders(request)
-            self._last_orders = request
+        if request != self._last_assignment:
+            self._apply_assignment(request)
+            self._last_assignment = request
         if request.writer_serves and isinstance(self._instance.life, Reader):
             self._instance.life.note_writer_serves()
         await self._instance.until_changed(known_version, wait_s)
         return self._report()
 
-    def _take_orders(self, request: pb.AttendRequest) -> None:
+    def _apply_assignment(self, request: pb.AttendRequest) -> None:
         told = request.database
         database = Database(
             VolumeId(told.volume),
             told.owner,
             told.timelines_used,
             tuple(told.before),
-            standing_from(told.standing),
+            region_state_from(told.standing),
         )
         self._instance.take(
             Assignment(
@@ -96,49 +96,49 @@ class InstanceService:
         )
 
     async def get_read_point(self, request: pb.GetReadPointRequest) -> pb.ReadPoint:
-        life = self._instance.life
-        if not isinstance(life, Writer) or life.volume is None or not life.serves:
+        role = self._instance.life
+        if not isinstance(role, Writer) or role.volume is None or not role.serves:
             raise VolumeBusy(f"{self._instance.config.id} is not the writer now")
-        point = life.volume.read_point()
+        point = role.volume.read_point()
         return pb.ReadPoint(
             lsn=point.lsn,
-            volume=life.volume.id,
+            volume=role.volume.id,
             timeline_epoch=point.timeline_epoch,
             group=list(point.group_ends),
             group_end=list(point.group_ends.values()),
-            stalled=bool(life.volume.waits_for),
-            login=pb.Login(**life.activity.login._asdict()),
-            position=life.activity.position,
-            refuses_readers=life.activity.refuses_readers,
-            last_cut=life.database.standing.last_cut,
-            allows_skipping=not life.activity.forbids_skipping,
+            stalled=bool(role.volume.waits_for),
+            login=pb.Login(**role.activity.login._asdict()),
+            position=role.activity.position,
+            refuses_readers=role.activity.refuses_readers,
+            last_cut=role.database.standing.last_cut,
+            allows_skipping=not role.activity.forbids_skipping,
         )
 
     async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:
-        life, meant = self._instance.life, (request.volume, request.serial)
-        if not isinstance(life, Writer) or (life.database.volume, life.region.standing.serial) != meant:
+        role, meant = self._instance.life, (request.volume, request.serial)
+        if not isinstance(role, Writer) or (role.database.volume, role.region.standing.serial) != meant:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
-        progress = life.region.halted or Progress(problem=life.state)
-        if self._instance.serves and life.engine is not None:
+        progress = role.region.halted or Progress(problem=role.state)
+        if self._instance.serves and role.engine is not None:
             try:
-                progress = await life.region.survey(life.engine.shipping, request.positions, request.awaits)
+                progress = await role.region.survey(role.engine.shipping, request.positions, request.awaits)
             except EngineError as error:
                 raise VolumeBusy(str(error)) from error
         return regions_pb2.Progress(**progress._asdict())
 
     async def catch_up(self, request: pb.CatchUpRequest) -> None:
-        life = self._instance.life
-        if not isinstance(life, MemberWriter) or life.database.volume != request.volume:
+        role = self._instance.life
+        if not isinstance(role, MemberWriter) or role.database.volume != request.volume:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
-        await life.catch_up()
+        await role.catch_up()
 
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
         """Write a checkpoint before another instance takes over or restarts. It then has little WAL to replay."""
-        life = self._instance.life
-        if isinstance(life, Writer) and life.serves and life.engine is not None:
+        role = self._instance.life
+        if isinstance(role, Writer) and role.serves and role.engine is not None:
             with self._instance.governor.unlimited():
-                await life.engine.checkpoint()
-            return pb.CheckpointReply(start_files=await life.engine.start_files())
+                await role.engine.checkpoint()
+            return pb.CheckpointReply(start_files=await role.engine.start_files())
         return pb.CheckpointReply()
 
     async def try_start(self, request: pb.TryStartRequest) -> pb.TryStartReply:
@@ -150,25 +150,25 @@ class InstanceService:
 
     async def step_down(self, request: pb.StepDownRequest) -> None:
         instance = self._instance
-        is_meant = (request.instance, request.term) == (instance.config.id, instance.orders.term)
+        is_meant = (request.instance, request.term) == (instance.config.id, instance.assignment.term)
         if is_meant and isinstance(instance.life, Writer):
             await instance.life.step_down()
 
     async def get_login(self, request: pb.GetLoginRequest) -> pb.GetLoginReply:
-        life = self._instance.life
-        if life is None or not life.serves or not isinstance(life.engine, AdmitsGateways):
+        role = self._instance.life
+        if role is None or not role.serves or not isinstance(role.engine, AdmitsGateways):
             raise VolumeBusy(f"{self._instance.config.id} is not accepting connections now")
         try:
-            return pb.GetLoginReply(**(await life.engine.login_rules(request.user))._asdict())
+            return pb.GetLoginReply(**(await role.engine.login_rules(request.user))._asdict())
         except EngineError as error:
             raise VolumeBusy(str(error)) from error
 
     async def check_tables(self, request: pb.CheckTablesRequest) -> pb.CheckTablesReply:
-        life = self._instance.life
-        if life is None or not life.serves or not isinstance(life.engine, ChecksTables):
+        role = self._instance.life
+        if role is None or not role.serves or not isinstance(role.engine, ChecksTables):
             raise VolumeBusy(f"{self._instance.config.id} runs no MySQL now")
         try:
-            return pb.CheckTablesReply(problem=await life.engine.incompatible_tables())
+            return pb.CheckTablesReply(problem=await role.engine.incompatible_tables())
         except EngineError as error:
             raise VolumeBusy(str(error)) from error
 
@@ -196,11 +196,11 @@ class InstanceService:
 
     @contextmanager
     def _mysql(self) -> Iterator[MysqlGatewaySupport]:
-        life = self._instance.life
-        if life is None or not isinstance(life.engine, SupportsMysqlGateways):
+        role = self._instance.life
+        if role is None or not isinstance(role.engine, SupportsMysqlGateways):
             raise VolumeBusy(f"{self._instance.config.id} runs no MySQL now")
         try:
-            yield life.engine.for_gateways
+            yield role.engine.for_gateways
         except EngineError as error:
             raise VolumeBusy(str(error)) from error
 
@@ -213,47 +213,47 @@ class InstanceService:
             version=instance.version,
             sql_address=instance.config.sql,
             cpus=self._cpus,
-            term=instance.orders.term,
+            term=instance.assignment.term,
             failure=instance.failure,
-            counts=pb.Counts(**as_object(instance.tally.counts)),
+            counts=pb.Counts(**as_object(instance.usage_counters.counts)),
             local_cache=_cache_status(instance.local_cache),
-            options_version=instance.tuning.applied.version,
-            needs_restart=instance.tuning.applied.needs_restart,
-            options_problem=instance.tuning.applied.problem,
-            restarts=instance.tuning.restarts,
+            options_version=instance.parameter_applier.applied.version,
+            needs_restart=instance.parameter_applier.applied.needs_restart,
+            options_problem=instance.parameter_applier.applied.problem,
+            restarts=instance.parameter_applier.restarts,
             lacks_fast_path=not HAS_FAST_PATH,
         )
         if (governor := instance.governor).acus:
             reply.capacity.acus = governor.acus
             reply.capacity.limited, reply.capacity.why_not = governor.limited, governor.why_not
-        if (life := instance.life) is not None:
+        if (role := instance.life) is not None:
             reply.serves = instance.serves
-            reply.connections = life.activity.connections
-            reply.busy_with = life.activity.busy_with
-            reply.wal_bytes = life.activity.redo_bytes
-            reply.lag_bytes = life.activity.lag_bytes
-            reply.lag_ms = round(1000 * life.activity.lag_s)
-            reply.login.user, reply.login.database = life.activity.login
-            for index in life.activity.stale_indexes:
+            reply.connections = role.activity.connections
+            reply.busy_with = role.activity.busy_with
+            reply.wal_bytes = role.activity.redo_bytes
+            reply.lag_bytes = role.activity.lag_bytes
+            reply.lag_ms = round(1000 * role.activity.lag_s)
+            reply.login.user, reply.login.database = role.activity.login
+            for index in role.activity.stale_indexes:
                 reply.stale_indexes.add(**index._asdict())
-            reply.disabled.extend(pb.Disabled(**each._asdict()) for each in life.activity.disabled)
-        if isinstance(life, MemberWriter):
-            reply.member.CopyFrom(_member_status(life))
-        if isinstance(life, Reader):
-            reply.stands_by = life.stands_by
-            reply.fell_behind = life.fell_behind
-            reply.private_bytes = life.private_bytes
-            reply.is_large = life.is_large
-        if isinstance(life, Writer) and (volume := life.volume) is not None:
-            reply.follows = life.database.standing.follows
+            reply.disabled.extend(pb.Disabled(**each._asdict()) for each in role.activity.disabled)
+        if isinstance(role, MemberWriter):
+            reply.member.CopyFrom(_member_status(role))
+        if isinstance(role, Reader):
+            reply.stands_by = role.stands_by
+            reply.fell_behind = role.fell_behind
+            reply.private_bytes = role.private_bytes
+            reply.is_large = role.is_large
+        if isinstance(role, Writer) and (volume := role.volume) is not None:
+            reply.follows = role.database.standing.follows
             reply.epoch = volume.epoch
-            if upgrade := life.upgrade:
+            if upgrade := role.upgrade:
                 reply.upgrade.from_version, reply.upgrade.to_version, reply.upgrade.snapshot, _ = upgrade
-            reply.timeline = life.activity.history
+            reply.timeline = role.activity.history
             reply.vdl = volume.vdl
             reply.cache_bytes = volume.cache_bytes
-            if life.files is not None:
-                use = life.files.tree.space.use()
+            if role.files is not None:
+                use = role.files.tree.space.use()
                 reply.used_bytes = use.pages * PAGE_SIZE_BYTES
                 reply.used_up_to = use.last_page * PAGE_SIZE_BYTES
             for node in volume.nodes_seen():
@@ -261,20 +261,20 @@ class InstanceService:
         return reply
 
 
-def _member_status(life: MemberWriter) -> pb.MemberStatus:
-    position, transactions = life.position if life.view.state is MemberState.WAITING else ("", 0)
+def _member_status(role: MemberWriter) -> pb.MemberStatus:
+    position, transactions = role.position if role.view.state is MemberState.WAITING else ("", 0)
     return pb.MemberStatus(
-        state=life.view.state,
-        generation=life.orders.generation,
-        volume=life.database.volume,
-        run=life.run_id,
+        state=role.view.state,
+        generation=role.assignment.generation,
+        volume=role.database.volume,
+        run=role.run_id,
         position=position,
         transactions=transactions,
-        sees=life.view.sees,
-        outdated=life.outdated,
-        left_because=life.left_because,
-        queued=life.view.queued,
-        conflicts=life.view.conflicts,
+        sees=role.view.sees,
+        outdated=role.outdated,
+        left_because=role.left_because,
+        queued=role.view.queued,
+        conflicts=role.view.conflicts,
     )
 
 

@@ -40,7 +40,7 @@ class ParameterApplier:
         self._check = check
         self._clock = clock
         self._on_change = on_change
-        self.wishes = DesiredParameters()
+        self.desired = DesiredParameters()
         self._ordered_restarts = self._starting_restarts = 0
         self._news = asyncio.Event()
         self._restart = asyncio.Event()
@@ -52,25 +52,25 @@ class ParameterApplier:
         """Settings with which the engine did not start, and why."""
         self._kills = 0
 
-    def take(self, wishes: DesiredParameters, restarts: int) -> None:
-        if wishes.options.settings != self.wishes.options.settings or restarts > self._ordered_restarts:
+    def take(self, desired: DesiredParameters, restarts: int) -> None:
+        if desired.options.settings != self.desired.options.settings or restarts > self._ordered_restarts:
             self._failed.clear()
         if restarts > self._ordered_restarts:
             self._restart.set()
-        if wishes.options.version != self.wishes.options.version:
+        if desired.options.version != self.desired.options.version:
             self._report(self.applied._replace(problem=""))  # the new options may solve it
-        if wishes != self.wishes:
+        if desired != self.desired:
             self._news.set()
-        self.wishes, self._ordered_restarts = wishes, restarts
+        self.desired, self._ordered_restarts = desired, restarts
 
     async def prepare(self, engine: Engine) -> None:
         """Before each start."""
         self._restart.clear()
-        self._starting_restarts, wishes = self._ordered_restarts, self.wishes
-        good, _ = await self._sort_out(wishes.options.settings)
+        self._starting_restarts, desired = self._ordered_restarts, self.desired
+        good, _ = await self._sort_out(desired.options.settings)
         self._starting = next((each for each in (good, self._last_good) if each not in self._failed), ())
         self._report(AppliedParameters())
-        await engine.prepare(_with_settings(wishes, self._starting))
+        await engine.prepare(_with_settings(desired, self._starting))
 
     def gives_way(self, error: EngineError) -> bool:
         """The start has failed. Returns True if the next start has other settings."""
@@ -96,22 +96,22 @@ class ParameterApplier:
         delay_s = _RETRY_S[0]
         while True:
             self._news.clear()
-            if await self._apply(engine, self.wishes):
+            if await self._apply(engine, self.desired):
                 delay_s = _RETRY_S[0]
                 await self._news.wait()
             else:
                 await self._clock.sleep(delay_s)
                 delay_s = min(1.5 * delay_s, _RETRY_S[1])
 
-    async def _apply(self, engine: Engine, wishes: DesiredParameters) -> bool:
-        good, refusals = await self._sort_out(wishes.options.settings)
+    async def _apply(self, engine: Engine, desired: DesiredParameters) -> bool:
+        good, refusals = await self._sort_out(desired.options.settings)
         try:
             async with asyncio.timeout(_APPLY_S):
-                applied = await engine.apply(_with_settings(wishes, good))
+                applied = await engine.apply(_with_settings(desired, good))
         except NotYet:
             return False
         except (EngineError, TimeoutError) as error:
-            if wishes.options.version != self.applied.version:
+            if desired.options.version != self.applied.version:
                 self._report(self.applied._replace(problem=str(error) or "the engine does not answer"))
             return False
         problems = (*refusals, self._failed.get(good, ""), applied.problem)
@@ -148,5 +148,5 @@ def sort_out(check: Check, settings: Settings, good: Settings = ()) -> tuple[Set
     return good + settings, []
 
 
-def _with_settings(wishes: DesiredParameters, settings: Settings) -> DesiredParameters:
-    return wishes._replace(options=replace(wishes.options, settings=settings))
+def _with_settings(desired: DesiredParameters, settings: Settings) -> DesiredParameters:
+    return desired._replace(options=replace(desired.options, settings=settings))

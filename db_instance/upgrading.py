@@ -27,14 +27,14 @@ def snapshot_name(volume: str, upgrade: EngineUpgrade, now_s: float) -> str:
 
 
 async def snapshot_before(
-    upgrade: EngineUpgrade, around: InstanceContext, volume: str, lsn: Lsn, on_wait: Callable[[str], None]
+    upgrade: EngineUpgrade, context: InstanceContext, volume: str, lsn: Lsn, on_wait: Callable[[str], None]
 ) -> EngineUpgrade:
     """Retry until the snapshot exists; `on_wait` gets the reason. Raises EngineError if the control plane refuses it."""
     delay_s, longest_s = _RETRY_S
     while True:
-        name = snapshot_name(volume, upgrade, around.clock.now())
+        name = snapshot_name(volume, upgrade, context.clock.now())
         try:
-            await take_snapshot(around.transport, around.config.control, volume, name, lsn)
+            await take_snapshot(context.transport, context.config.control, volume, name, lsn)
             return upgrade._replace(snapshot=name, needs_snapshot=False)
         except (InvalidRequest, NotAllowed) as error:
             raise EngineError(
@@ -43,5 +43,5 @@ async def snapshot_before(
         except VolumeError as error:
             events.warning("upgrade.no_snapshot_yet", reason=str(error))
             on_wait(str(error))
-        await around.clock.sleep(delay_s * around.dice.uniform(0.5, 1.0))
+        await context.clock.sleep(delay_s * context.rng.uniform(0.5, 1.0))
         delay_s = min(longest_s, 2 * delay_s)

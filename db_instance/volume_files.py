@@ -67,12 +67,12 @@ class LocalPages:
     def __init__(self, folder: Path, *, sealed: bool = False) -> None:
         self._folder = folder
         self._file = -1
-        self._sealer = AeadCipher(Key.random()) if sealed else None
+        self._cipher = AeadCipher(Key.random()) if sealed else None
         self._slot_bytes = PAGE_SIZE_BYTES + (SEAL_BYTES if sealed else 0)
 
     def get(self, number: int) -> bytes:
         stored = os.pread(self._file, self._slot_bytes, number * self._slot_bytes)
-        data = self._sealer.open(stored, number.to_bytes(8)) if self._sealer else stored
+        data = self._cipher.open(stored, number.to_bytes(8)) if self._cipher else stored
         if data is None:
             raise OSError(errno.EIO, f"a temporary page in {self._folder} is damaged")
         return data
@@ -82,7 +82,7 @@ class LocalPages:
             # This also works without O_TMPFILE, which overlayfs lacks before Linux 6.10.
             with tempfile.TemporaryFile(dir=self._folder) as file:
                 self._file = os.dup(file.fileno())
-        stored = self._sealer.seal(data, number.to_bytes(8)) if self._sealer else data
+        stored = self._cipher.seal(data, number.to_bytes(8)) if self._cipher else data
         if os.pwrite(self._file, stored, number * self._slot_bytes) < len(stored):
             raise OSError(errno.ENOSPC, f"the disk of {self._folder} is full")
 

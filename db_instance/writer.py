@@ -51,34 +51,34 @@ _LAST_FLUSH_S: Final = 2.0
 class Writer(InstanceRole):
     role = Role.WRITER
 
-    def __init__(self, around: InstanceContext, orders: Assignment) -> None:
-        super().__init__(around, orders, "opening: waiting for the control plane")
-        self.volume_name = around.config.volume
+    def __init__(self, context: InstanceContext, assignment: Assignment) -> None:
+        super().__init__(context, assignment, "opening: waiting for the control plane")
+        self.volume_name = context.config.volume
         self.volume: Volume | None = None
         self.files: VolumeFiles | None = None
         self.upgrade: EngineUpgrade | None = None
         """Set while the engine upgrades the data."""
-        self.region: Final = RegionReplication(orders.database.standing, around.clock)
+        self.region: Final = RegionReplication(assignment.database.standing, context.clock)
         self._handed_over = self._has_gateway = False
         self._left = False
         """The cluster uses another volume now, or another region has become the primary."""
         self._told_alone = asyncio.Event()
         self._steps_down = asyncio.Event()
         self._engine_ended = asyncio.Event()
-        self.accept(orders)
+        self.accept(assignment)
 
-    def accept(self, orders: Assignment) -> bool:
-        self._handed_over = orders.writer != self.around.config.id
-        self._has_gateway = orders.capacity.has_gateway
-        self._left = orders.database.volume != self.database.volume
+    def accept(self, assignment: Assignment) -> bool:
+        self._handed_over = assignment.writer != self.context.config.id
+        self._has_gateway = assignment.capacity.has_gateway
+        self._left = assignment.database.volume != self.database.volume
         if self._left:
             return False
-        standing = orders.database.standing
-        if standing.course != self.database.standing.course:
-            self._left = not standing.pause
+        region_state = assignment.database.standing
+        if region_state.course != self.database.standing.course:
+            self._left = not region_state.pause
             return False
-        self.region.accept(standing)
-        if orders.alone:
+        self.region.accept(region_state)
+        if assignment.alone:
             self._told_alone.set()
         return not self._handed_over
 
@@ -91,22 +91,22 @@ class Writer(InstanceRole):
     async def run(self) -> None:
         self.volume = volume = await self._open(self.volume_name)
         async with ending_in_order() as stack:
-            stack.enter_context(self.around.tally.counting(volume.traffic))
+            stack.enter_context(self.context.usage_counters.counting(volume.traffic))
             stack.push_async_callback(volume.close)
             if volume.id != self.database.volume:
-                await self.around.clock.sleep(_OPEN_RETRY_S[0])  # new orders are on their way
+                await self.context.clock.sleep(_OPEN_RETRY_S[0])  # new orders are on their way
                 raise VolumeBusy(f"volume {volume.id} has taken the place of volume {self.database.volume}")
-            volume.use(self.around.local_cache)
+            volume.use(self.context.local_cache)
             renewing = start(stack, self._renew(volume))
             start(stack, volume.read(self.start_pages.recall(volume.size_pages)))
             await self._until_leased(volume)
-            self.phase = f"recovering: {self.around.kind.name} starts"
+            self.phase = f"recovering: {self.context.kind.name} starts"
             while True:
                 await self._serve(volume, renewing)
                 if self._steps_down.is_set():
-                    await self.around.clock.sleep(_SUCCESSOR_S)
+                    await self.context.clock.sleep(_SUCCESSOR_S)
                     self._steps_down.clear()
-                self.phase = f"recovering: {self.around.kind.name} has ended and starts again"
+                self.phase = f"recovering: {self.context.kind.name} has ended and starts again"
                 await self._until_leased(volume)
 
     async def step_down(self) -> None:
@@ -119,33 +119,33 @@ class Writer(InstanceRole):
 
     async def _open(self, name: str) -> Volume:
         """Open a volume. Try again until storage and the control plane answer."""
-        around, config = self.around, self.around.config
-        control = VolumeControl(around.transport, config.control, config.id, name)
+        context, config = self.context, self.context.config
+        control = VolumeControl(context.transport, config.control, config.id, name)
         settings = VolumeSettings(az=config.az, cache_bytes=config.cache_bytes)
         delay, longest = _OPEN_RETRY_S
         while True:
             try:
-                return await Volume.open(control, around.clock, around.dice, settings)
+                return await Volume.open(control, context.clock, context.rng, settings)
             except VolumeError as error:
                 phase = f"opening: {error}"
                 if phase != self.phase:
                     events.info("volume.not_open_yet", reason=f"{type(error).__name__}: {error}")
                 self.phase = phase
-            await around.clock.sleep(delay * around.dice.uniform(0.5, 1.0))
+            await context.clock.sleep(delay * context.rng.uniform(0.5, 1.0))
             delay = min(longest, 1.5 * delay)
 
     async def _renew(self, volume: Volume) -> None:
         while True:
-            until_s = self.around.lease.until_s = volume.answers_until_s
+            until_s = self.context.lease.until_s = volume.answers_until_s
             await volume.until_lease_beyond(until_s)
 
     async def _until_leased(self, volume: Volume) -> None:
         """Return once storage has confirmed the epoch. Without a lease, the watchdog would kill the engine at once."""
-        while volume.answers_until_s < self.around.clock.monotonic() + LEASE_S / 2:
+        while volume.answers_until_s < self.context.clock.monotonic() + LEASE_S / 2:
             if volume.fenced.done():
                 raise volume.fenced.result()
-            await self.around.clock.sleep(_LOOK_S)
-        self.around.lease.until_s = volume.answers_until_s
+            await self.context.clock.sleep(_LOOK_S)
+        self.context.lease.until_s = volume.answers_until_s
 
     async def _serve(self, volume: Volume, renewing: asyncio.Future[Any]) -> None:
         """Mount the volume's files and run the engine on them. Returns when the engine has crashed; raises if this life
@@ -154,7 +154,7 @@ class Writer(InstanceRole):
         Each call mounts the files anew. So it drops everything that was not committed: a process that was killed in the
         middle of a write may have left half a block.
         """
-        config = self.around.config
+        config = self.context.config
         async with ending_in_order() as stack:
             stack.callback(self._engine_ended.set)
             stack.push_async_callback(self.until_engine_ended)
@@ -170,31 +170,31 @@ class Writer(InstanceRole):
             await self.ask_activity(engine)
             self.start_pages.remember_first(volume.pages_in_memory())
             events.info("instance.ready", epoch=volume.epoch, sql=config.sql)
-            emptying = start(stack, empty_free_pages(volume, served.files, self.around.clock))
+            emptying = start(stack, empty_free_pages(volume, served.files, self.context.clock))
             steps_down = start(stack, self._steps_down.wait())
             duty = start(stack, self.on_duty(engine))
-            tuned = start(stack, self.stay_tuned(engine))
+            tuned = start(stack, self.keep_parameters_applied(engine))
             await self.watch(
                 engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, duty, tuned)
             )
 
     async def _gets_ready(self, engine: Engine, volume: Volume) -> bool:
         """False if the start has failed, and the next one may succeed."""
-        tuning = self.around.tuning
-        await tuning.prepare(engine)
+        parameter_applier = self.context.parameter_applier
+        await parameter_applier.prepare(engine)
         try:
             await self._prepare_upgrade(engine, volume)
             await self._start(engine, volume)
             await engine.ready()
         except EngineError as error:
-            if tuning.gives_way(error):
+            if parameter_applier.gives_way(error):
                 return False
             if not isinstance(error, EngineKilled):
                 raise
             events.warning("engine.killed", reason=str(error))
-            await self.around.clock.sleep(_KILLED_S)
+            await self.context.clock.sleep(_KILLED_S)
             return False
-        tuning.note_ready()
+        parameter_applier.note_ready()
         self.upgrade = None
         return True
 
@@ -202,7 +202,7 @@ class Writer(InstanceRole):
         """If this start will upgrade the data, take a snapshot and report the upgrade."""
         if not isinstance(engine, UpgradesData):
             return
-        database, name = self.database, self.around.kind.name
+        database, name = self.database, self.context.kind.name
         upgrade = await engine.pending_upgrade(
             database.owner, database.histories_used, follows=database.standing.follows
         )
@@ -213,7 +213,7 @@ class Writer(InstanceRole):
             self.phase = f"upgrading: waiting for a snapshot: {reason}"
 
         if upgrade.needs_snapshot:
-            upgrade = await snapshot_before(upgrade, self.around, self.volume_name, volume.vdl, show_wait)
+            upgrade = await snapshot_before(upgrade, self.context, self.volume_name, volume.vdl, show_wait)
         await engine.note_upgrade(upgrade)
         events.info("engine.upgrades", to_version=upgrade.to_version, snapshot=upgrade.snapshot)
         self.upgrade = upgrade
@@ -225,16 +225,18 @@ class Writer(InstanceRole):
         await self.region.limit_lag(engine)
 
     async def _start(self, engine: Engine, volume: Volume) -> None:
-        standing, left = self.region.standing, partial(self._until_left, volume)
-        if charter := standing.charter:
-            if standing.follows or standing.pause or not charter.reign.begun:
+        region_state, left = self.region.standing, partial(self._until_left, volume)
+        if topology := region_state.charter:
+            if region_state.follows or region_state.pause or not topology.primary_term.begun:
                 await left()
             await self.region.prepare(engine.shipping)
             if self.region.halted:
                 self.phase = self.region.halted.problem
                 raise await asyncio.shield(volume.fenced)  # usually new orders end this life before
-            if standing.follows:
-                await engine.start_follower(Upstream(charter.primary.sql, Login(charter.user)), standing.own)
+            if region_state.follows:
+                await engine.start_secondary(
+                    Upstream(topology.primary.sql, Login(topology.user)), region_state.own
+                )
                 return
         await engine.initialise()
         await engine.take_over(self.database.owner, self.database.histories_used, left)

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from clients.control import endpoints_after
-from clients.trust import with_upkeep
-from endpoints.choice import in_order
-from endpoints.gateway.gate import PATIENCE_S
-from endpoints.gateway.gateways import FRONTS, Gateway
+from clients.trust import with_tls_renewal
+from endpoints.choice import rank_targets
+from endpoints.gateway.gate import WRITER_TIMEOUT_S
+from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.metrics import registry_of
 from endpoints.relay import RegionRelay, Relay
@@ -82,9 +82,7 @@ class Endpoints:
         """Listen at the endpoints that the control plane knows, until cancelled."""
         version, delay = 0, _AGAIN_S[0]
         ask = partial(endpoints_after, wait_s=_MACHINES_WAIT_S) if self._host else endpoints_after
-        chores = [
-            asyncio.create_task(each) for each in (self.gateways.keep_reporting(), self._keep_opening())
-        ]
+        chores = [asyncio.create_task(each) for each in (self.gateways.report_loop(), self._keep_opening())]
         try:
             while True:
                 try:
@@ -97,7 +95,7 @@ class Endpoints:
                 version, delay = found.version, _AGAIN_S[0]
                 self._targets = found.targets
                 self._wanted = self._here(
-                    [it for it in found.endpoints if not it.gateway or it.engine in FRONTS]
+                    [it for it in found.endpoints if not it.gateway or it.engine in STARTUP_HANDLERS]
                 )
                 self.gateways.take(found)
                 await self._listen()
@@ -177,23 +175,23 @@ class Endpoints:
         A relay does not parse the startup message, so a PostgreSQL client's first bytes trigger the resume.
         With MySQL the server sends first, so the connection itself does.
         """
-        gate = self.gateways.gates.get(endpoint.cluster)
-        if gate is None or not gate.outlook.may_pause:
+        proxy = self.gateways.gates.get(endpoint.cluster)
+        if proxy is None or not proxy.route.may_pause:
             return
-        if not gate.outlook.paused:
-            gate.note_use()
+        if not proxy.route.paused:
+            proxy.record_activity()
         if (
-            gate.outlook.paused
-            or gate.outlook.pausing
+            proxy.route.paused
+            or proxy.route.pausing
             or not any(each.serves for each in self._targets if each.cluster == endpoint.cluster)
         ):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WRITER_TIMEOUT_S):
                 if endpoint.engine is EngineName.POSTGRES:
                     await spoken()
-                await gate.writer(f"a client of the endpoint {endpoint.name.lstrip('~')} (from {host})")
+                await proxy.writer(f"a client of the endpoint {endpoint.name.lstrip('~')} (from {host})")
 
     def _choose(self, endpoint: Endpoint, connections: Counter[str]) -> list[Target]:
-        return in_order(endpoint, self._targets, connections)
+        return rank_targets(endpoint, self._targets, connections)
 
 
 async def _start_when_free(relay: Relay) -> None:
@@ -253,7 +251,7 @@ def main() -> int:
     found = parser.parse_args()
     events.configure(found.dir / "log" / f"{found.id}.log")
     return run(
-        with_upkeep(
+        with_tls_renewal(
             lambda stopping: serve(
                 found.control,
                 found.names or "",

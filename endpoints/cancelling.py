@@ -82,7 +82,7 @@ class Session:
     """How long the client has been waiting for a response; 0 if it is not waiting."""
 
 
-def awaited_first(targets: list[Target], sessions: Collection[Session]) -> list[Target]:
+def prefer_awaited(targets: list[Target], sessions: Collection[Session]) -> list[Target]:
     """Move the instance that a client host has waited for longest to the front.
 
     `sessions` are that host's.

@@ -5,7 +5,9 @@ from collections.abc import Iterable, Mapping
 from volume.endpoint import BalancingPolicy, Endpoint, Target
 
 
-def in_order(endpoint: Endpoint, targets: Iterable[Target], connections: Mapping[str, int]) -> list[Target]:
+def rank_targets(
+    endpoint: Endpoint, targets: Iterable[Target], connections: Mapping[str, int]
+) -> list[Target]:
     """Return the instances to try, best first: readers with the fewest connections, then the writer.
 
     While the writer serves, instances that do not serve are omitted, because such a reader may return stale

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
-from endpoints.cancelling import Session, StartupParser, awaited_first
-from endpoints.sockets import host_of, keep_probing
+from endpoints.cancelling import Session, StartupParser, prefer_awaited
+from endpoints.sockets import enable_fast_keepalive, host_of
 from runtime.addresses import host_and_port, is_loopback
 from runtime.events import get_logger
 from volume.endpoint import Target
@@ -17,7 +17,7 @@ from volume.limits import CALL_TIMEOUT_S
 events = get_logger("endpoints")
 
 _CONNECT_S: Final = 1.0
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 """How long a new client waits for a reachable instance. A failover takes a few seconds."""
 
 _LINGER_S: Final = 5.0
@@ -250,7 +250,7 @@ class Relay:
         targets = self._choose(self.connections)
         if not is_loopback(client.host):  # an engine asks for no password on loopback
             targets = [each for each in targets if not is_loopback(host_and_port(each.sql)[0])]
-        return awaited_first(targets, sessions)
+        return prefer_awaited(targets, sessions)
 
     async def _connect(self, client: _ClientConnection) -> None:
         try:
@@ -259,7 +259,7 @@ class Relay:
         except OSError:
             return client.transport.close()
         loop = asyncio.get_running_loop()
-        give_up_s = loop.time() + _PATIENCE_S
+        give_up_s = loop.time() + _TIMEOUT_S
         while not client.transport.is_closing():
             for target in self._targets_for(client):
                 if client.transport.is_closing() or await self._try(client, target):
@@ -287,7 +287,7 @@ class Relay:
             server.transport.close()
         else:
             if not is_loopback(host):
-                keep_probing(server.transport)
+                enable_fast_keepalive(server.transport)
             client.join(server)
         return True
 

@@ -16,16 +16,16 @@ def host_of(transport: asyncio.BaseTransport, end: Literal["peername", "sockname
     return ""
 
 
-def keep_alive(transport: asyncio.BaseTransport) -> None:
+def enable_keepalive(transport: asyncio.BaseTransport) -> None:
     """Enable TCP keepalive with the system's default intervals."""
     _set(transport, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
 
-def keep_probing(transport: asyncio.BaseTransport) -> None:
+def enable_fast_keepalive(transport: asyncio.BaseTransport) -> None:
     """Enable TCP keepalive that detects the loss of an instance's machine within seconds. A client's own
     probes reach only this process.
     """
-    keep_alive(transport)
+    enable_keepalive(transport)
     for option, value in _PROBES.items():
         _set(transport, socket.IPPROTO_TCP, option, value)
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from clients.control import CONTROL
-from clients.trust import with_upkeep
+from clients.trust import with_tls_renewal
 from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
@@ -28,8 +28,8 @@ from volume.errors import VolumeError
 from volume.limits import TIER_USUAL
 
 
-async def _obey(given: argparse.Namespace, local: ProcessSupervisor) -> None:
-    transport, complaint = SocketTransport(given.tls), ""
+async def _apply_assignments(given: argparse.Namespace, local: ProcessSupervisor) -> None:
+    transport, last_error = SocketTransport(given.tls), ""
     while True:
         report = pb.ReportMachineRequest(machine=given.id, az=given.az, host=given.host)
         for facts in local.facts():
@@ -46,10 +46,10 @@ async def _obey(given: argparse.Namespace, local: ProcessSupervisor) -> None:
                 await local.remove(id)
             for process in wanted - present:
                 local.add(process)
-            complaint = ""
+            last_error = ""
         except VolumeError as error:
-            if complaint != (complaint := str(error)):
-                events.get_logger("machine").warning("machine.without_orders", reason=complaint)
+            if last_error != (last_error := str(error)):
+                events.get_logger("machine").warning("machine.without_orders", reason=last_error)
             await asyncio.sleep(random.uniform(0.5, 1.0))
 
 
@@ -83,13 +83,13 @@ async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
     folder.save(
         DeploymentSpec(given.id, 0, 0, "", (ProcessSpec("control", "control", "", given.control, ""), *kept))
     )
-    local = ProcessSupervisor(folder, RealClock(), random.Random(), nursery=ForkServer())
+    local = ProcessSupervisor(folder, RealClock(), random.Random(), fork_server=ForkServer())
     async with asyncio.TaskGroup() as group:
-        tasks = group.create_task(local.run()), group.create_task(_obey(given, local))
+        tasks = group.create_task(local.run()), group.create_task(_apply_assignments(given, local))
         await stopping.wait()
         for task in tasks:
             task.cancel()
-    await local.end_all()
+    await local.stop_all()
     return 0
 
 
@@ -116,7 +116,7 @@ def main() -> int:
     if (folder := DataDirectory(given.dir)).exists() and folder.load().of_role("storage"):
         parser.error(f"{given.dir} contains a whole deployment: choose another --dir")
     events.configure(given.dir / "log" / f"{given.id}.log")
-    return lifecycle.run(with_upkeep(lambda stopping: _serve(given, stopping), given.tls))
+    return lifecycle.run(with_tls_renewal(lambda stopping: _serve(given, stopping), given.tls))
 
 
 if __name__ == "__main__":

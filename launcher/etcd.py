@@ -43,41 +43,49 @@ _OPTIONS: Final = (
 
 
 async def start_etcd(
-    program: EtcdProgram, folder: EtcdFiles, seat: LocalEtcdMember
+    program: EtcdProgram, folder: EtcdFiles, etcd_member: LocalEtcdMember
 ) -> asyncio.subprocess.Process:
-    words = [*_OPTIONS, program.any_peer_address_flag, f"--name={seat.name}", f"--data-dir={folder.data}"]
-    for option, file in folder.write_tls_files(seat).items():
+    words = [
+        *_OPTIONS,
+        program.any_peer_address_flag,
+        f"--name={etcd_member.name}",
+        f"--data-dir={folder.data}",
+    ]
+    for option, file in folder.write_tls_files(etcd_member).items():
         words += [f"--{option}-file={file}", f"--peer-{option}-file={file}"]
-    members = [f"{seat.name}={seat.url}", *(f"other{at}={url}" for at, url in enumerate(seat.other_urls))]
+    members = [
+        f"{etcd_member.name}={etcd_member.url}",
+        *(f"other{at}={url}" for at, url in enumerate(etcd_member.other_urls)),
+    ]
     words += [
-        f"--client-cert-allowed-hostname={seat.name}",  # only the control plane of this machine
-        f"--listen-client-urls=https://{await _as_numbers(seat.address)}",
-        f"--advertise-client-urls=https://{seat.address}",
-        f"--listen-peer-urls=https://{await _as_numbers(seat.url.removeprefix('https://'))}",
-        f"--initial-advertise-peer-urls={seat.url}",
+        f"--client-cert-allowed-hostname={etcd_member.name}",  # only the control plane of this machine
+        f"--listen-client-urls=https://{await _as_numbers(etcd_member.address)}",
+        f"--advertise-client-urls=https://{etcd_member.address}",
+        f"--listen-peer-urls=https://{await _as_numbers(etcd_member.url.removeprefix('https://'))}",
+        f"--initial-advertise-peer-urls={etcd_member.url}",
         f"--initial-cluster={','.join(members)}",
-        f"--initial-cluster-state={'new' if seat.founds else 'existing'}",
+        f"--initial-cluster-state={'new' if etcd_member.founds else 'existing'}",
     ]
     with suppress(FileNotFoundError):
         folder.alone.unlink()  # first, so that a later start does not discard the members added since
         words.append("--force-new-cluster")
     return await asyncio.create_subprocess_exec(
-        program.path, *words, env=program.environment, preexec_fn=linux.end_with_parent
+        program.path, *words, env=program.environment, preexec_fn=linux.exit_with_parent
     )
 
 
-async def _cluster_minor(folder: EtcdFiles, seat: LocalEtcdMember) -> int | None:
+async def _cluster_minor(folder: EtcdFiles, etcd_member: LocalEtcdMember) -> int | None:
     """Return the etcd cluster's minor version before this member starts; None if any will do."""
     if (noted := folder.cluster_minor()) is not None:
         return noted
-    folder.write_tls_files(seat)
-    if (told := await ask_cluster_minor(folder, seat, seat.other_urls)) is not None:
+    folder.write_tls_files(etcd_member)
+    if (told := await ask_cluster_minor(folder, etcd_member, etcd_member.other_urls)) is not None:
         return told
     # An older release has written the data, usually with 3.4. The operator's program must not skip a version.
     return MINORS[0] if folder.has_data() and folder.program.exists() else None
 
 
-async def _note_cluster_minor(folder: EtcdFiles, seat: LocalEtcdMember, program: EtcdProgram) -> None:
+async def _note_cluster_minor(folder: EtcdFiles, etcd_member: LocalEtcdMember, program: EtcdProgram) -> None:
     """Record the etcd cluster's version until it reaches this member's.
 
     It rises when the last member is upgraded.
@@ -87,7 +95,7 @@ async def _note_cluster_minor(folder: EtcdFiles, seat: LocalEtcdMember, program:
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, _VERSION_EVERY_S)
         with suppress(OSError):  # the disk may be full; the next round tries again
-            if (told := await ask_cluster_minor(folder, seat, [seat.url])) is not None:
+            if (told := await ask_cluster_minor(folder, etcd_member, [etcd_member.url])) is not None:
                 folder.note_cluster_minor(told)
 
 
@@ -99,8 +107,8 @@ async def _as_numbers(address: str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-async def _ask_for_seat(tls: Tls, control: str, number: int | None) -> LocalEtcdMember:
-    key, complaint = certificates.make_key(), ""
+async def _request_membership(tls: Tls, control: str, number: int | None) -> LocalEtcdMember:
+    key, last_error = certificates.make_key(), ""
     request = pb.TakeSeatRequest(certificate_request=certificates.make_request(key), number=number)
     transport = SocketTransport(tls)
     try:
@@ -108,8 +116,8 @@ async def _ask_for_seat(tls: Tls, control: str, number: int | None) -> LocalEtcd
             try:
                 it = await COUNCIL.ask(transport, control, request, pb.TakeSeatReply)
             except VolumeError as error:
-                if complaint != (complaint := str(error)):
-                    log.info("seat.not_yet", reason=complaint)
+                if last_error != (last_error := str(error)):
+                    log.info("seat.not_yet", reason=last_error)
                 await asyncio.sleep(_AGAIN_S)
                 continue
             others = tuple(it.other_urls)
@@ -130,27 +138,27 @@ async def _end(etcd: asyncio.subprocess.Process) -> None:
     await etcd.wait()
 
 
-async def hold_seat(folder: EtcdFiles, tls: Tls, control: str) -> None:
+async def run_member(folder: EtcdFiles, tls: Tls, control: str) -> None:
     """Run this machine's etcd member until it exits or is replaced. Cancellation stops etcd."""
-    found, seat = await find_etcd_programs(folder), folder.seat()
-    if seat is None or not folder.has_data():
-        seat = await _ask_for_seat(tls, control, None)
+    found, etcd_member = await find_etcd_programs(folder), folder.etcd_member()
+    if etcd_member is None or not folder.has_data():
+        etcd_member = await _request_membership(tls, control, None)
         folder.delete_data()
-        if not seat.founds:
+        if not etcd_member.founds:
             folder.put_in_charge()
-        folder.save(seat)
-    program = choose_program(found, await _cluster_minor(folder, seat), folder.program)
-    if seat.founds and not folder.has_data():
+        folder.save(etcd_member)
+    program = choose_program(found, await _cluster_minor(folder, etcd_member), folder.program)
+    if etcd_member.founds and not folder.has_data():
         folder.note_cluster_minor(program.minor)
-    etcd = await start_etcd(program, folder, seat)
-    log.info("etcd.started", pid=etcd.pid, seat=seat.number, version=f"3.{program.minor}")
+    etcd = await start_etcd(program, folder, etcd_member)
+    log.info("etcd.started", pid=etcd.pid, seat=etcd_member.number, version=f"3.{program.minor}")
 
     async def until_outdated(number: int) -> None:
-        if (await _ask_for_seat(tls, control, number)).number == number:
+        if (await _request_membership(tls, control, number)).number == number:
             await asyncio.Future()
 
-    waits = [asyncio.create_task(until_outdated(seat.number)), asyncio.create_task(etcd.wait())]
-    noting = asyncio.create_task(_note_cluster_minor(folder, seat, program))
+    waits = [asyncio.create_task(until_outdated(etcd_member.number)), asyncio.create_task(etcd.wait())]
+    noting = asyncio.create_task(_note_cluster_minor(folder, etcd_member, program))
     try:
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         await asyncio.wait(waits[:1], timeout=_END_S)  # the others may have removed this member
@@ -161,14 +169,14 @@ async def hold_seat(folder: EtcdFiles, tls: Tls, control: str) -> None:
         await _end(etcd)
     if is_outdated:
         waits[0].result()
-        log.warning("etcd.data_outdated", seat=seat.number)
-        folder.forget_seat()
+        log.warning("etcd.data_outdated", seat=etcd_member.number)
+        folder.forget_member()
     else:
         log.warning("etcd.ended", status=etcd.returncode)
 
 
 async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
-    holding = asyncio.create_task(hold_seat(EtcdFiles(given.dir.parent), Tls.load(given.tls), given.control))
+    holding = asyncio.create_task(run_member(EtcdFiles(given.dir.parent), Tls.load(given.tls), given.control))
     await asyncio.wait([holding, asyncio.create_task(stopping.wait())], return_when=asyncio.FIRST_COMPLETED)
     holding.cancel()
     with suppress(asyncio.CancelledError):

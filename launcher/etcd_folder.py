@@ -55,10 +55,10 @@ class EtcdFiles:
         self.alone: Final = self.path / "alone"
         self.program: Final = machine / "etcd-program"
         self._minor = self.path / "minor-version"
-        self._seat = self.path / "seat.json"
+        self._etcd_member = self.path / "seat.json"
         self._in_charge = machine / "metadata-in-etcd"
 
-    def is_in_charge(self) -> bool:
+    def is_authoritative(self) -> bool:
         return self._in_charge.exists()
 
     def put_in_charge(self) -> None:
@@ -87,9 +87,9 @@ class EtcdFiles:
         if minor != self.cluster_minor():
             write_privately(self._minor, b"%d\n" % minor)
 
-    def write_tls_files(self, seat: LocalEtcdMember) -> dict[str, Path]:
+    def write_tls_files(self, etcd_member: LocalEtcdMember) -> dict[str, Path]:
         """Write the TLS files, and return them keyed by the word that names each in etcd's flags."""
-        texts = {"cert": seat.certificate, "key": seat.key, "trusted-ca": seat.authority}
+        texts = {"cert": etcd_member.certificate, "key": etcd_member.key, "trusted-ca": etcd_member.authority}
         for kind, text in texts.items():
             write_privately(self.tls_file(kind), text.encode())
         return {kind: self.tls_file(kind) for kind in texts}
@@ -97,24 +97,24 @@ class EtcdFiles:
     def tls_file(self, kind: str) -> Path:
         return self.path / "tls" / f"{kind}.pem"
 
-    def seat(self) -> LocalEtcdMember | None:
+    def etcd_member(self) -> LocalEtcdMember | None:
         """Return the stored membership, if any. Raises UnknownFormat."""
         try:
-            found = json.loads(self._seat.read_bytes())
+            found = json.loads(self._etcd_member.read_bytes())
             if found.pop("format") != FORMAT:
                 raise ValueError("another format")
-            seat: LocalEtcdMember = typed(LocalEtcdMember, found)
+            etcd_member: LocalEtcdMember = typed(LocalEtcdMember, found)
         except FileNotFoundError:
             return None
         except MALFORMED as error:
             raise UnknownFormat(
-                f"cannot read {self._seat}: it is corrupt, or from a later release"
+                f"cannot read {self._etcd_member}: it is corrupt, or from a later release"
             ) from error
-        return seat
+        return etcd_member
 
-    def save(self, seat: LocalEtcdMember) -> None:
-        write_privately(self._seat, json.dumps({"format": FORMAT, **asdict(seat)}).encode())
+    def save(self, etcd_member: LocalEtcdMember) -> None:
+        write_privately(self._etcd_member, json.dumps({"format": FORMAT, **asdict(etcd_member)}).encode())
 
-    def forget_seat(self) -> None:
+    def forget_member(self) -> None:
         """Delete the stored membership, so that the next start deletes the data and asks to join again."""
-        self._seat.unlink()
+        self._etcd_member.unlink()

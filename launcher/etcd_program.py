@@ -121,9 +121,11 @@ def choose_program(found: Sequence[EtcdProgram], cluster_minor: int | None, link
     )
 
 
-async def ask_cluster_minor(folder: EtcdFiles, seat: LocalEtcdMember, urls: Sequence[str]) -> int | None:
+async def ask_cluster_minor(
+    folder: EtcdFiles, etcd_member: LocalEtcdMember, urls: Sequence[str]
+) -> int | None:
     """The etcd cluster's minor version, from the peer ports of these members. None if none of them knows it."""
-    context = ssl.create_default_context(cadata=seat.authority)
+    context = ssl.create_default_context(cadata=etcd_member.authority)
     context.check_hostname = False  # only members have a certificate of this CA
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.load_cert_chain(folder.tls_file("cert"), folder.tls_file("key"))

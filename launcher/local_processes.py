@@ -73,15 +73,15 @@ class ProcessSupervisor:
         self,
         folder: DataDirectory,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         command: CommandLine = command_line,
-        nursery: ForkServer | None = None,
+        fork_server: ForkServer | None = None,
     ) -> None:
         self._folder = folder
         self._clock = clock
-        self._dice = dice
+        self._rng = rng
         self._command = command
-        self._nursery = nursery
+        self._fork_server = fork_server
         self._watched: dict[str, _Watched] = {}
         self._spec = folder.load()
         self._spec_version: tuple[int, int] | None = None
@@ -107,19 +107,19 @@ class ProcessSupervisor:
 
     async def run(self) -> None:
         """Reconcile the processes until cancelled."""
-        complaint = ""
+        last_error = ""
         while True:
             try:
                 self.step()
-                complaint = ""
+                last_error = ""
             except (OSError, LocalClusterError) as error:
                 # cluster.json cannot be read or used, so the processes stay as they are.
-                if complaint != (complaint := f"{type(error).__name__}: {error}"):
-                    events.error("processes.unattended", reason=complaint)
-            await self.until_news()
+                if last_error != (last_error := f"{type(error).__name__}: {error}"):
+                    events.error("processes.unattended", reason=last_error)
+            await self.wait_for_change()
 
     def step(self) -> None:
-        if self.ending or (self._nursery is not None and not self._nursery.is_ready()):
+        if self.ending or (self._fork_server is not None and not self._fork_server.is_ready()):
             return
         for id, action in plan_processes(self.facts()).items():
             if action is Action.START:
@@ -127,11 +127,11 @@ class ProcessSupervisor:
             else:
                 self._signal(id, pids.SIGNALS[action])
 
-    async def until_news(self) -> None:
+    async def wait_for_change(self) -> None:
         """Return when a process has exited, after `wake`, or when the next poll is due."""
         now = self._clock.monotonic()
         restarts = [each.start_at - now for each in self._watched.values() if each.start_at > now]
-        begins = self._nursery is not None and not self._nursery.is_ready()
+        begins = self._fork_server is not None and not self._fork_server.is_ready()
         look_s = until_tick(RESTING_TICK_S if self._rests() else _LOOK_S)
         with suppress(TimeoutError):
             async with asyncio.timeout(_BEGIN_S if begins else min([look_s, *restarts])):
@@ -143,7 +143,7 @@ class ProcessSupervisor:
         return {each.wanted for each in self._spec.instances} == {DesiredState.STOPPED}
 
     def wake(self) -> None:
-        """Make `until_news` return at once, because cluster.json has changed."""
+        """Make `wait_for_change` return at once, because cluster.json has changed."""
         self._news.set()
 
     async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
@@ -219,7 +219,7 @@ class ProcessSupervisor:
         self._folder.pid_file(id).unlink(missing_ok=True)
         events.info("process.removed", id=id)
 
-    async def end_all(self) -> None:
+    async def stop_all(self) -> None:
         """Stop all processes, and restart none. Instances stop first, because they need the others."""
         ours = self._ours()
         self.ending = True
@@ -288,7 +288,7 @@ class ProcessSupervisor:
         """Delay the next start after a crash."""
         watched = self._watch(id)
         watched.crashes = crashes_after_exit(watched.crashes, lived_s)
-        delay = restart_delay_s(watched.crashes, self._dice.random())
+        delay = restart_delay_s(watched.crashes, self._rng.random())
         watched.start_at = now + delay
         events.warning(event, id=id, pid=watched.pid, how=watched.last_exit, restart_in_s=round(delay, 2))
 
@@ -296,7 +296,7 @@ class ProcessSupervisor:
         watched, spec = self._watch(id), self.spec()
         try:
             words = self._command(self._folder, spec, spec.process(id))
-            run = self._nursery.run if self._nursery is not None else pids.run
+            run = self._fork_server.run if self._fork_server is not None else pids.run
             watched.child = pids.start(self._folder, id, words, run)
         except OSError as error:
             # Usually the disk is full. The other processes must be started all the same.
@@ -332,7 +332,7 @@ class ProcessSupervisor:
         ids = [process.id for process in processes]
         for id in ids:
             if (alive := self._find(id, self._watch(id))) is not None:
-                pids.ask_to_end(alive)
+                pids.terminate(alive)
         if await self._until(lambda: self._all_dead(ids), END_S_MAX):
             return
         for facts in self._facts_of(ids):

@@ -52,7 +52,7 @@ class MachineAgent:
         self._transport = transport
         self._control = str(folder.control_planes_file)
         self._orders = pb.ReportReply()
-        self._has_orders = asyncio.Event()
+        self._has_assignment = asyncio.Event()
         self._conflicts = ConflictFiles(folder)
         self._is_fresh = True
         self._complaints: dict[str, str] = {}
@@ -91,11 +91,11 @@ class MachineAgent:
             except _FAILURES as error:
                 self._complain("machine.probe_failed", error)
 
-    async def obey(self) -> None:
+    async def apply_assignments(self) -> None:
         """Apply the assignments. Returns when the machine has to stop."""
         while True:
-            await self._has_orders.wait()
-            self._has_orders.clear()
+            await self._has_assignment.wait()
+            self._has_assignment.clear()
             try:
                 if self._orders.removed:
                     return self._processes.note(stage=Stage.LEFT)
@@ -137,11 +137,11 @@ class MachineAgent:
         if not is_outdated:
             self._take(asking.result())
 
-    def _take(self, orders: pb.ReportReply) -> None:
+    def _take(self, assignment: pb.ReportReply) -> None:
         self._is_fresh = False
         if not (self._orders.end or self._orders.removed):
-            self._orders = orders
-            self._has_orders.set()
+            self._orders = assignment
+            self._has_assignment.set()
 
     def _complain(self, event: str, error: Exception) -> None:
         if self._complaints.get(event) != str(error):
@@ -149,15 +149,15 @@ class MachineAgent:
             log.warning(event, reason=str(error))
 
 
-async def _serve(folder: DataDirectory, nursery: ForkServer, stopping: asyncio.Event) -> int:
-    processes = MachineProcesses(folder, nursery)
+async def _serve(folder: DataDirectory, fork_server: ForkServer, stopping: asyncio.Event) -> int:
+    processes = MachineProcesses(folder, fork_server)
     transport = SocketTransport(tls := Tls.load(folder.tls_dir))
     reporter = MachineAgent(folder, processes, transport)
     async with asyncio.TaskGroup() as group:
         renewing = keep_renewed(transport, tls, str(folder.control_planes_file))
         others = [group.create_task(each) for each in (processes.run(), reporter.report(), renewing)]
         others.append(group.create_task(reporter.probe_control_planes(tls)))
-        obeying = group.create_task(reporter.obey())
+        obeying = group.create_task(reporter.apply_assignments())
         obeying.add_done_callback(lambda _: stopping.set())
         await stopping.wait()
         obeying.cancel()
@@ -180,8 +180,8 @@ def main() -> int:
     folder = DataDirectory(given.dir.parent)
     try:
         with folder.lock("machine.lock", wait=False):
-            nursery = ForkServer()
-            return lifecycle.run(lambda stopping: _serve(folder, nursery, stopping))
+            fork_server = ForkServer()
+            return lifecycle.run(lambda stopping: _serve(folder, fork_server, stopping))
     except _FAILURES as error:
         print(f"machine: {error}", file=sys.stderr)
         return 1

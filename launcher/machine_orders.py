@@ -35,13 +35,13 @@ def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec
     )
 
 
-def as_ordered(spec: DeploymentSpec, orders: pb.ReportReply) -> DeploymentSpec:
+def with_assignment(spec: DeploymentSpec, assignment: pb.ReportReply) -> DeploymentSpec:
     """Return the machine's cluster.json with an assignment of the control plane applied."""
     assert spec.machine is not None
     before = {each.id: each for each in spec.processes}
     return replace(
-        with_settings(spec, orders.settings),
-        processes=tuple(_process(each, before.get(each.id)) for each in orders.process),
+        with_settings(spec, assignment.settings),
+        processes=tuple(_process(each, before.get(each.id)) for each in assignment.process),
         machine=replace(spec.machine, stage=Stage.MEMBER),
     )
 

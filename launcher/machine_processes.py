@@ -7,7 +7,7 @@ from typing import Final
 from launcher.engine_fetches import EngineFetches
 from launcher.local_cluster import DataDirectory, ProcessSpec, Stage
 from launcher.local_processes import SETTLE_S_MAX, ProcessSupervisor
-from launcher.machine_orders import as_ordered, must_end
+from launcher.machine_orders import must_end, with_assignment
 from launcher.nursery import ForkServer
 from launcher.plan import plan_processes
 from proto import machines_pb2 as pb
@@ -21,8 +21,8 @@ _LAST_WORDS_S: Final = 5.0
 class MachineProcesses(ProcessSupervisor):
     """The process supervisor of a machine's agent."""
 
-    def __init__(self, folder: DataDirectory, nursery: ForkServer | None) -> None:
-        super().__init__(folder, RealClock(), random.Random(), nursery=nursery)
+    def __init__(self, folder: DataDirectory, fork_server: ForkServer | None) -> None:
+        super().__init__(folder, RealClock(), random.Random(), fork_server=fork_server)
         self._fetches = EngineFetches()
         self._seen: object = None
         self._waiter: asyncio.Future[None] | None = None
@@ -39,10 +39,10 @@ class MachineProcesses(ProcessSupervisor):
         super().step()
         self._note_changes()
 
-    async def carry_out(self, orders: pb.ReportReply) -> None:
+    async def carry_out(self, assignment: pb.ReportReply) -> None:
         """Make cluster.json and the processes match an assignment. Idempotent. Raises VolumeBusy."""
         before = self.spec()
-        if (after := as_ordered(before, orders)) == before:
+        if (after := with_assignment(before, assignment)) == before:
             return
         if ending := must_end(before, after):
             await self.stop(ending)
@@ -50,7 +50,7 @@ class MachineProcesses(ProcessSupervisor):
             await self.remove(id)
         for process in set(after.processes) - set(before.processes):
             self._forget_crashes(process.id)
-        self._change(lambda spec: as_ordered(spec, orders))
+        self._change(lambda spec: with_assignment(spec, assignment))
         self.step()
         await self._until(lambda: not plan_processes(self.facts()), SETTLE_S_MAX / 10)
         self._note_changes()

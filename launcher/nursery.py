@@ -25,7 +25,7 @@ from runtime import linux
 from runtime.installation import module_name
 
 _PROGRAM: Final = [sys.executable, "-P", "-m"]
-_NURSERY: Final = [*_PROGRAM, module_name("launcher.nursery")]
+_FORK_SERVER: Final = [*_PROGRAM, module_name("launcher.nursery")]
 _SERVICES: Final = [
     module_name(module) for role, module in MODULES.items() if role not in ("control", "etcd")
 ]
@@ -39,20 +39,20 @@ _REQUEST_BYTES_MAX: Final = 65536
 class ForkedProcess:
     """A process that the fork server has started. It implements `pids.Child`, like `subprocess.Popen`."""
 
-    def __init__(self, pid: int, nursery: "ForkServer") -> None:
+    def __init__(self, pid: int, fork_server: "ForkServer") -> None:
         self.pid = pid
         self.returncode: int | None = None
-        self._nursery = nursery
+        self._fork_server = fork_server
 
     def poll(self) -> int | None:
         if pids.has_ended(self.pid):
             return self.wait()  # the fork server reports the status in a moment
-        self._nursery.hear()
+        self._fork_server.hear()
         return self.returncode
 
     def wait(self) -> int | None:
         """Return the exit status, or None if it is unknown because the fork server was killed."""
-        while self.returncode is None and self._nursery.knows(self) and self._nursery.hear(None):
+        while self.returncode is None and self._fork_server.knows(self) and self._fork_server.hear(None):
             pass
         return self.returncode
 
@@ -70,7 +70,7 @@ class ForkServer:
         self._socket, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with its:
             # The last argument is padding: a fork overwrites this command line with its own.
-            words = [*_NURSERY, str(its.fileno()), " " * _COMMAND_LINE_BYTES]
+            words = [*_FORK_SERVER, str(its.fileno()), " " * _COMMAND_LINE_BYTES]
             self._process = subprocess.Popen(words, stdin=subprocess.DEVNULL, pass_fds=[its.fileno()])
 
     @property
@@ -125,7 +125,7 @@ class ForkServer:
 
 def main() -> None:
     control = socket.socket(fileno=int(sys.argv[1]))
-    linux.show_command_line(_NURSERY)
+    linux.show_command_line(_FORK_SERVER)
     for module in _MODULES.values():
         importlib.import_module(module)
     importlib.import_module("structlog")  # each fork would import it with its first event

@@ -202,7 +202,7 @@ def send(pid: int, what: signal.Signals) -> None:
         os.kill(pid, what)
 
 
-def ask_to_end(alive: LiveProcess) -> None:
+def terminate(alive: LiveProcess) -> None:
     """Send SIGTERM, and SIGCONT to a frozen process so that it can react."""
     send(alive.pid, signal.SIGTERM)
     if alive.paused:

@@ -76,16 +76,16 @@ def _action_for(facts: ProcessStatus) -> Action | None:
             return None
 
 
-def restart_delay_s(crashes: int, dice: float) -> float:
+def restart_delay_s(crashes: int, rng: float) -> float:
     """Return the back-off before the next start. There is none after one crash, since clients are waiting.
 
-    `dice` is a random number in [0, 1), whose jitter keeps processes from restarting in step.
+    `rng` is a random number in [0, 1), whose jitter keeps processes from restarting in step.
     """
     assert crashes >= 1
     if crashes == 1:
         return 0.0
     longest = min(RESTART_DELAY_S_MAX, RESTART_DELAY_S * float(1 << min(crashes - 2, 16)))
-    return longest * (0.5 + dice / 2)
+    return longest * (0.5 + rng / 2)
 
 
 def crashes_after_exit(crashes: int, lived_s: float) -> int:

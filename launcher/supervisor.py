@@ -29,9 +29,9 @@ _GRACE_S: Final = 1.0
 class SupervisorProcess(ProcessSupervisor):
     """Keeps the supervisor running. This is the control plane's side."""
 
-    def __init__(self, folder: DataDirectory, nursery: ForkServer) -> None:
+    def __init__(self, folder: DataDirectory, fork_server: ForkServer) -> None:
         super().__init__(
-            folder, RealClock(), random.Random(), lambda *_: supervisor_command_line(folder), nursery
+            folder, RealClock(), random.Random(), lambda *_: supervisor_command_line(folder), fork_server
         )
 
     def spec(self) -> DeploymentSpec:

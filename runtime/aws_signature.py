@@ -56,7 +56,7 @@ class SignatureScope(NamedTuple):
     region: str
 
 
-def read_key_pair(path: Path) -> AccessKey:
+def read_access_key(path: Path) -> AccessKey:
     """Raises OSError, or ValueError if the file is damaged."""
     parser = configparser.ConfigParser(interpolation=None)
     try:
@@ -71,7 +71,7 @@ def read_key_pair(path: Path) -> AccessKey:
     return found
 
 
-def ensure_key_pair(path: Path) -> None:
+def ensure_access_key(path: Path) -> None:
     """Write a new key pair, unless the file exists. Raises OSError."""
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -35,7 +35,7 @@ _ANSWER, _ERROR = range(2)
 _AT_ONCE_MAX: Final = 1000
 
 
-def error_to_tell(error: Exception, method: str) -> str:
+def error_to_send(error: Exception, method: str) -> str:
     """The text that the caller gets when a handler raises this error."""
     if isinstance(error, VolumeError):
         return error_as_text(error)
@@ -54,7 +54,7 @@ def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
                 raise InvalidRequest(f"no method is called {method!r}")
             kind, message = _ANSWER, await handlers[method](request)
         except Exception as error:
-            kind, message = _ERROR, error_to_tell(error, method).encode()
+            kind, message = _ERROR, error_to_send(error, method).encode()
         with suppress(VolumeError):  # the caller is gone
             await stream.send(_HEAD.pack(number, kind) + message)
 
@@ -92,19 +92,19 @@ class Calls:
         self._was_used = True
         self._is_given_up = False
         if unused_s:
-            self._end_if_unused(unused_s)
+            self._close_if_unused(unused_s)
 
     @property
     def is_over(self) -> bool:
         return self._is_given_up or self._receiving.done()
 
-    def _end_if_unused(self, every_s: float) -> None:
+    def _close_if_unused(self, every_s: float) -> None:
         if not self._under_way and not self._was_used:
             self._is_given_up = True
             self._receiving.cancel()
         elif not self.is_over:
             self._was_used = False
-            asyncio.get_running_loop().call_later(until_tick(every_s), self._end_if_unused, every_s)
+            asyncio.get_running_loop().call_later(until_tick(every_s), self._close_if_unused, every_s)
 
     async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
         """Raises the VolumeError that the handler raised, PeerUnavailable, DeadlineExceeded."""

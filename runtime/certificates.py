@@ -22,11 +22,11 @@ from runtime.tls import AUTHORITY_KEY_FILE, SHARED_NAME, Policy, write_identity,
 from volume.errors import InvalidRequest
 
 _DAY_S: Final = 86_400
-LIFE_S: Final = 365 * _DAY_S
+LIFETIME_S: Final = 365 * _DAY_S
 _YOUNG_S: Final = 30 * _DAY_S
 """An older certificate is renewed. So a machine may be switched off for eleven months."""
-_AUTHORITY_LIFE_S: Final = 30 * LIFE_S
-_EARLY_S: Final = LIFE_S
+_CA_LIFETIME_S: Final = 30 * LIFETIME_S
+_EARLY_S: Final = LIFETIME_S
 """A certificate is valid this long before it was made. So one that a clock has dated in the future locks nobody out."""
 
 
@@ -48,13 +48,13 @@ def make_request(key: str) -> str:
     return request.sign(_key(key), hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
-def make_authority(name: str, now: float) -> CertificateAuthority:
+def make_ca(name: str, now: float) -> CertificateAuthority:
     """No two authorities have the same subject. So TLS calls a foreign certificate foreign, and not damaged."""
     key = make_key()
     subject = _named(f"Sixfold {name[:32]} {x509.random_serial_number() % 16**12:012x}")
     usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)  # it only signs
     draft = (
-        _draft(subject, subject, _key(key).public_key(), now, _AUTHORITY_LIFE_S)
+        _draft(subject, subject, _key(key).public_key(), now, _CA_LIFETIME_S)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
     )
@@ -68,7 +68,7 @@ def sign(
     hosts: Iterable[str],
     now: float,
     *,
-    life_s: float = LIFE_S,
+    lifetime_s: float = LIFETIME_S,
     is_engine: bool = False,
 ) -> str:
     """A certificate for the request's key. `hosts`: IP addresses and DNS names. Raises InvalidRequest.
@@ -81,7 +81,7 @@ def sign(
         if not asked.is_signature_valid:
             raise ValueError("its signature is wrong")
         listed = [_host(each) for each in (names if is_engine else [*names, SHARED_NAME])]
-        return _issue(authority, asked.public_key(), name, listed, now, life_s, is_engine)
+        return _issue(authority, asked.public_key(), name, listed, now, lifetime_s, is_engine)
     except (ValueError, UnsupportedAlgorithm) as error:
         raise InvalidRequest(f"sign a certificate for {name!r}: {error}") from None
 
@@ -97,10 +97,10 @@ def renew(authority: CertificateAuthority, certificate: str, name: str, now: flo
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
         raise InvalidRequest(f"renew a certificate: it is not that of {name} in this cluster") from None
     left_s = old.not_valid_after_utc.timestamp() - now
-    if left_s > LIFE_S - _YOUNG_S and old.not_valid_before_utc.timestamp() <= now:
+    if left_s > LIFETIME_S - _YOUNG_S and old.not_valid_before_utc.timestamp() <= now:
         return ""
     # The successor ends no earlier, because this clock may be the wrong one.
-    return _issue(authority, old.public_key(), name, listed, now, max(LIFE_S, left_s), False)
+    return _issue(authority, old.public_key(), name, listed, now, max(LIFETIME_S, left_s), False)
 
 
 def name_in(certificate: str) -> str:
@@ -120,7 +120,7 @@ def _issue(
     name: str,
     hosts: list[x509.GeneralName],
     now: float,
-    life_s: float,
+    lifetime_s: float,
     is_engine: bool,
 ) -> str:
     if not isinstance(key, ec.EllipticCurvePublicKey):
@@ -129,7 +129,7 @@ def _issue(
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, *([] if is_engine else [ExtendedKeyUsageOID.CLIENT_AUTH])]
     signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(_key(authority.key).public_key())
     draft = (
-        _draft(_named(name), issuer.subject, key, now, life_s)
+        _draft(_named(name), issuer.subject, key, now, lifetime_s)
         .add_extension(x509.SubjectAlternativeName(hosts), critical=False)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -141,16 +141,16 @@ def _issue(
 def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plain: bool = False) -> None:
     """Fill the first machine's TLS folder. The control plane moves the authority's key from there into the metadata."""
     now, key = time.time(), make_key()
-    authority = make_authority("cluster", now)
+    authority = make_ca("cluster", now)
     write_whole(folder / AUTHORITY_KEY_FILE, authority.key)
     write_policy(folder, Policy(accepts_plain))
     write_identity(folder, authority.certificate, sign(authority, make_request(key), name, hosts, now), key)
 
 
 def _draft(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now: float, life_s: float
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now: float, lifetime_s: float
 ) -> x509.CertificateBuilder:
-    begin, end = (datetime.fromtimestamp(each, UTC) for each in (now - _EARLY_S, now + life_s))
+    begin, end = (datetime.fromtimestamp(each, UTC) for each in (now - _EARLY_S, now + lifetime_s))
     draft = x509.CertificateBuilder(issuer, subject, key, x509.random_serial_number())
     draft = draft.not_valid_before(begin).not_valid_after(end)
     return draft.add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)

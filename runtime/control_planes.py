@@ -16,7 +16,7 @@ from volume.errors import DeadlineExceeded, NotTrusted, PeerUnavailable, VolumeE
 WHO_ANSWERS: Final = "/sixfold.runtime.Streams/WhoAnswers"
 """Every server answers with its own address. A control plane that stands by passes connections on to the leader."""
 
-_PATIENCE_S: Final = 1.0
+_TIMEOUT_S: Final = 1.0
 """While a request waits, the leader must show this often that it lives. Otherwise the others are asked."""
 
 Call = Callable[[str, str, bytes, float], Awaitable[bytes]]
@@ -60,7 +60,7 @@ class ControlPlanes:
             return await self._call(addresses[0], method, request, timeout_s)
         try:
             async with asyncio.timeout(timeout_s):
-                if not (self._leader and await self._lives(self._leader, _PATIENCE_S / 2)):
+                if not (self._leader and await self._lives(self._leader, _TIMEOUT_S / 2)):
                     self._leader = await self._find(addresses, timeout_s)
                 return await self._ask_leader(self._leader, method, request, timeout_s)
         except TimeoutError:
@@ -81,11 +81,11 @@ class ControlPlanes:
     async def _until_replaced(self, leader: str) -> None:
         """A stream would notice a host that is cut off only after eight seconds."""
         while True:
-            await asyncio.sleep(_PATIENCE_S)
-            if await self._lives(leader, _PATIENCE_S):
+            await asyncio.sleep(_TIMEOUT_S)
+            if await self._lives(leader, _TIMEOUT_S):
                 continue
             try:
-                self._leader = await self._find(addresses_in(self._control), 2 * _PATIENCE_S)
+                self._leader = await self._find(addresses_in(self._control), 2 * _TIMEOUT_S)
             except VolumeError:
                 continue
             if self._leader != leader:

@@ -13,18 +13,18 @@ from volume.errors import MachineRemoved, NotTrusted
 class AdmissionPolicy:
     """What a door asks of the port's owner. These are the answers for a port that demands certificates."""
 
-    admits_strangers = False
+    admits_unauthenticated = False
     """May a client speak TLS without a certificate? Then the handlers must ask for its token."""
 
     def knows(self, who: Caller) -> bool:
         """Has this caller, whom the door has admitted, proved who it is? If not, it stays in the lobby."""
         return True
 
-    def may_vouch(self, relay: Caller) -> bool:
+    def may_relay(self, relay: Caller) -> bool:
         """Do we believe this machine when it names the address of a caller that it passes on?"""
         return False
 
-    def turn_away(self, who: Caller, reason: str) -> None:
+    def reject(self, who: Caller, reason: str) -> None:
         """The door has refused a connection."""
 
 
@@ -36,12 +36,12 @@ class Admission:
         self.deployment: Final = deployment
         self.tls: Final = tls
         self.keeper: Final = keeper or AdmissionPolicy()
-        self.lobby: Final = PendingConnections(self.keeper.turn_away)
+        self.pending_connections: Final = PendingConnections(self.keeper.reject)
 
     def begin_tls(self, connection: asyncio.Transport, above: asyncio.BaseProtocol) -> TlsLayer:
         assert self.tls is not None
         self.tls.refresh()
-        layer = TlsLayer(self.tls.server_context(self.keeper.admits_strangers), above, lambda _: None)
+        layer = TlsLayer(self.tls.server_context(self.keeper.admits_unauthenticated), above, lambda _: None)
         connection.set_protocol(layer)
         layer.connection_made(connection)
         return layer
@@ -53,7 +53,7 @@ class Admission:
         self.tls.refresh()
         name = who.name if who.is_encrypted else None
         if reason := self.tls.policy.refusal(name):
-            self.keeper.turn_away(who, reason)
+            self.keeper.reject(who, reason)
             raise MachineRemoved(reason) if name else NotTrusted(reason)
         self.tls.watch(connection, name)
 

@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from runtime.callers import Caller, set_caller
-from runtime.calls import error_to_tell
+from runtime.calls import error_to_send
 from runtime.door import Admission, caller_at
 from runtime.events import get_logger
 from runtime.pipe import PipeEnd
@@ -63,9 +63,9 @@ async def call_once(address: str, method: str, request: bytes, protocol: int) ->
 class GrpcBridge:
     """Passes connections on to a gRPC server at a private UNIX socket. The first connection starts that server."""
 
-    def __init__(self, handlers: Mapping[str, Unary], protocol: int, door: Admission) -> None:
+    def __init__(self, handlers: Mapping[str, Unary], protocol: int, admission: Admission) -> None:
         self._handlers = handlers
-        self._door = door
+        self._door = admission
         self._protocol = str(protocol)
         self._starting = asyncio.Lock()
         self._server: Any = None
@@ -93,15 +93,15 @@ class GrpcBridge:
         connection.set_protocol(client)
         client.connection_made(connection)
         self._clients[client] = asyncio.create_task(self._serve(client, admitted))
-        self._door.lobby.enter(connection.abort, who)
+        self._door.pending_connections.enter(connection.abort, who)
         if admitted is who:
             self._recognise(client, who)
 
     def _recognise(self, client: PipeEnd, who: Caller) -> None:
         """Take a client out of the lobby if it has proved who it is. A token comes only with a call."""
-        lobby, end = self._door.lobby, client.transport.abort
-        if end in lobby and len(self._members) < _MEMBERS_MAX and self._door.keeper.knows(who):
-            lobby.leave(end)
+        pending_connections, end = self._door.pending_connections, client.transport.abort
+        if end in pending_connections and len(self._members) < _MEMBERS_MAX and self._door.keeper.knows(who):
+            pending_connections.leave(end)
             self._members.add(client)
 
     async def _serve(self, client: PipeEnd, who: Caller | NotTrusted) -> None:
@@ -116,7 +116,7 @@ class GrpcBridge:
             events.warning("grpc.not_served", reason=str(error))
         finally:
             client.transport.abort()
-            self._door.lobby.leave(client.transport.abort)
+            self._door.pending_connections.leave(client.transport.abort)
             self._members.discard(client)
             del self._clients[client], self._callers[name]
 
@@ -175,7 +175,7 @@ class GrpcBridge:
                     )
                 return await self._handlers[method](request)
             except Exception as error:
-                await context.abort(grpc.StatusCode.UNKNOWN, error_to_tell(error, method))
+                await context.abort(grpc.StatusCode.UNKNOWN, error_to_send(error, method))
                 raise AssertionError("abort raises") from error
 
         return grpc.unary_unary_rpc_method_handler(answer)

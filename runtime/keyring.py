@@ -23,7 +23,7 @@ class Keyring:
         key: Key | None = None,
     ) -> None:
         """`folder`: the service's own; None keeps the keys in memory only. `key`: that of an encrypted cluster."""
-        self._sealer = key and AeadCipher(key.derive(b"keyring"))
+        self._cipher = key and AeadCipher(key.derive(b"keyring"))
         self.connect: Final = connect
         """Opens a store without remembering its keys."""
         self._path = folder / KEYS_FILE if folder else None
@@ -31,7 +31,7 @@ class Keyring:
         self._open: dict[str, ObjectStore] = {}
 
     def remember(self, access: ObjectStoreAccess) -> None:
-        if ARCHIVE_KEY in access.keys and self._sealer is None:
+        if ARCHIVE_KEY in access.keys and self._cipher is None:
             raise InvalidRequest(
                 f"the backup at {access.url} is encrypted, and this cluster is not: restore it into a new --dir"
             )
@@ -57,7 +57,7 @@ class Keyring:
         """A damaged file must not stop the service. `open` then asks for the keys."""
         try:
             data = self._path.read_bytes() if self._path else b""
-            stored = json.loads((self._sealer.open(data) or b"") if self._sealer else data)
+            stored = json.loads((self._cipher.open(data) or b"") if self._cipher else data)
             return dict(stored["keys"]) if stored["format"] == _FORMAT else {}
         except (OSError, ValueError, KeyError, TypeError):
             return {}
@@ -66,7 +66,7 @@ class Keyring:
         try:
             if self._path:
                 data = json.dumps({"format": _FORMAT, "keys": keys}).encode()
-                write_privately(self._path, self._sealer.seal(data) if self._sealer else data)
+                write_privately(self._path, self._cipher.seal(data) if self._cipher else data)
         except OSError as error:
             raise StoreUnavailable(f"write {self._path}: {error.strerror}") from None
         self._keys = keys

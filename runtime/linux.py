@@ -104,7 +104,7 @@ def map_own_user() -> None:
     Path("/proc/self/gid_map").write_text(f"{gid} {gid} 1")
 
 
-def end_with_parent() -> None:
+def exit_with_parent() -> None:
     """The kernel kills this process when its parent ends."""
     _check(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL), "prctl")
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from runtime.callers import Caller
 
-GUESTS_MAX: Final = 500
+PENDING_MAX: Final = 500
 STAY_S_MAX: Final = 10.0
 """Enough for a stranger to ask for the authority's certificate, or to be told why its token is refused."""
 
@@ -27,18 +27,18 @@ class PendingConnections:
         """`stay_s` replaces STAY_S_MAX."""
         self._on_refusal = on_refusal
         self._stay_s = stay_s
-        self._guests: dict[End, tuple[Caller, asyncio.TimerHandle]] = {}
+        self._pending: dict[End, tuple[Caller, asyncio.TimerHandle]] = {}
         self._by_host: dict[str, list[End]] = {}
         """The oldest first."""
 
     def enter(self, end: End, who: Caller) -> None:
         late = "it has shown no certificate or valid token in time"
-        timer = asyncio.get_running_loop().call_later(self._stay_s or STAY_S_MAX, self._turn_out, end, late)
-        self._guests[end] = who, timer
+        timer = asyncio.get_running_loop().call_later(self._stay_s or STAY_S_MAX, self._evict, end, late)
+        self._pending[end] = who, timer
         self._by_host.setdefault(who.host, []).append(end)
-        if len(self._guests) > GUESTS_MAX:
+        if len(self._pending) > PENDING_MAX:
             oldest = max(self._by_host.values(), key=len)[0]
-            self._turn_out(oldest, "too many connections without a certificate or valid token")
+            self._evict(oldest, "too many connections without a certificate or valid token")
 
     @contextmanager
     def holding(self, end: End, who: Caller) -> Iterator[None]:
@@ -50,19 +50,19 @@ class PendingConnections:
             self.leave(end)
 
     def __contains__(self, end: End) -> bool:
-        return end in self._guests
+        return end in self._pending
 
     def leave(self, end: End) -> None:
         """The connection has ended, or its caller is known now. Safe to repeat."""
-        if end not in self._guests:
+        if end not in self._pending:
             return
-        who, timer = self._guests.pop(end)
+        who, timer = self._pending.pop(end)
         timer.cancel()
         self._by_host[who.host].remove(end)
         if not self._by_host[who.host]:
             del self._by_host[who.host]
 
-    def _turn_out(self, end: End, reason: str) -> None:
-        self._on_refusal(self._guests[end][0], reason)
+    def _evict(self, end: End, reason: str) -> None:
+        self._on_refusal(self._pending[end][0], reason)
         self.leave(end)
         end()

@@ -51,12 +51,12 @@ def memory_metrics() -> Iterator[Metric]:
 
 async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:
     """Answer until closed. Raises OSError if the port is in use."""
-    lobby = PendingConnections(stay_s=_REQUEST_S)
+    pending_connections = PendingConnections(stay_s=_REQUEST_S)
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = cast(asyncio.Transport, writer.transport)
         try:
-            with lobby.holding(connection.abort, caller_at(connection)):
+            with pending_connections.holding(connection.abort, caller_at(connection)):
                 head = await reader.readuntil(b"\r\n\r\n")
                 connection.set_write_buffer_limits(0)  # so the time limit covers the whole response
                 writer.write(_response(head, registry))

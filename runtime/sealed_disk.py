@@ -25,7 +25,7 @@ from runtime.fast_path import FileEnd
 from runtime.sealed import Key, KeyStream
 from volume.errors import InvalidRequest, UnknownFormat
 
-SEALED_FORMAT: Final = 1
+ENCRYPTED_FORMAT: Final = 1
 _MAGIC: Final = b"SXS"
 _FIELDS: Final = struct.Struct("<3sB8s16s")
 _COPY_BYTES: Final = _FIELDS.size + 4
@@ -37,7 +37,7 @@ def _with_crc(fields: bytes) -> bytes:
     return fields + zlib.crc32(fields).to_bytes(4, "little")
 
 
-def _sound_head(stored: bytes) -> bytes | None:
+def _intact_head(stored: bytes) -> bytes | None:
     """The first undamaged copy of the head in a file's first bytes."""
     copies = stored[:_COPY_BYTES], stored[_COPY_BYTES:HEAD_BYTES]
     return next((c for c in copies if c.startswith(_MAGIC) and c == _with_crc(c[: _FIELDS.size])), None)
@@ -79,14 +79,14 @@ class EncryptedDisk:
             return file.read(0, file.size)
 
     def new_cipher(self) -> FileCipher:
-        fields = _FIELDS.pack(_MAGIC, SEALED_FORMAT, bytes.fromhex(self._key.id), secrets.token_bytes(16))
+        fields = _FIELDS.pack(_MAGIC, ENCRYPTED_FORMAT, bytes.fromhex(self._key.id), secrets.token_bytes(16))
         cipher = FileCipher(self._key, _with_crc(fields))
         cipher.unused_from = 0
         return cipher
 
     def cipher_of(self, first_bytes: bytes) -> FileCipher | None:
         """None if both copies of the head are damaged."""
-        head = _sound_head(first_bytes)
+        head = _intact_head(first_bytes)
         return None if head is None else FileCipher(self._key, head)
 
 
@@ -152,7 +152,7 @@ class EncryptedFile:
 
 def is_sealed(path: Path) -> bool:
     with suppress(OSError), path.open("rb") as file:
-        return _sound_head(file.read(HEAD_BYTES)) is not None
+        return _intact_head(file.read(HEAD_BYTES)) is not None
     return False
 
 
@@ -166,7 +166,7 @@ def check_key(disk: Disk, paths: Iterable[str], key: Key | None) -> None:
         with suppress(OSError), closing(disk.open(path)) as file:
             first_bytes = file.read(0, HEAD_BYTES)
             has_files |= any(first_bytes)
-            if head := _sound_head(first_bytes):
+            if head := _intact_head(first_bytes):
                 return _check_head(path, head, key)
     if has_files and key is not None:
         raise InvalidRequest("its folder is not encrypted, but the cluster is: give the node an empty folder")
@@ -174,8 +174,10 @@ def check_key(disk: Disk, paths: Iterable[str], key: Key | None) -> None:
 
 def _check_head(path: str, head: bytes, key: Key | None) -> None:
     _, format, key_id, _ = _FIELDS.unpack_from(head)
-    if format != SEALED_FORMAT:
-        raise UnknownFormat(f"open {path}: encrypted in format {format}, this release knows {SEALED_FORMAT}")
+    if format != ENCRYPTED_FORMAT:
+        raise UnknownFormat(
+            f"open {path}: encrypted in format {format}, this release knows {ENCRYPTED_FORMAT}"
+        )
     if key is None or key.id != key_id.hex():
         found = "there is no key" if key is None else "with the key of another cluster"
         raise InvalidRequest(

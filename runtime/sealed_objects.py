@@ -21,17 +21,17 @@ class EncryptedObjectStore:
         self._objects = objects
         self._key = key
 
-    def _sealer(self, name: str) -> AeadCipher:
+    def _cipher(self, name: str) -> AeadCipher:
         return AeadCipher(self._key.derive(b"object " + name.encode()), _PIECE_BYTES)
 
     async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
-        await self._objects.put(name, self._sealer(name).seal_pieces(data), replace=replace)
+        await self._objects.put(name, self._cipher(name).seal_pieces(data), replace=replace)
 
     async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
-        sealer = self._sealer(name)
-        start, length = sealer.stored_range(offset, size or 0)
+        cipher = self._cipher(name)
+        start, length = cipher.stored_range(offset, size or 0)
         stored = await self._objects.get(name, start, None if size is None else length)
-        return sealer.open_pieces(stored, offset)[offset % _PIECE_BYTES :][:size]
+        return cipher.open_pieces(stored, offset)[offset % _PIECE_BYTES :][:size]
 
     async def sizes(self, folder: str = "") -> dict[str, int]:
         stored = await self._objects.sizes(folder)

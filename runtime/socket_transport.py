@@ -30,12 +30,12 @@ PROTOCOL: Final = 3
 
 
 class GrpcServer:
-    def __init__(self, handlers: Handlers, door: Admission) -> None:
+    def __init__(self, handlers: Handlers, admission: Admission) -> None:
         self.address = ""
-        self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, door)
+        self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, admission)
         calls = answering({**handlers.unary, WHO_ANSWERS: self._tell_address, ID_METHOD: self._tell_id})
-        own = {_CALLS: calls, AUTHORITY_METHOD: self._tell_authority}
-        self._streams = StreamServer({**handlers.stream, **own}, self._bridge.take, door)
+        own = {_CALLS: calls, AUTHORITY_METHOD: self._send_ca}
+        self._streams = StreamServer({**handlers.stream, **own}, self._bridge.take, admission)
 
     async def start(self, address: str) -> None:
         try:
@@ -53,10 +53,10 @@ class GrpcServer:
         return self.address.encode()
 
     async def _tell_id(self, _request: bytes) -> bytes:
-        return self._streams.door.deployment.encode()
+        return self._streams.admission.deployment.encode()
 
-    async def _tell_authority(self, stream: Stream) -> None:
-        if tls := self._streams.door.tls:
+    async def _send_ca(self, stream: Stream) -> None:
+        if tls := self._streams.admission.tls:
             await stream.send(tls.authority.encode())
 
     async def stop(self) -> None:

@@ -34,7 +34,7 @@ class _Accepted(SocketStream):
     def __init__(self, server: "StreamServer") -> None:
         super().__init__("stream from a client")
         self._server = server
-        self._door = server.door
+        self._door = server.admission
         self._greeted = False
         self._is_foreign = False
         """The client has named another deployment ID, so none of its messages may reach the handler."""
@@ -44,7 +44,7 @@ class _Accepted(SocketStream):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         assert self._socket is not None
-        self._door.lobby.enter(self.cancel, caller_at(self._socket))
+        self._door.pending_connections.enter(self.cancel, caller_at(self._socket))
 
     def _take(self, end: int, at: int = 0) -> int:
         if not self._greeted:
@@ -97,9 +97,9 @@ class _Accepted(SocketStream):
         """The caller behind the relay begins as every new connection does, with its own TLS."""
         self._door.admit(connection, relay := caller_at(connection))
         if not relay.name:
-            self._door.keeper.turn_away(relay, reason := "only a machine may pass a connection on")
+            self._door.keeper.reject(relay, reason := "only a machine may pass a connection on")
             raise NotTrusted(reason)
-        inner = relayed(connection, address if self._door.keeper.may_vouch(relay) else relay.address)
+        inner = relayed(connection, address if self._door.keeper.may_relay(relay) else relay.address)
         self._write(PING, b"")
         self._give_up_connection().set_protocol(stream := self._server.accept())
         stream.connection_made(inner)
@@ -123,7 +123,7 @@ class _Accepted(SocketStream):
 
     def connection_lost(self, error: Exception | None) -> None:
         if isinstance(error, ssl.SSLError) and self._before_tls is not None and not self._greeted:
-            self._door.keeper.turn_away(self._before_tls, explained(error))
+            self._door.keeper.reject(self._before_tls, explained(error))
         super().connection_lost(error)
         self._server.forget(self)
 
@@ -135,9 +135,9 @@ class StreamServer:
         self,
         handlers: Mapping[str, StreamHandler],
         on_grpc_client: Callable[[asyncio.Transport, bytes], None] = lambda connection, _: connection.abort(),
-        door: Admission | None = None,
+        admission: Admission | None = None,
     ) -> None:
-        self.door = door or Admission()
+        self.admission = admission or Admission()
         self.on_grpc_client = on_grpc_client
         self._handlers = handlers
         self._listener: asyncio.Server | None = None
@@ -161,11 +161,11 @@ class StreamServer:
         """Raises PeerUnavailable if there is no room."""
         if len(self._members) >= _MEMBERS_MAX:
             raise PeerUnavailable("open a stream: too many connections")
-        self.door.lobby.leave(stream.cancel)
+        self.admission.pending_connections.leave(stream.cancel)
         self._members.add(stream)
 
     def forget(self, stream: _Accepted) -> None:
-        self.door.lobby.leave(stream.cancel)
+        self.admission.pending_connections.leave(stream.cancel)
         self._members.discard(stream)
         self._streams.pop(stream, None)
 

@@ -92,8 +92,8 @@ class Tls:
         self.refresh()
         return self._context(False, ssl.CERT_REQUIRED)
 
-    def server_context(self, admits_strangers: bool) -> ssl.SSLContext:
-        return self._context(True, ssl.CERT_OPTIONAL if admits_strangers else ssl.CERT_REQUIRED)
+    def server_context(self, admits_unauthenticated: bool) -> ssl.SSLContext:
+        return self._context(True, ssl.CERT_OPTIONAL if admits_unauthenticated else ssl.CERT_REQUIRED)
 
     def web_context(self) -> ssl.SSLContext:
         """For HTTPS: it asks for no certificate."""
@@ -175,7 +175,7 @@ def new_context(authority: str | None, *, is_server: bool = False) -> ssl.SSLCon
     return context
 
 
-def authority_hash(certificate: str) -> str:
+def ca_hash(certificate: str) -> str:
     """The second half of every token. Raises ValueError if the text is no certificate."""
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).hexdigest()
 

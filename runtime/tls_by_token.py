@@ -9,7 +9,7 @@ import ssl
 from typing import Final
 
 from runtime.stream_client import connect
-from runtime.tls import Policy, authority_hash, new_context
+from runtime.tls import Policy, ca_hash, new_context
 from volume.errors import InvalidRequest, NotTrusted
 
 AUTHORITY_METHOD: Final = "/sixfold.runtime.Streams/Authority"
@@ -38,8 +38,8 @@ class TlsByToken(_Unchecked):
 
     async def client_context(self, address: str) -> ssl.SSLContext:
         if self._context is None:
-            authority = await authority_at(address)
-            if authority_hash(authority) != self._hash:
+            authority = await ca_at(address)
+            if ca_hash(authority) != self._hash:
                 raise NotTrusted(
                     f"{address} belongs to another cluster than the token, or the token is cut off"
                 )
@@ -47,7 +47,7 @@ class TlsByToken(_Unchecked):
         return self._context
 
 
-async def authority_at(address: str) -> str:
+async def ca_at(address: str) -> str:
     """The certificate that this control plane names as its authority. Nothing proves that."""
     stream = connect(address, AUTHORITY_METHOD, tls=_Unchecked())
     try:

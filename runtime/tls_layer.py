@@ -107,7 +107,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         """Take bytes from the socket."""
         self._incoming.write(data)
         try:
-            if self._on_ready is None or self._shake_hands():
+            if self._on_ready is None or self._handshake():
                 self._pass_up()
         except ssl.SSLError as error:
             self._fail(error)
@@ -117,7 +117,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         self._flush()  # the alert
         self._socket.close()
 
-    def _shake_hands(self) -> bool:
+    def _handshake(self) -> bool:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:

@@ -12,7 +12,7 @@ from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
-from sixfold.times import parse_length, parse_time, to_second
+from sixfold.times import parse_duration, parse_time, to_second
 
 
 def audit(
@@ -40,7 +40,7 @@ def audit(
 def _since_s(text: str) -> float:
     now = datetime.now().astimezone()
     try:
-        return now.timestamp() - parse_length(text).total_seconds()
+        return now.timestamp() - parse_duration(text).total_seconds()
     except CommandFailed:
         return parse_time(text, now).timestamp()
 

@@ -17,7 +17,7 @@ from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
-from sixfold.times import length_in_words, parse_length
+from sixfold.times import format_duration, parse_duration
 from volume.capacity import Load, Scaling
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -38,7 +38,7 @@ def parse_target(text: str) -> tuple[Load, float]:
 
 
 def _seconds(text: str) -> int:
-    seconds = int(text) if text.strip().isdecimal() else int(parse_length(text).total_seconds())
+    seconds = int(text) if text.strip().isdecimal() else int(parse_duration(text).total_seconds())
     return min(seconds, COOLDOWN_S_MAX + 1)  # the control plane rejects values above the maximum
 
 
@@ -123,6 +123,6 @@ def _in_words(cluster: str, scaling: Scaling) -> str:
     unit = "% CPU" if scaling.load is Load.CPU else " connections"
     return (
         f"{cluster} scales between {scaling.min_readers} and {scaling.max_readers} readers, with a"
-        f" target average of {scaling.target:g}{unit}. Cooldowns: {length_in_words(scaling.out_cooldown_s)}"
-        f" to scale out, {length_in_words(scaling.in_cooldown_s)} to scale in."
+        f" target average of {scaling.target:g}{unit}. Cooldowns: {format_duration(scaling.out_cooldown_s)}"
+        f" to scale out, {format_duration(scaling.in_cooldown_s)} to scale in."
     )

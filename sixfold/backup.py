@@ -27,7 +27,7 @@ from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, k
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.status import backup_line
-from sixfold.times import length_in_words, parse_length
+from sixfold.times import format_duration, parse_duration
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
@@ -50,7 +50,7 @@ def _rate(text: str) -> int:
 
 
 def _period(text: str) -> int:
-    if not (seconds := int(parse_length(text).total_seconds())):
+    if not (seconds := int(parse_duration(text).total_seconds())):
         raise typer.BadParameter(
             f"invalid retention period {text}: use a duration of at least one second, such as '7 days'"
         )
@@ -174,7 +174,7 @@ def _tell(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun:
         console.out(
             f"Started the continuous backup of {cluster} to {found.url}. `sixfold status` shows its progress."
         )
-        console.out(f"The backup's retention period is {length_in_words(found.keep_s)}.")
+        console.out(f"The backup's retention period is {format_duration(found.keep_s)}.")
     else:
         console.print(backup_line(found), soft_wrap=True)
 

@@ -15,7 +15,7 @@ import typer
 
 from archive.checking import BackupVerifier, VerificationResult
 from archive.holds import RENEW_S, hold, release
-from archive.recipes import RestorePlan, recipe_at
+from archive.recipes import RestorePlan, plan_restore
 from archive.store import BackupStore
 from launcher.local_cluster import DataDirectory
 from proto.archive_pb2 import BackupStatus
@@ -28,7 +28,7 @@ from sixfold.errors import CommandFailed
 from sixfold.master_key import use_master_key
 from sixfold.options import control_address
 from sixfold.output import console, counted, size_text
-from sixfold.ready import look
+from sixfold.ready import status_with_retry
 from sixfold.testing.temporary import reserved_ports, temporary_folder
 from volume.commit_stamps import wall_us
 from volume.database import EngineName
@@ -65,18 +65,24 @@ def verify(
     """
     tell: Callable[[str], None] = (lambda _: None) if as_json else console.out
     found = asyncio.run(_read_back(archive))
-    recipe = None if found.problems else asyncio.run(recipe_at(archive, asyncio.run(archive.index())))
+    restore_plan = (
+        None if found.problems else asyncio.run(plan_restore(archive, asyncio.run(archive.index())))
+    )
     reported_us = round(1e6 * reported.last_commit_s)
-    if recipe is not None and recipe.mark.lsn < reported.lsn and wall_us(recipe.mark.time_us) < reported_us:
+    if (
+        restore_plan is not None
+        and restore_plan.mark.lsn < reported.lsn
+        and wall_us(restore_plan.mark.time_us) < reported_us
+    ):
         found.problems.append(
-            f"the backup ends at {to_millisecond(wall_us(recipe.mark.time_us))}, but the cluster has uploaded commits"
+            f"the backup ends at {to_millisecond(wall_us(restore_plan.mark.time_us))}, but the cluster has uploaded commits"
             f" up to {to_millisecond(reported_us)}: the newest objects in log/ are missing"
         )
     kinds = f"{counted(found.bases, 'base backup')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'log chunk')}"
     tell("\n".join([*found.problems, f"Verified {size_text(found.size_bytes)}: {kinds} are intact."]))
     restored_s = None
-    if recipe is not None and trial is not None and not found.problems:
-        time_us = _restore_once(archive, key, recipe, trial.bindir(recipe.facts.engine))
+    if restore_plan is not None and trial is not None and not found.problems:
+        time_us = _restore_once(archive, key, restore_plan, trial.bindir(restore_plan.facts.engine))
         restored_s = time_us / 1e6
         tell(f"A test restore to {to_millisecond(time_us)} answered a query, and was removed.")
     if as_json:
@@ -106,14 +112,14 @@ async def _read_back(archive: BackupStore) -> VerificationResult:
         await release(archive, holder)
 
 
-def _restore_once(archive: BackupStore, key: KeySource | None, recipe: RestorePlan, bindir: str) -> int:
+def _restore_once(archive: BackupStore, key: KeySource | None, restore_plan: RestorePlan, bindir: str) -> int:
     """Run the test restore, and return the time of the last restored commit.
 
     The engine does not serve unless it has replayed its whole log.
     """
-    engine = recipe.facts.engine
-    size_bytes = sum(each.size_bytes for group in recipe.base.layers for each in group)
-    size_bytes += sum(each.size_bytes for each in recipe.pieces)
+    engine = restore_plan.facts.engine
+    size_bytes = sum(each.size_bytes for group in restore_plan.base.layers for each in group)
+    size_bytes += sum(each.size_bytes for each in restore_plan.pieces)
     others = _holders(archive)
     with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
         if shutil.disk_usage(commands.folder).free < COPIES * size_bytes:
@@ -141,7 +147,7 @@ def _holders(archive: BackupStore) -> set[str]:
 
 def _until_fetched(client: ControlClient) -> ClusterStatus:
     last, moved_s = None, time.monotonic()
-    while (found := look(client)).restore.state != "complete":
+    while (found := status_with_retry(client)).restore.state != "complete":
         if found.restore != last and not found.restore.problem:
             last, moved_s = found.restore, time.monotonic()
         if time.monotonic() - moved_s > _STUCK_S:

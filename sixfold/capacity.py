@@ -16,7 +16,7 @@ from sixfold.output import console
 from sixfold.pause_status import pause_lines
 from sixfold.ready import READY_S_MAX
 from sixfold.settings import is_taken
-from sixfold.times import parse_length
+from sixfold.times import parse_duration
 from volume.capacity import ACU_STEP, PAUSE_AFTER_S_MAX, check_capacity
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -53,7 +53,7 @@ QuietClients = Annotated[
 ]
 
 
-def wish_of(
+def capacity_request(
     gateway: bool | None,
     min_acu: float | None,
     max_acu: float | None,
@@ -61,31 +61,31 @@ def wish_of(
     quiet_clients: list[str] | None,
 ) -> Capacity | None:
     """Return the requested capacity settings, or None if no option was given."""
-    wish = Capacity(gateway=gateway, min_acu=min_acu, max_acu=max_acu)
+    spec = Capacity(gateway=gateway, min_acu=min_acu, max_acu=max_acu)
     if pause_after is not None:
         length = f"{pause_after} s" if pause_after.strip().isdecimal() else pause_after
-        wish.pause_after_s = min(math.ceil(parse_length(length).total_seconds()), PAUSE_AFTER_S_MAX + 1)
+        spec.pause_after_s = min(math.ceil(parse_duration(length).total_seconds()), PAUSE_AFTER_S_MAX + 1)
     if quiet_clients:
         names = (name.strip() for each in quiet_clients for name in each.split(","))
-        wish.quiet_clients.CopyFrom(Capacity.Names(all=dict.fromkeys(filter(None, names))))
-    return wish if wish.ListFields() else None
+        spec.quiet_clients.CopyFrom(Capacity.Names(all=dict.fromkeys(filter(None, names))))
+    return spec if spec.ListFields() else None
 
 
-def check_first_wish(wish: Capacity | None) -> None:
+def check_new_capacity(spec: Capacity | None) -> None:
     """Validate the capacity settings of a cluster that does not exist yet."""
-    if wish is not None:
-        check_capacity(capacity := capacity_from(wish))
-        if not capacity.pauses and (wish.HasField("pause_after_s") or capacity.quiet_clients):
+    if spec is not None:
+        check_capacity(capacity := capacity_from(spec))
+        if not capacity.pauses and (spec.HasField("pause_after_s") or capacity.quiet_clients):
             raise CommandFailed("--pause-after and --quiet-clients require auto-pause: add --min-acu 0")
 
 
 def apply(
-    client: ControlClient, cluster: str, wish: Capacity, *, is_here: bool, restart: bool = False
+    client: ControlClient, cluster: str, spec: Capacity, *, is_here: bool, restart: bool = False
 ) -> None:
     """Change the capacity, and wait until clients can connect again. `is_here` means that the cluster runs on
     this machine.
     """
-    client.change_capacity(SetCapacityRequest(cluster=cluster, capacity=wish, restart=restart))
+    client.change_capacity(SetCapacityRequest(cluster=cluster, capacity=spec, restart=restart))
     give_up_at = time.monotonic() + READY_S_MAX
     while not _is_settled(client, cluster, is_here=is_here):
         if time.monotonic() > give_up_at:
@@ -93,7 +93,7 @@ def apply(
                 f"the capacity of {cluster} was changed, but the cluster is not available yet: see"
                 " `sixfold status`"
             )
-        client.until_news()
+        client.wait_for_change()
 
 
 def _is_settled(client: ControlClient, cluster: str, *, is_here: bool) -> bool:
@@ -127,12 +127,12 @@ def capacity(
     On a single machine, enabling or disabling the gateway restarts the writer,
     so clients may have to reconnect.
     """
-    wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
+    spec = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
     with ControlClient(control_address(dir, control)) as client:
         if all(each.name != cluster or each.is_snapshot for each in client.describe()):
             raise CommandFailed(no_such_cluster(cluster))
-        if wish is not None:
-            apply(client, cluster, wish, is_here=control is None)
+        if spec is not None:
+            apply(client, cluster, spec, is_here=control is None)
         found = client.status(cluster)
     for line in _summary(found):
         console.out(line)

@@ -24,8 +24,8 @@ from sixfold.capacity import (
     MinAcu,
     PauseAfter,
     QuietClients,
-    check_first_wish,
-    wish_of,
+    capacity_request,
+    check_new_capacity,
 )
 from sixfold.catch_up import catch_up
 from sixfold.control_client import ControlClient
@@ -35,9 +35,9 @@ from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
-from sixfold.ready import look, until_writer_serves, wait_until_ready
+from sixfold.ready import status_with_retry, until_writer_serves, wait_until_ready
 from sixfold.temporary_clone import TTL_S, deleted_at_exit
-from sixfold.times import length_in_words, parse_length, parse_time, to_second
+from sixfold.times import format_duration, parse_duration, parse_time, to_second
 from volume.database import EngineName, engine_called
 from volume.errors import LsnCollected, no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -69,12 +69,12 @@ def create(
 ) -> None:
     """Create an empty cluster on the same storage nodes, with either engine."""
     began_s = time.monotonic()
-    check_first_wish(wish := wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client:
         chosen = engine or engine_called(client.status().engine)
         if control is None:
             fetch_for(DataDirectory(dir), chosen)
-        made = client.create_empty_cluster(new, chosen, wish)
+        made = client.create_empty_cluster(new, chosen, spec)
         found = _until_ready(client, made.instance, new, dir, control)
     console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - began_s:.1f} s.")
     for line in how_to_reach(found, DataDirectory(dir)):
@@ -118,14 +118,14 @@ def clone(
     subscriptions, foreign servers, WAL archiving and scheduled jobs. The
     command lists these, and how to enable them.
     """
-    began_s, ttl_s = time.monotonic(), 0 if ttl is None else math.ceil(parse_length(ttl).total_seconds())
+    began_s, ttl_s = time.monotonic(), 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
     if ttl is not None and not ttl_s:
         raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
-    check_first_wish(wish := wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
         catch_up(client, cluster, at)
         with _explaining_early_times(client, cluster):
-            made = client.create_cluster(cluster, new, moment_us(at), ttl_s, wish)
+            made = client.create_cluster(cluster, new, moment_us(at), ttl_s, spec)
         ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
         found = _until_ready(client, made.instance, new, dir, control)
         landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
@@ -216,7 +216,7 @@ def backtrack(
                 return
             done = client.backtrack(cluster, time_us)
         until_writer_serves(client, done.term, cluster)
-        found, took_s = look(client, cluster), time.monotonic() - began_s
+        found, took_s = status_with_retry(client, cluster), time.monotonic() - began_s
         back = command("backtrack", _with_offset(int(done.left_s)), dir=dir, control=control, cluster=cluster)
         console.out(f"Backtracked {cluster} to {to_millisecond(done.landed.time_us)} in {took_s:.1f} s.")
         print_disabled(found)
@@ -243,11 +243,11 @@ def window(
     """
     with ControlClient(control_address(dir, control)) as client:
         if length is not None:
-            client.set_window(cluster, int(parse_length(length).total_seconds()))
+            client.set_window(cluster, int(parse_duration(length).total_seconds()))
         found = next((each.volume for each in client.clusters() if each.volume.name == cluster), None)
     if found is None:
         raise CommandFailed(no_such_cluster(cluster))
-    kept = f"{length_in_words(found.window_s)} of history" if found.window_s else "no history"
+    kept = f"{format_duration(found.window_s)} of history" if found.window_s else "no history"
     console.out(f"{cluster} retains {kept}.")
     if found.readable_since_s:
         console.out(f"The earliest restorable time is {to_second(found.readable_since_s)}.")

@@ -19,7 +19,7 @@ import typer
 from launcher import pids
 from launcher.local_cluster import DataDirectory
 from runtime.addresses import address_at, host_and_port
-from runtime.aws_signature import KEY_FILE, REGION, AccessKey, read_key_pair
+from runtime.aws_signature import KEY_FILE, REGION, AccessKey, read_access_key
 from runtime.deployment import wrong_deployment
 from runtime.objects import write_privately
 from sixfold.api_access import parse_api, url_of
@@ -59,7 +59,7 @@ def console(
         )
     url, own = url_of(parse_api(api) if api else _api_address(folder, control)), folder.data_dir("api")
     try:
-        keys = AccessKey(key_id_of(token), aws_secret_of(token)) if token else read_key_pair(own / KEY_FILE)
+        keys = AccessKey(key_id_of(token), aws_secret_of(token)) if token else read_access_key(own / KEY_FILE)
         link, valid_s = _new_link(url, keys)
     except PermissionError as error:
         raise CommandFailed(

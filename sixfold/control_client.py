@@ -16,7 +16,7 @@ from clients.control import CONTROL, Routes, endpoints_after
 from clients.instance import INSTANCE
 from clients.machines import MACHINES
 from clients.meter import METER
-from clients.regions import REGIONS, standing_from
+from clients.regions import REGIONS, region_state_from
 from clients.restores import RESTORES
 from clients.service import Reply, Service
 from control_plane.decisions.model import Instance, InstanceReport, WriterTerm
@@ -67,7 +67,7 @@ unreachable machine.
 CHECK_TABLES_S_MAX: Final = 600.0
 """MySQL reads the definition of every column."""
 
-NEWS_S_MAX: Final = 0.5
+LONG_POLL_S_MAX: Final = 0.5
 AWAY_S: Final = 0.1
 
 _RESTART: Final = (
@@ -270,11 +270,13 @@ class ControlClient:
         """Return the current routes: the endpoints, and the instances of all clusters."""
         return self._run(lambda transport: endpoints_after(transport, self._address, 0, wait_s=0.0))
 
-    def until_news(self) -> None:
+    def wait_for_change(self) -> None:
         """Return when an instance starts or stops serving clients, or after NEWS_S_MAX. The first call returns at once."""
         try:
             self._version = self._run(
-                lambda transport: endpoints_after(transport, self._address, self._version, wait_s=NEWS_S_MAX)
+                lambda transport: endpoints_after(
+                    transport, self._address, self._version, wait_s=LONG_POLL_S_MAX
+                )
             ).version
         except VolumeError:
             time.sleep(AWAY_S)  # the control plane may be restarting
@@ -320,7 +322,9 @@ class ControlClient:
     def ask_region(self, request: Message) -> RegionState:
         """Send a request of proto/regions.proto, and return the region state."""
         reply, address = regions_pb2.Standing, self._address
-        return standing_from(self._run(lambda it: REGIONS.ask(it, address, request, reply, 2 * SLOW_S_MAX)))
+        return region_state_from(
+            self._run(lambda it: REGIONS.ask(it, address, request, reply, 2 * SLOW_S_MAX))
+        )
 
     def ask(self, service: Service, request: Message, reply: type[Reply]) -> Reply:
         return self._run(lambda it: service.ask(it, self._address, request, reply, CHANGE_S_MAX))

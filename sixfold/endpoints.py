@@ -8,7 +8,7 @@ import typer
 from rich import box
 from rich.table import Table
 
-from endpoints.choice import in_order, readers_or_writer
+from endpoints.choice import rank_targets, readers_or_writer
 from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -57,8 +57,8 @@ def endpoints(
         raise CommandFailed("the reader endpoint cannot be removed")
     with ControlClient(control_address(dir, control)) as client:
         if add is not None:
-            wish = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
-            console.out(f"Endpoint {add} is listening on {_put(client, wish)}.")
+            spec = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
+            console.out(f"Endpoint {add} is listening on {_put(client, spec)}.")
         elif remove is not None:
             if cluster == MAIN_VOLUME:
                 client.remove_endpoint(remove)
@@ -69,19 +69,19 @@ def endpoints(
             console.print(_table(cluster, client))
 
 
-def _put(client: ControlClient, wish: Endpoint) -> str:
+def _put(client: ControlClient, spec: Endpoint) -> str:
     """Add or change a custom endpoint, and return its address. A new one gets its own port in `main`, and its
     own host elsewhere.
     """
-    known = _endpoints_of(client, wish.cluster)
-    wish = replace(known.get(wish.name, wish), only=wish.only, besides=wish.besides)
-    if wish.cluster == MAIN_VOLUME:
-        address = wish.address or _free_address({name: each.address for name, each in known.items()})
-        client.set_endpoint(replace(wish, address=address))
+    known = _endpoints_of(client, spec.cluster)
+    spec = replace(known.get(spec.name, spec), only=spec.only, besides=spec.besides)
+    if spec.cluster == MAIN_VOLUME:
+        address = spec.address or _free_address({name: each.address for name, each in known.items()})
+        client.set_endpoint(replace(spec, address=address))
         return address
-    told = CustomEndpoint(name=wish.name, only=wish.only, besides=wish.besides, spread=wish.spread)
-    client.change_cluster(PutEndpointRequest(cluster=wish.cluster, endpoint=told))
-    return _endpoints_of(client, wish.cluster)[wish.name].address
+    told = CustomEndpoint(name=spec.name, only=spec.only, besides=spec.besides, spread=spec.spread)
+    client.change_cluster(PutEndpointRequest(cluster=spec.cluster, endpoint=told))
+    return _endpoints_of(client, spec.cluster)[spec.name].address
 
 
 def _endpoints_of(client: ControlClient, cluster: str) -> dict[str, Endpoint]:
@@ -119,7 +119,7 @@ def _table(cluster: str, client: ControlClient) -> Table:
             SAME_PORT_READER_ENDPOINT,
             GATEWAY_ENDPOINT,
         ):
-            members = [each for each in in_order(endpoint, here, {}) if each.serves]
+            members = [each for each in rank_targets(endpoint, here, {}) if each.serves]
             readers = members if endpoint.spread is BalancingPolicy.ALL else readers_or_writer(members)
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
     for target in here:

@@ -11,9 +11,9 @@ from typing import Annotated, Final
 
 import typer
 
-from archive.recipes import RestorePlan, recipe_at
+from archive.recipes import RestorePlan, plan_restore
 from archive.store import BackupStore
-from clients.regions import FIRST_STANDING
+from clients.regions import FIRST_REGION_STATE
 from launcher.local_cluster import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
 from runtime.object_access import ObjectStoreAccess
@@ -96,10 +96,10 @@ def follow(
     check_ports(spec, ())
     check_engines(folder, replace(settings, engine=engine))
     use_master_key(folder, key)
-    standing = _join(primary, own, access)
-    file = folder.data_dir(spec.control.id) / FIRST_STANDING
+    region_state = _join(primary, own, access)
+    file = folder.data_dir(spec.control.id) / FIRST_REGION_STATE
     try:
-        _save(standing, file)
+        _save(region_state, file)
         if password:
             write_password(folder.password_file, password)
         restore_from(backup, MAIN_VOLUME, dir, settings)
@@ -112,22 +112,22 @@ def follow(
     except (CommandFailed, VolumeError, OSError) as error:
         if not folder.exists():
             file.unlink(missing_ok=True)
-        undo = command("leave", standing.own, dir=dir, control=primary.control)
+        undo = command("leave", region_state.own, dir=dir, control=primary.control)
         raise CommandFailed(
-            f"{error}. The primary retains log for {standing.own} until you run `{undo}`"
+            f"{error}. The primary retains log for {region_state.own} until you run `{undo}`"
         ) from error
     console.out(
-        f"Created the secondary region {standing.own} of {primary.sql} in {time.monotonic() - began_s:.1f} s."
+        f"Created the secondary region {region_state.own} of {primary.sql} in {time.monotonic() - began_s:.1f} s."
     )
-    _say_what_next(spec, standing, dir)
+    _say_what_next(spec, region_state, dir)
 
 
-def _say_what_next(spec: DeploymentSpec, standing: RegionState, dir: Path) -> None:
+def _say_what_next(spec: DeploymentSpec, region_state: RegionState, dir: Path) -> None:
     console.out(f"  {spec.process('endpoints').address} serves reads")
     console.out(f"  {spec.endpoint} routes to the primary")
     console.out(f"  {command('regions', dir=dir)}")
-    if os.environ.get("SIXFOLD_TOKEN") and standing.charter:
-        giving = command("region-token", standing.charter.primary.name, dir=dir)
+    if os.environ.get("SIXFOLD_TOKEN") and region_state.charter:
+        giving = command("region-token", region_state.charter.primary.name, dir=dir)
         console.out(f"Next, give it an access token of the primary: {giving}")
 
 
@@ -139,7 +139,7 @@ def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionStat
     try:
         with ControlClient(control_address(DEFAULT_DIR, primary.control)) as client:
             request = pb.JoinRequest(region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)))
-            standing = client.ask_region(request)
+            region_state = client.ask_region(request)
     except NotTrusted as error:
         raise CommandFailed(f"{error}. {_TO_MACHINES}") from error
     except PeerUnavailable as error:
@@ -149,7 +149,7 @@ def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionStat
         ) from error
     with console.status("waiting for the backup's next upload"):
         asyncio.run(_until_backed_up(backup, joined_s))
-    return standing
+    return region_state
 
 
 async def _until_backed_up(access: ObjectStoreAccess, time_s: float) -> RestorePlan:
@@ -161,16 +161,16 @@ async def _until_backed_up(access: ObjectStoreAccess, time_s: float) -> RestoreP
     while True:
         index, is_late = await archive.index(), time.monotonic() > give_up_at
         if is_late or any(span.bases for span in index.spans):
-            recipe = await recipe_at(archive, index)
-            if is_late or wall_us(recipe.mark.time_us) >= 1e6 * time_s:
-                return recipe
+            restore_plan = await plan_restore(archive, index)
+            if is_late or wall_us(restore_plan.mark.time_us) >= 1e6 * time_s:
+                return restore_plan
         await asyncio.sleep(_LOOK_S)
 
 
-def _save(standing: RegionState, path: Path) -> None:
+def _save(region_state: RegionState, path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("wb") as file:
-        file.write(pb.Standing(**asdict(standing)).SerializeToString())
+        file.write(pb.Standing(**asdict(region_state)).SerializeToString())
         file.flush()
         os.fsync(file.fileno())
 

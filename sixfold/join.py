@@ -23,7 +23,7 @@ from sixfold.errors import CommandFailed
 from sixfold.hosts import TypedAddress, address_towards, own_address, parse_address, parse_zone, resolve
 from sixfold.layout import BASE_PORTS
 from sixfold.machine_up import check_machine_ports
-from sixfold.master_key import MasterKeyCommand, check_outside, key_source, take_cluster_key, use_master_key
+from sixfold.master_key import MasterKeyCommand, check_outside, key_source, store_data_key, use_master_key
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, token_in_environment
 from sixfold.output import console
 from sixfold.up import Api, Detach, MySql, Postgres, engine_options, run
@@ -139,7 +139,7 @@ def _read_token(file: Path | None) -> str:
 
 
 def _join(
-    folder: DataDirectory, other: TypedAddress, wish: MachineSpec, token: str, master: KeySource | None
+    folder: DataDirectory, other: TypedAddress, spec: MachineSpec, token: str, master: KeySource | None
 ) -> None:
     """Join the deployment. cluster.json is written last, and until then the same join token can be used
     again.
@@ -149,10 +149,10 @@ def _join(
 
     control = _find_control(other, token)
     host, port = host_and_port(control.address)
-    wish = replace(wish, host=wish.host or address_towards(host))
-    if wish.host == host:
+    spec = replace(spec, host=spec.host or address_towards(host))
+    if spec.host == host:
         raise CommandFailed(f"{other} is this machine: specify another running machine of the deployment")
-    check_machine_ports(wish.host, port - CONTROL_PORTS[0], "all machines of a deployment use the same ports")
+    check_machine_ports(spec.host, port - CONTROL_PORTS[0], "all machines of a deployment use the same ports")
     if folder.path.is_dir() and any(folder.path.glob("*/log")):
         raise CommandFailed(
             f"{folder.path} contains files of an earlier deployment: choose an empty directory with --dir"
@@ -162,23 +162,23 @@ def _join(
     key_ids = [each.id for each in master.candidates()] if master else [""]
     request = pb.JoinRequest(
         secret=token.partition(".")[0],
-        name=wish.name,
-        az=wish.az,
-        host=wish.host,
+        name=spec.name,
+        az=spec.az,
+        host=spec.host,
         certificate_request=make_request(key).encode(),
         master_key=key_ids[0],
         other_master_keys=key_ids[1:],
     )
     with ControlClient(control) as client:
         reply = client.join(request)
-    take_cluster_key(folder, master, reply.wrapped_key)
+    store_data_key(folder, master, reply.wrapped_key)
     write_identity(folder.tls_dir, reply.authority.decode(), reply.certificate.decode(), key)
     write_password(folder.password_file, reply.password)
     write_privately(folder.data_dir("api") / KEY_FILE, reply.api_key_file)
     folder.save_control_planes(reply.control_planes)
-    empty = DeploymentSpec("", 0, 0, "", (), machine=replace(wish, name=reply.name))
+    empty = DeploymentSpec("", 0, 0, "", (), machine=replace(spec, name=reply.name))
     folder.save(with_settings(empty, reply.settings))
-    console.out(f"Joined the deployment as {reply.name}, in {wish.az}, at {wish.host}.")
+    console.out(f"Joined the deployment as {reply.name}, in {spec.az}, at {spec.host}.")
 
 
 def _find_control(other: TypedAddress, token: str) -> ControlTarget:

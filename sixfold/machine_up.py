@@ -84,7 +84,7 @@ def check_machine_ports(host: str, base_port: int, advice: str) -> None:
             raise CommandFailed(f"{address} is in use by another program; {advice}")
 
 
-def make_way(folder: DataDirectory, spec: DeploymentSpec, settings: Settings) -> None:
+def prepare_bootstrap(folder: DataDirectory, spec: DeploymentSpec, settings: Settings) -> None:
     """Prepare for `found`: check the ports, and stop the deployment if it runs on loopback. Raises
     CommandFailed.
     """
@@ -161,7 +161,7 @@ def wait_for_machine(folder: DataDirectory, process: pids.Child | None, readers:
                     f"{machine.name} is not ready: it is still waiting for {', '.join(problems)}."
                     f" Startup continues in the background; `{watch}` shows the progress."
                 )
-            client.until_news()
+            client.wait_for_change()
 
 
 def has_broken_process(folder: DataDirectory) -> bool:

@@ -71,7 +71,7 @@ def use_master_key(folder: DataDirectory, source: KeySource | None) -> None:
             replace(found, source=source).save(folder.encryption_file)
 
 
-def take_cluster_key(folder: DataDirectory, source: KeySource | None, wrapped: bytes) -> None:
+def store_data_key(folder: DataDirectory, source: KeySource | None, wrapped: bytes) -> None:
     """Store the data key on a joining machine. `wrapped` comes from the control plane, which has compared the
     master key IDs.
     """

@@ -14,7 +14,7 @@ from sixfold.errors import CommandFailed
 from sixfold.layout import HOST, next_storage
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
 from sixfold.output import console, counted
-from sixfold.ready import look, wait_until_ready
+from sixfold.ready import status_with_retry, wait_until_ready
 from sixfold.settings import is_taken
 from sixfold.status_tables import copied, segment_name
 
@@ -141,7 +141,7 @@ def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
     told: dict[str, str] = {}
     stuck_since = time.monotonic()
     while True:
-        found = look(control)
+        found = status_with_retry(control)
         for each in found.changes:
             if each.from_ == node and told.get(name := segment_name(each)) != each.to:
                 told[name] = each.to
@@ -156,7 +156,7 @@ def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
         if len(own.stuck) < own.segments:
             stuck_since = time.monotonic()
         elif time.monotonic() - stuck_since > STUCK_S:
-            raise CommandFailed(nowhere_to_go(own))
+            raise CommandFailed(no_room_message(own))
         spinner.update(progress(own, found))
         time.sleep(LOOK_EVERY_S)
 
@@ -182,7 +182,7 @@ def waiting_for(node: str, found: pb.ClusterStatus) -> str:
     )
 
 
-def nowhere_to_go(own: pb.Node) -> str:
+def no_room_message(own: pb.Node) -> str:
     return (
         f"cannot move {counted(own.segments, 'segment')} of {own.id}: no other node has room, because a"
         f" node holds at most one segment of a group, and a zone two. Run `sixfold add-node --az {own.az}`"

@@ -2,7 +2,7 @@
 
 from proto.status_pb2 import CapacityStatus, ClusterStatus, GatewayStatus
 from sixfold.output import counted
-from sixfold.times import length_in_words, to_second
+from sixfold.times import format_duration, to_second
 
 
 def pause_lines(found: ClusterStatus) -> list[str]:
@@ -18,7 +18,7 @@ def _pausing(capacity: CapacityStatus, *, paused: bool) -> list[str]:
         ]
     else:
         why = f" Last postponed because {capacity.awake_because}." if capacity.awake_because else ""
-        lines = [f"Auto-pause after {length_in_words(capacity.pause_after_s)} of inactivity.{why}"]
+        lines = [f"Auto-pause after {format_duration(capacity.pause_after_s)} of inactivity.{why}"]
     if capacity.woken_by:
         lines.append(f"Last resumed at {to_second(capacity.woken_s)} by {capacity.woken_by}.")
     if capacity.quiet_clients:

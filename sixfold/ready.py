@@ -61,7 +61,7 @@ class StartDeadline:
         return time.monotonic() >= self._at_s
 
 
-def look(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.ClusterStatus:
+def status_with_retry(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.ClusterStatus:
     """Return the status, retrying while the control plane is briefly unreachable."""
     give_up_at = time.monotonic() + SILENCE_S_MAX
     while True:
@@ -91,7 +91,7 @@ def wait_until_ready(
     deadline = StartDeadline(READY_S_MAX)
     with console.status(f"waiting for {id}"):
         while True:
-            found = look(control, cluster)
+            found = status_with_retry(control, cluster)
             process = next((each for each in found.processes if each.id == id), None)
             problem = problem_of(folder, process, found) if process else "not started yet"
             if not problem:
@@ -99,7 +99,7 @@ def wait_until_ready(
             deadline.watch(found.instances)
             if deadline.has_passed:
                 raise did_not_start(folder, id, problem)
-            control.until_news()
+            control.wait_for_change()
 
 
 def until_others_serve(folder: DataDirectory, control: ControlClient) -> None:
@@ -115,7 +115,7 @@ def until_others_serve(folder: DataDirectory, control: ControlClient) -> None:
                 how = command("status", dir=folder.path, cluster=cluster)
                 console.out(f"{cluster} is not available yet: see `{how}`")
                 break
-            control.until_news()
+            control.wait_for_change()
 
 
 def _is_settled(instance: pb.Instance) -> bool:
@@ -129,18 +129,20 @@ def _instances(control: ControlClient, cluster: str) -> Sequence[pb.Instance]:
         return []
 
 
-def awake(control: ControlClient, cluster: str, who: str, *, with_readers: bool = False) -> pb.ClusterStatus:
+def resume_and_wait(
+    control: ControlClient, cluster: str, who: str, *, with_readers: bool = False
+) -> pb.ClusterStatus:
     """Resume a paused cluster, and return its status once the writer serves or the deadline passes."""
     deadline = StartDeadline(OTHERS_S_MAX)
     while True:
         control.change_capacity(WakeRequest(cluster=cluster, who=who))
-        found = look(control, cluster)
+        found = status_with_retry(control, cluster)
         serving = {each.id for each in found.instances if each.report.serves or each.report.stands_by}
         needed = {each.id for each in found.instances if with_readers or each.id == found.writer}
         deadline.watch(found.instances)
         if needed <= serving or deadline.has_passed:
             return found
-        control.until_news()
+        control.wait_for_change()
 
 
 def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
@@ -153,10 +155,11 @@ def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
         deadline.watch(_instances(control, cluster))
         if deadline.has_passed or newest.term >= term + CRASHES_MAX:
             reasons = (
-                f"{each.id}: {each.failure or each.state}" for each in look(control, cluster).instances
+                f"{each.id}: {each.failure or each.state}"
+                for each in status_with_retry(control, cluster).instances
             )
             raise CommandFailed(f"no writer is accepting connections. {'; '.join(reasons)}")
-        control.until_news()
+        control.wait_for_change()
 
 
 def problem_of(folder: DataDirectory, process: pb.Process, found: pb.ClusterStatus) -> str:

@@ -14,9 +14,9 @@ from sixfold.disabled import print_disabled
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console
-from sixfold.ready import READY_S_MAX, look
+from sixfold.ready import READY_S_MAX, status_with_retry
 from sixfold.region_status import backup_warning, exact_time, region_notes, regions_table
-from sixfold.times import parse_length
+from sixfold.times import parse_duration
 from volume.regions import PrimaryTerm, RegionState
 
 _NO_LIMIT: Final = ("off", "none")
@@ -58,7 +58,7 @@ def parse_limit(text: str) -> float:
     text = text.strip().lower()
     if text in _NO_LIMIT:
         return 0.0
-    if seconds := parse_length(f"{text} s" if text[-1:].isdecimal() else text).total_seconds():
+    if seconds := parse_duration(f"{text} s" if text[-1:].isdecimal() else text).total_seconds():
         return seconds
     raise CommandFailed("the lag limit must be at least 1 second, or off")
 
@@ -76,10 +76,10 @@ def switchover(
     """Make a secondary region the primary, without data loss. The old primary becomes a secondary."""
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
-        reign = _until_begun(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
-        warning = backup_warning(look(client).regions)
+        primary_term = _until_begun(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
+        warning = backup_warning(status_with_retry(client).regions)
     console.out(
-        f"Switched over to {reign.primary} in {time.monotonic() - began_s:.1f} s. No commits were lost."
+        f"Switched over to {primary_term.primary} in {time.monotonic() - began_s:.1f} s. No commits were lost."
     )
     if warning:
         typer.echo(f"Warning: {warning}", err=True)
@@ -98,19 +98,19 @@ def promote(
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         before = client.status().regions
-        standing = client.ask_region(pb.PromoteRequest(force=force))
-        reign = _until_begun(client, standing)
-        after = look(client)
-    console.out(f"Promoted {reign.primary} to primary in {time.monotonic() - began_s:.1f} s.")
+        region_state = client.ask_region(pb.PromoteRequest(force=force))
+        primary_term = _until_begun(client, region_state)
+        after = status_with_retry(client)
+    console.out(f"Promoted {primary_term.primary} to primary in {time.monotonic() - began_s:.1f} s.")
     console.out(
-        f"It has everything that {before.primary} committed up to {exact_time(reign.cut_s)}, {max(0.0, reign.since_s - reign.cut_s):.1f}"
+        f"It has everything that {before.primary} committed up to {exact_time(primary_term.cut_s)}, {max(0.0, primary_term.since_s - primary_term.cut_s):.1f}"
         " s before the promotion. Later commits are missing here."
     )
     console.out(
         f"When {before.primary} returns, it saves them in a snapshot, and becomes a secondary region."
         " Until then, keep clients away from it."
     )
-    if before.max_lag_s and standing.charter and not standing.charter.max_lag_s:
+    if before.max_lag_s and region_state.charter and not region_state.charter.max_lag_s:
         console.out("Disabled the lag limit, because no secondary region remains.")
     print_disabled(after)
     if warning := backup_warning(after.regions):
@@ -127,7 +127,7 @@ def leave_region(client: ControlClient, region: str | None) -> None:
         )
         return
     console.out(f"Detached {last.own}. It now accepts writes.")
-    print_disabled(look(client))
+    print_disabled(status_with_retry(client))
     if last.charter and last.charter.region(last.own):
         console.out(
             f"{last.charter.primary.name} was unreachable, and still retains log for this region: run"
@@ -135,21 +135,21 @@ def leave_region(client: ControlClient, region: str | None) -> None:
         )
 
 
-def _until_begun(client: ControlClient, standing: RegionState) -> PrimaryTerm:
-    assert standing.charter is not None
-    reign = standing.charter.reign
+def _until_begun(client: ControlClient, region_state: RegionState) -> PrimaryTerm:
+    assert region_state.charter is not None
+    primary_term = region_state.charter.primary_term
     until_regions(
         client,
-        lambda found: any(each.id == reign.id and each.begun for each in found.reigns),
-        f"{reign.primary} is the primary, but is not accepting connections yet",
+        lambda found: any(each.id == primary_term.id and each.begun for each in found.reigns),
+        f"{primary_term.primary} is the primary, but is not accepting connections yet",
     )
-    return reign
+    return primary_term
 
 
 def until_regions(client: ControlClient, condition: Callable[[pb.GlobalStatus], bool], failure: str) -> None:
     give_up_at = time.monotonic() + READY_S_MAX
-    while not condition(found := look(client).regions):
+    while not condition(found := status_with_retry(client).regions):
         if found.trouble or time.monotonic() > give_up_at:
             states = "; ".join(f"{each.name}: {each.state}" for each in found.members)
             raise CommandFailed(f"{failure} ({found.trouble or states})")
-        client.until_news()
+        client.wait_for_change()

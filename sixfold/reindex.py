@@ -9,7 +9,7 @@ from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
-from sixfold.ready import awake
+from sixfold.ready import resume_and_wait
 from volume.database import EngineName, StaleIndex
 from volume.ids import MAIN_VOLUME
 
@@ -22,7 +22,7 @@ def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = 
     with ControlClient(control_address(dir, control)) as client:
         found = client.status(cluster)
         if found.paused and found.engine != EngineName.MYSQL:
-            found = awake(client, cluster, "`sixfold reindex`")
+            found = resume_and_wait(client, cluster, "`sixfold reindex`")
     if found.engine == EngineName.MYSQL:
         raise CommandFailed("reindex applies only to PostgreSQL: MySQL's collations never change")
     reports = [each.report for each in found.instances]

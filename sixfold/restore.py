@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import typer
 
 from archive.contents import BackupIndex, ClusterProperties
-from archive.recipes import RestorePlan, earliest_us, recipe_at, recipe_of_snapshot
+from archive.recipes import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
 from archive.store import BackupStore
 from control_plane.decisions.rules import check_name
 from launcher.local_cluster import AWAITS_RESTORE, DataDirectory, DeploymentSpec
@@ -38,7 +38,7 @@ from sixfold.master_key import (
 )
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
 from sixfold.output import console, size_text
-from sixfold.ready import look, problem_of
+from sixfold.ready import problem_of, status_with_retry
 from sixfold.settings import Settings, check_engines, new_spec
 from sixfold.source_binaries import with_source_binaries
 from sixfold.starting import start_processes
@@ -135,18 +135,18 @@ def restore_from(
             f"{to_millisecond(time_us)} is in the future; omit --at to restore to the latest restorable time"
         )
     if control is None:
-        recipe = asyncio.run(_look_into(access, time_us, snapshot))
+        restore_plan = asyncio.run(_look_into(access, time_us, snapshot))
         if not folder.exists():
-            settings = with_source_binaries(settings, recipe.facts.engine, access.url)
+            settings = with_source_binaries(settings, restore_plan.facts.engine, access.url)
         use_master_key(folder, None if folder.exists() and folder.is_encrypted else key)
-        cluster = _start(folder, new, recipe.facts, settings)
+        cluster = _start(folder, new, restore_plan.facts, settings)
     elif settings != _NO_SETTINGS:
         raise CommandFailed(
             "--base-port, --set, --postgres and --mysql apply only to a deployment on this machine"
         )
     watch = command("status", dir=dir, control=control, cluster=cluster)
     with ControlClient(control_address(dir, control)) as client:
-        look(client)  # raises if the control plane is too old for this
+        status_with_retry(client)  # raises if the control plane is too old for this
         client.restore(access, cluster, time_us, snapshot)
         try:
             return _until_it_answers(client, folder, cluster, watch)
@@ -154,7 +154,7 @@ def restore_from(
             console.out(f"The restore continues in the background. `{watch}` shows its progress.")
             raise typer.Exit(INTERRUPTED) from None
         except CommandFailed:
-            if control is None and look(client).restore.state == "failed":
+            if control is None and status_with_retry(client).restore.state == "failed":
                 stop(folder, folder.load())  # the deployment has no cluster
             raise
 
@@ -164,17 +164,17 @@ async def _look_into(access: ObjectStoreAccess, time_us: int | None, snapshot: s
     archive = BackupStore(open_objects(access))
     index = await archive.index()
     _tell_contents(access.url, index)
-    recipe = await (
-        recipe_of_snapshot(archive, index, snapshot)
+    restore_plan = await (
+        plan_snapshot_restore(archive, index, snapshot)
         if snapshot
-        else recipe_at(archive, index, time_us, round(1e6 * time.time()))
+        else plan_restore(archive, index, time_us, round(1e6 * time.time()))
     )
-    layers = sum(layer.size_bytes for group in recipe.base.layers for layer in group)
-    size = size_text(layers + sum(piece.size_bytes for piece in recipe.pieces))
-    moment = to_millisecond(wall_us(recipe.mark.time_us))
-    which = "The latest restorable time is" if recipe.is_end else "The restore point is"
+    layers = sum(layer.size_bytes for group in restore_plan.base.layers for layer in group)
+    size = size_text(layers + sum(piece.size_bytes for piece in restore_plan.pieces))
+    moment = to_millisecond(wall_us(restore_plan.mark.time_us))
+    which = "The latest restorable time is" if restore_plan.is_end else "The restore point is"
     console.out(f"{which} {moment}: {size} per copy.")
-    return recipe
+    return restore_plan
 
 
 def _tell_contents(url: str, index: BackupIndex) -> None:
@@ -192,7 +192,7 @@ def _start(folder: DataDirectory, new: str, facts: ClusterProperties, settings: 
         start_processes(folder, settings)
         spec = folder.load()
         with ControlClient(control_address(folder.path)) as client:
-            found = look(client)
+            found = status_with_retry(client)
         if not spec.awaits_restore or found.HasField("volume") or found.restore.state == "preparing":
             fetch_for(folder, engine)
             return spec.cluster_called(new)
@@ -227,7 +227,7 @@ def _until_it_answers(
     give_up_at = time.monotonic() + _STUCK_S
     with console.status("restoring") as spinner:
         while True:
-            found = look(client, cluster)
+            found = status_with_retry(client, cluster)
             state, problem = found.restore.state, found.restore.problem
             if state in ("", "failed"):
                 raise CommandFailed(f"nothing was restored: {problem or 'the restore was deleted'}")
@@ -247,7 +247,7 @@ def _until_it_answers(
                     f"the restore is stalled: {problem}. It keeps retrying; `{watch}` shows its progress"
                 )
             spinner.update(problem.replace("[", r"\[") or "storage nodes are reading the backup's log")
-            client.until_news()
+            client.wait_for_change()
 
 
 def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, control: str | None) -> None:

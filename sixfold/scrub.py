@@ -52,7 +52,7 @@ def scrub(
         raise typer.Exit(INTERRUPTED) from None
     for line in (*lines(replies), summary(replies)):
         console.out(line)
-    if not is_sound(replies):
+    if not is_intact(replies):
         raise typer.Exit(1)
 
 
@@ -103,15 +103,15 @@ def summary(replies: Replies) -> str:
     """Return a line such as "scrubbed 12 layers, 340 frames, 1.2 GiB on 6 nodes: 1 corrupt, 1 repaired"."""
     done = [reply.report for reply in replies.values() if not reply.error]
     layers, frames = sum(each.layers for each in done), sum(each.frames for each in done)
-    found, mended = sum(len(each.found) for each in done), sum(len(each.mended) for each in done)
+    found, repaired = sum(len(each.found) for each in done), sum(len(each.mended) for each in done)
     size = sum(each.bytes_total for each in done)
     silent = len(replies) - len(done)
     what = f"{counted(layers, 'layer')}, {counted(frames, 'frame')}, {size_text(size)} on {counted(len(done), 'node')}"
-    outcome = f"{found} corrupt, {mended} repaired" if found else "no corruption found"
+    outcome = f"{found} corrupt, {repaired} repaired" if found else "no corruption found"
     return f"scrubbed {what}: {outcome}" + (f"; {counted(silent, 'node')} did not respond" if silent else "")
 
 
-def is_sound(replies: Replies) -> bool:
+def is_intact(replies: Replies) -> bool:
     return all(
         not reply.error and len(reply.report.found) == len(reply.report.mended) for reply in replies.values()
     )

@@ -9,7 +9,7 @@ import typer
 
 from clients.trust import CONTROL_FILE, TRUST, policy_from
 from proto import trust_pb2 as pb
-from runtime.tls import AUTHORITY_FILE, KEY_FILE, authority_hash, write_identity, write_policy, write_whole
+from runtime.tls import AUTHORITY_FILE, KEY_FILE, ca_hash, write_identity, write_policy, write_whole
 from runtime.user_files import chunks_of, decode_text
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -45,9 +45,7 @@ def certificate(
             console.out(f"Revoked {name}. Every process rejects it within a few seconds.")
             return
         reply = _certify(client, pb.CertifyRequest(name=name, hosts=host), folder)
-    console.out(
-        f"Wrote the certificate of {name} to {folder}. The CA's hash is {authority_hash(reply.authority)}."
-    )
+    console.out(f"Wrote the certificate of {name} to {folder}. The CA's hash is {ca_hash(reply.authority)}.")
     if not reply.is_machine:
         write_whole(folder / CONTROL_FILE, where.address)
         console.out(f"Start the processes there with --tls {folder.absolute()}")

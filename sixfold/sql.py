@@ -12,7 +12,7 @@ from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
 from sixfold.errors import CommandFailed, OlderCluster
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
-from sixfold.ready import awake
+from sixfold.ready import resume_and_wait
 from sixfold.region_status import follows
 from sixfold.settings import is_taken
 from sixfold.status import ask_instances, status_of
@@ -171,4 +171,4 @@ def _served(folder: DataDirectory, cluster: str, control: str | None, *, with_re
     if not found.paused:
         return found
     with ControlClient(control_address(folder.path, control)) as client:
-        return awake(client, cluster, "`sixfold sql`", with_readers=with_readers)
+        return resume_and_wait(client, cluster, "`sixfold sql`", with_readers=with_readers)

@@ -14,7 +14,7 @@ from launcher.etcd_folder import EtcdFiles
 from launcher.local_cluster import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
 from launcher.plan import DesiredState
 from proto import status_pb2 as pb
-from runtime.aws_signature import KEY_FILE, ensure_key_pair
+from runtime.aws_signature import KEY_FILE, ensure_access_key
 from sixfold import machine_up
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS
@@ -60,7 +60,9 @@ def check_exists(folder: DataDirectory) -> None:
     missing = folder.spec_file
     if folder.exists():
         machine, missing = folder.load().machine, folder.data_dir("control") / "metadata.db"
-        if missing.exists() or (machine and (not machine.is_first or EtcdFiles(folder.path).is_in_charge())):
+        if missing.exists() or (
+            machine and (not machine.is_first or EtcdFiles(folder.path).is_authoritative())
+        ):
             return
     raise CommandFailed(
         f"{missing} is missing, and --existing creates no deployment. Check that the disk is mounted. If the data is"
@@ -125,7 +127,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
             )
         _check_tables_with_one_writer(folder, settings)
     if founds:
-        machine_up.make_way(folder, before, settings)
+        machine_up.prepare_bootstrap(folder, before, settings)
     if founds and not folder.exists():
         ConflictFiles(folder).mark_provisional()
     elif not (founds or before.machine):
@@ -168,7 +170,7 @@ def _launch(
     """Save the settings, start the processes, and wait. Returns what is still missing."""
     spec = prepare(folder, settings)
     folder.ensure_id()
-    ensure_key_pair(folder.data_dir("api") / KEY_FILE)
+    ensure_access_key(folder.data_dir("api") / KEY_FILE)
     ran_before = running(folder, spec)
     if founds:
         spec = machine_up.found(folder, settings)
@@ -206,7 +208,7 @@ def _wait_for_control(folder: DataDirectory, control: pids.Child | None) -> None
         while status_or_none(client) is None:
             if (control is not None and control.poll() is not None) or time.monotonic() >= give_up_at:
                 raise did_not_start(folder, first, "it is not responding")
-            client.until_news()
+            client.wait_for_change()
 
 
 def _check_restored(folder: DataDirectory, found: pb.ClusterStatus) -> None:
@@ -255,7 +257,7 @@ def _wait_until_ready(folder: DataDirectory, control: pids.Child | None) -> None
             if deadline.has_passed:
                 why = f"not ready after {READY_S_MAX:.0f} s ({', '.join(waits_for)})"
                 raise did_not_start(folder, waits_for[0].split()[0], why)
-            client.until_news()
+            client.wait_for_change()
 
 
 def _sql_problem(spec: DeploymentSpec, found: pb.ClusterStatus | None) -> str:

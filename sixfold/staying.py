@@ -12,7 +12,7 @@ from sixfold.ready import did_not_start, status_or_none
 from sixfold.stop import running, stop
 
 
-def stay(folder: DataDirectory, spec: DeploymentSpec) -> None:
+def run_in_foreground(folder: DataDirectory, spec: DeploymentSpec) -> None:
     """Print each change of a process's state, until Ctrl-C or another command stops the deployment."""
     console.out("Running in the foreground; Ctrl-C stops it. Use --detach to run in the background.")
     try:

@@ -126,7 +126,7 @@ def _unmount(instance: Path) -> None:
 def _end(folder: DataDirectory, ids: Sequence[str], within_s: float | None = None) -> None:
     """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time."""
     for alive in _alive_after(0.0, folder, ids):
-        pids.ask_to_end(alive)
+        pids.terminate(alive)
     for alive in _alive_after(within_s or END_S_MAX, folder, ids):
         pids.send(alive.pid, SIGKILL)
     _alive_after(KILL_S_MAX, folder, ids)

@@ -39,7 +39,7 @@ def take_over(
     """
     folder = DataDirectory(dir)
     machine, etcd = folder.load().machine, EtcdFiles(folder.path)
-    if machine is None or not (etcd.is_in_charge() and etcd.has_data()):
+    if machine is None or not (etcd.is_authoritative() and etcd.has_data()):
         raise CommandFailed(
             "this machine has no etcd member with a copy of the metadata: run this command on one that has"
         )
@@ -68,7 +68,7 @@ def _start_alone(folder: DataDirectory, etcd: EtcdFiles, client: ControlClient) 
     etcd.alone.touch()
     try:
         if alive := pids.search(folder, ETCD_ID):
-            pids.ask_to_end(alive)  # the machine's agent restarts it
+            pids.terminate(alive)  # the machine's agent restarts it
         if not _succeeds(client.status, STEP_S_MAX):
             raise CommandFailed(f"the control plane has no leader yet: see {folder.stderr_file(ETCD_ID)}")
     finally:

@@ -71,7 +71,7 @@ def parse_time(text: str, now: datetime) -> datetime:
     return found[0]
 
 
-def parse_length(text: str) -> timedelta:
+def parse_duration(text: str) -> timedelta:
     """Parse a duration such as "3 days" or "1h30m". A month has 30 days, a year 365. Raises CommandFailed."""
     try:
         return _length(text.strip().lower())
@@ -81,7 +81,7 @@ def parse_length(text: str) -> timedelta:
         raise CommandFailed(f"{text!r} is not a duration such as '3 days' or '12 hours'") from None
 
 
-def length_in_words(seconds: int) -> str:
+def format_duration(seconds: int) -> str:
     """Format a duration, as in "3 days", in the largest unit that gives a whole number."""
     unit = next(unit for unit in ("day", "hour", "minute", "second") if seconds % _SECONDS[unit] == 0)
     count = seconds // _SECONDS[unit]

@@ -13,7 +13,7 @@ from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console, counted
-from sixfold.times import parse_length, to_second
+from sixfold.times import parse_duration, to_second
 from volume.rights import TOKEN, aws_secret_of, key_id_of, right_called
 
 _LIFETIME: Final = "30 days"
@@ -51,9 +51,9 @@ def token(
         raise typer.BadParameter("--right and --lifetime apply only to `token make NAME`")
     with ControlClient(control_address(dir, control)) as client:
         if action == "make":
-            seconds = min(round(parse_length(lifetime or _LIFETIME).total_seconds()), _SECONDS_MAX)
-            wish = pb.MakeTokenRequest(name=name, right=right_called(right or "look"), lifetime_s=seconds)
-            _show_new(client.ask(RIGHTS, wish, pb.MakeTokenReply), as_json)
+            seconds = min(round(parse_duration(lifetime or _LIFETIME).total_seconds()), _SECONDS_MAX)
+            spec = pb.MakeTokenRequest(name=name, right=right_called(right or "look"), lifetime_s=seconds)
+            _show_new(client.ask(RIGHTS, spec, pb.MakeTokenReply), as_json)
             return
         name = key_id_of(name) if TOKEN.fullmatch(name) else name
         request = pb.RevokeTokenRequest(name=name) if name else pb.ListTokensRequest()

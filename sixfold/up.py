@@ -23,8 +23,8 @@ from sixfold.capacity import (
     PauseAfter,
     QuietClients,
     apply,
-    check_first_wish,
-    wish_of,
+    capacity_request,
+    check_new_capacity,
 )
 from sixfold.client_programs import how_to_type
 from sixfold.control_client import ControlClient
@@ -42,7 +42,7 @@ from sixfold.settings import Settings
 from sixfold.starting import check_exists, start
 from sixfold.status import status_of
 from sixfold.status_warnings import warnings
-from sixfold.staying import stay
+from sixfold.staying import run_in_foreground
 from sixfold.stop import stop
 from volume.database import EngineName, Login
 from volume.errors import InvalidRequest
@@ -254,10 +254,10 @@ def up(
         listen=own_address(written.host) if written else None,
         az=az,
     )
-    wish = wish_of(gateway, min_acu, max_acu, pause_after, quiet_clients)
-    _check_wish(wish, DataDirectory(dir), writers or 1)
+    spec = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
+    _check_spec(spec, DataDirectory(dir), writers or 1)
     use_master_key(DataDirectory(dir), key_source(master_key_file, master_key_command))
-    run(dir, settings, detach=detach, capacity=wish)
+    run(dir, settings, detach=detach, capacity=spec)
 
 
 def _port_of_listen(port: int, base_port: int | None) -> int:
@@ -269,10 +269,10 @@ def _port_of_listen(port: int, base_port: int | None) -> int:
     return port
 
 
-def _check_wish(wish: Capacity | None, folder: DataDirectory, writers: int) -> None:
+def _check_spec(spec: Capacity | None, folder: DataDirectory, writers: int) -> None:
     if not folder.exists():
-        check_first_wish(wish)
-    if wish and capacity_from(wish).has_gateway and writers > 1:
+        check_new_capacity(spec)
+    if spec and capacity_from(spec).has_gateway and writers > 1:
         raise CommandFailed("a multi-writer cluster supports neither the gateway nor auto-pause")
 
 
@@ -304,7 +304,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     for line in pause_lines(found)[:1] if found.paused else ():
         console.out(line)
     if started and not detach:
-        stay(folder, spec)
+        run_in_foreground(folder, spec)
 
 
 def _give_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:

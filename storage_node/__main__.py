@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from clients.trust import with_upkeep
+from clients.trust import with_tls_renewal
 from runtime import events
 from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
@@ -95,7 +95,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
 def main() -> int:
     arguments = parse_arguments()
     events.configure(arguments.dir / "log" / f"{arguments.id}.log")
-    return run(with_upkeep(lambda stopping: serve(arguments, stopping), arguments.tls))
+    return run(with_tls_renewal(lambda stopping: serve(arguments, stopping), arguments.tls))
 
 
 if __name__ == "__main__":

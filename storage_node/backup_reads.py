@@ -16,7 +16,7 @@ T = TypeVar("T")
 _KEPT_BYTES: Final = 64 * MIB
 _AT_ONCE: Final = 16
 _WAITING_MAX: Final = 1024
-_PATIENCE_S: Final = CALL_TIMEOUT_S - 1
+_TIMEOUT_S: Final = CALL_TIMEOUT_S - 1
 """The client learns the reason before its own deadline. The fetch goes on for its next attempt."""
 
 
@@ -33,7 +33,7 @@ class BackupReads:
     async def until_fetched(self, read: Callable[[], Awaitable[T]]) -> T:
         """Repeat the read until it has all chunks that it needs. Raises StoreUnavailable, ArchiveDamaged, VolumeBusy."""
         held: list[Chunk] = []
-        deadline = asyncio.get_running_loop().time() + _PATIENCE_S
+        deadline = asyncio.get_running_loop().time() + _TIMEOUT_S
         while True:
             try:
                 return await read()

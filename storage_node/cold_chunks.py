@@ -82,7 +82,7 @@ def _index_of(info: LayerInfo, newest_first: Sequence[LayerInfo]) -> int | None:
 
 def seems_colder(holders: Sequence[Holder]) -> bool:
     """Does a sample of a bulk delta's pages suggest that it is worth rewriting? Raises CorruptPage."""
-    with holders[0].segment.noticing_damage():
+    with holders[0].segment.detecting_corruption():
         entries = list(holders[0].reader.entries())
     sample = entries[:: max(1, len(entries) // _SAMPLE_PAGES)]
     needed = (holders[0].cold_share + WORTH_SHARE) * len(sample)
@@ -96,7 +96,7 @@ async def cold_chunks(holders: Sequence[Holder], pace: Pace) -> set[int] | None:
         return set(chunks_of(0, reader.content.size))
     if reader.format != LOG_FORMAT:
         return set()
-    with holders[0].segment.noticing_damage():
+    with holders[0].segment.detecting_corruption():
         entries = list(reader.entries())
     cold, hot = set[int](), set[int]()
     for at in range(0, len(entries), _PAGES_A_STEP):
@@ -113,7 +113,7 @@ async def cold_chunks(holders: Sequence[Holder], pace: Pace) -> set[int] | None:
 def _overwritten(holders: Sequence[Holder], entries: list[IndexEntry], needed: float) -> list[IndexEntry]:
     """The entries whose pages every read completes in newer layers. The search stops once fewer than `needed` remain."""
     for segment, lsn, newer in reads_through(holders):
-        with segment.noticing_damage():
+        with segment.detecting_corruption():
             pages = [entry.page for entry in entries]
             open_pages = set(
                 segment.layers.search(pages, lsn, segment.chain.timeline, among=newer).incomplete

@@ -80,7 +80,7 @@ class Compressor:
         searched = set[_LayerKey]()
         for segment in list(self._host.segments.values()):
             if segment.failed is None:
-                with suppress(CorruptPage), segment.noticing_damage():
+                with suppress(CorruptPage), segment.detecting_corruption():
                     names = _searched_in(segment)
                     for holder in _holders_in(segment):
                         holders[key := _key_of(holder)].append(holder)

@@ -194,12 +194,12 @@ class Copier:
         except OSError:
             return False  # the file was removed meanwhile
         with suppress(OSError):  # a file that cannot be read is not sound
-            if await self._is_sound(segment.layers.folder.open_file(name), layer.crc):
+            if await self._is_intact(segment.layers.folder.open_file(name), layer.crc):
                 return True
         segment.layers.folder.retire([name])
         return False
 
-    async def _is_sound(self, file: File, crc: int) -> bool:
+    async def _is_intact(self, file: File, crc: int) -> bool:
         """Read the file from the disk, and compare its checksum."""
         loop, found, on_disk = asyncio.get_running_loop(), 0, UncachedFile(file)
         try:
@@ -309,11 +309,11 @@ class _Portions:
             syncing.result()
 
 
-def pick_source(segment: SegmentStore, dice: random.Random) -> Member | None:
+def pick_source(segment: SegmentStore, rng: random.Random) -> Member | None:
     """A random peer that has a vote; None if there is none. Peers in our own zone are twice as likely."""
     own = segment.place.membership.of(segment.place.node)
     voters = [member for member in segment.place.peers if not member.filling]
     if not voters:
         return None
     weights = [2 if own is not None and member.az == own.az else 1 for member in voters]
-    return dice.choices(voters, weights)[0]
+    return rng.choices(voters, weights)[0]

@@ -124,14 +124,14 @@ class FastAppend:
             host.log.failed = error
             host.fail_all(error)
             for segment in host.segments.values():
-                host.tell_watchers(segment)
+                host.notify_watchers(segment)
             return
         now_s, size, last_lsns = host.clock.monotonic(), 0, {}
         for index, group, frames, ends, records, vdl, read_floor in report.appended:
             writer = writers[index]
             segment = host.segments[writer.volume, group]
             size += segment.on_appended(frames, ends, records)
-            segment.hear_writer(writer.epoch, vdl, read_floor)
+            segment.on_writer_message(writer.epoch, vdl, read_floor)
             segment.on_streamed(now_s)
             last_lsns[segment.key] = ends[-1]
             self._busy[writer] = now_s

@@ -37,14 +37,14 @@ _STEP_BYTES: Final = PART_BYTES // 4
 
 class LayerFetcher:
     def __init__(
-        self, host: SegmentHost, reads: BackupReads, restorer: Restorer, copier: Copier, dice: random.Random
+        self, host: SegmentHost, reads: BackupReads, restorer: Restorer, copier: Copier, rng: random.Random
     ) -> None:
         self.problems: dict[SegmentStore, VolumeError] = {}
         self._host = host
         self._reads = reads
         self._restorer = restorer
         self._copier = copier
-        self._dice = dice
+        self._rng = rng
         self._wanted = asyncio.Event()
         self._incoming: dict[SegmentStore, File] = {}
         self._silent: set[str] = set()
@@ -64,7 +64,7 @@ class LayerFetcher:
             self._wanted.clear()
             pause_s = _OPENING_S
             while self._waiting() or not self._restorer.is_idle:
-                await asyncio.sleep(pause_s * self._dice.uniform(0.8, 1.2))
+                await asyncio.sleep(pause_s * self._rng.uniform(0.8, 1.2))
                 self._silent.clear()
                 for segment in self._waiting():
                     await self._fetch_all(segment)

@@ -43,9 +43,9 @@ _LOOK_EVERY_BYTES: Final = MIB
 
 
 class Flusher:
-    def __init__(self, host: SegmentHost, dice: random.Random) -> None:
+    def __init__(self, host: SegmentHost, rng: random.Random) -> None:
         self._host = host
-        self._share = dice.uniform(_FLUSH_SHARE_MIN, 1.0)
+        self._share = rng.uniform(_FLUSH_SHARE_MIN, 1.0)
         self._flushed_at = WeakKeyDictionary[SegmentStore, float]()
         self._size_since = WeakKeyDictionary[SegmentStore, tuple[int, float]]()
         self._bytes_since_look = 0

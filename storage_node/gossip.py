@@ -41,7 +41,7 @@ _QUIET_EVERY_S: Final = 4.0
 _RESTING_EVERY_S: Final = 16.0
 """The same while no log arrives, and all peers answer."""
 
-_PATIENCE_S: Final = 0.5
+_TIMEOUT_S: Final = 0.5
 """How long a peer may take to answer. After that, another peer is asked: somebody may be waiting for log."""
 
 _SILENT_SHARE: Final = 0.2
@@ -57,14 +57,14 @@ _QUIET_COPY_EVERY_S: Final = 1.0
 
 
 class Gossip:
-    def __init__(self, host: SegmentHost, transport: Transport, dice: random.Random) -> None:
+    def __init__(self, host: SegmentHost, transport: Transport, rng: random.Random) -> None:
         self._host = host
         self._transport = transport
-        self._dice = dice
+        self._rng = rng
         self._wake = asyncio.Event()
         self._gained = True
         """The last turn has brought something."""
-        self._patience_s = _PATIENCE_S
+        self._timeout_s = _TIMEOUT_S
         """Grows while no peer answers in time: all of them may be busy."""
         self._silent: set[tuple[str, str]] = set()
         """Peers that did not answer the last time."""
@@ -84,7 +84,7 @@ class Gossip:
         while True:
             longest_s = _RESTING_EVERY_S if self._host.rests and not self._silent else _QUIET_EVERY_S
             every_s = _EVERY_S if self._is_worth_it() else min(2 * every_s, longest_s)
-            handle = loop.call_later(every_s * self._dice.uniform(0.5, 1.5), self._wake.set)
+            handle = loop.call_later(every_s * self._rng.uniform(0.5, 1.5), self._wake.set)
             await self._wake.wait()
             handle.cancel()
             self._wake.clear()
@@ -97,7 +97,7 @@ class Gossip:
         Peers whose formats are not known come first."""
         answering = [peer for peer in peers if peer not in self._silent]
         answering = [peer for peer in answering if not self._host.formats.has_heard(peer[0])] or answering
-        return self._dice.choice(answering if answering and self._dice.random() > _SILENT_SHARE else peers)
+        return self._rng.choice(answering if answering and self._rng.random() > _SILENT_SHARE else peers)
 
     def _is_worth_it(self) -> bool:
         """Did the last turn bring something, or is something known to be missing?"""
@@ -112,7 +112,7 @@ class Gossip:
         try:
             while True:
                 if self._copying or any(map(self._needs_layers, self._host.segments.values())):
-                    await asyncio.sleep(_COPY_EVERY_S * self._dice.uniform(0.5, 1.5))
+                    await asyncio.sleep(_COPY_EVERY_S * self._rng.uniform(0.5, 1.5))
                 else:
                     await asyncio.sleep(until_tick(_QUIET_COPY_EVERY_S * (2 if self._host.rests else 1)))
                 for segment in filter(self._needs_layers, self._host.segments.values()):
@@ -136,7 +136,7 @@ class Gossip:
         if source is None:
             # The first peer is the same for all volumes, so that a fork's peer shares files with its source's peer.
             same = random.Random(f"{segment.place.node} {segment.id.group}")
-            source = pick_source(segment, self._dice if segment in self._tried else same)
+            source = pick_source(segment, self._rng if segment in self._tried else same)
             self._tried.add(segment)
         if source is not None:
             self._copying[segment] = asyncio.create_task(self._copy(source, segment))
@@ -150,7 +150,7 @@ class Gossip:
                 self._filled.add(segment)  # if the peer has no layers that we lack, its log is enough
             if taken:
                 await self._host.settle([segment])
-                self._host.tell_watchers(segment)
+                self._host.notify_watchers(segment)
             self.now()  # for the log that follows the layers
         except VolumeError as error:
             events.info("segment.copy_failed", segment=str(segment.id), source=source.node, reason=str(error))
@@ -176,7 +176,7 @@ class Gossip:
         self._gained = False
         for _ in range(_ROUNDS_MAX):
             shared = [s for s in self._host.segments.values() if (node, address) in _nodes_of(s)]
-            self._dice.shuffle(shared)
+            self._rng.shuffle(shared)
             try:
                 gained = await self._ask(node, address, shared[:_ASKS_MAX])
                 self._silent.discard((node, address))
@@ -222,10 +222,10 @@ class Gossip:
         return gained and lacks
 
     async def _call(self, address: str, request: pb.GossipRequest) -> pb.GossipReply:
-        patience_s = self._patience_s
-        self._patience_s = min(2 * patience_s, CALL_TIMEOUT_S)
-        reply = await StorageClient(self._transport, address, patience_s).ask(request, pb.GossipReply)
-        self._patience_s = max(patience_s / 2, _PATIENCE_S)
+        timeout_s = self._timeout_s
+        self._timeout_s = min(2 * timeout_s, CALL_TIMEOUT_S)
+        reply = await StorageClient(self._transport, address, timeout_s).ask(request, pb.GossipReply)
+        self._timeout_s = max(timeout_s / 2, _TIMEOUT_S)
         return reply
 
     async def _take(self, address: str, segment: SegmentStore, answer: pb.GossipAnswer) -> bool:
@@ -239,7 +239,7 @@ class Gossip:
                 return False
         if answer.timeline:
             await segment.install(Timeline.decode(answer.timeline), Lsn(answer.known_vdl))
-        segment.hear_peer(Lsn(answer.known_vdl))
+        segment.on_peer_status(Lsn(answer.known_vdl))
         if answer.log_start > segment.chain.scl:
             peers = (peer for peer in segment.place.peers if peer.address == address)
             self._begin_copy(segment, next(peers, None))
@@ -247,7 +247,7 @@ class Gossip:
             await self._host.take_from_peer(segment, split_frames(answer.frames))
         return bool(answer.frames) and segment.chain.scl > before
 
-    def hear_asker(self, node: str, layer_format: int) -> None:
+    def on_peer_request(self, node: str, layer_format: int) -> None:
         """Learn a peer's format from its request. A peer that started after us counts as silent, and is seldom asked."""
         if any(peer.node == node for s in self._host.segments.values() for peer in s.place.peers):
             self._host.formats.hear(node, layer_format)
@@ -274,7 +274,7 @@ class Gossip:
             if chain.timeline.epoch > ask.timeline_epoch:
                 answer.timeline = chain.timeline.encode()
             if ask.timeline_epoch <= chain.timeline.epoch:
-                segment.hear_peer(Lsn(ask.known_vdl))
+                segment.on_peer_status(Lsn(ask.known_vdl))
             if room > 0 and not ask.no_frames and (chain.scl > ask.scl or chain.has_gap):
                 answer.frames, answer.log_start = segment_reads.frames_after(segment, Lsn(ask.scl), room)
                 room -= len(answer.frames)

@@ -113,7 +113,7 @@ def _begin_at(segment: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline) -> 
 async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
     """Replace a remote layer by this file, durably. Raises OSError, SegmentFailed."""
     async with segment.lock:
-        segment.check_sound()
+        segment.check_intact()
         if name in segment.layers.remote:
             await segment.layers.take_fetched(name, path)
             await segment.save()

@@ -53,7 +53,7 @@ class StorageNode:
         disk: Disk,
         transport: Transport,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         keyring: Keyring | None = None,
         run_append: RunAppend | None = None,
     ) -> None:
@@ -61,16 +61,16 @@ class StorageNode:
         self.az = az
         self.host = host = SegmentHost(id, disk, clock)
         self.acks_sent = 0
-        self.flusher = Flusher(host, dice)
+        self.flusher = Flusher(host, rng)
         self.fast_path = FastAppend(host, self.flusher, run_append) if run_append else None
-        self.gossip = Gossip(host, transport, dice)
-        self.scrub = Scrubber(host, self.flusher, self.gossip.copier, dice)
+        self.gossip = Gossip(host, transport, rng)
+        self.scrub = Scrubber(host, self.flusher, self.gossip.copier, rng)
         self.leases = Leases(host)
         self.compactor = Compactor(host, self.flusher, self.leases)
         self.retention = VolumeRetention(host)
         self.backup_reads = BackupReads(keyring or Keyring(None))
         self.restorer = Restorer(host, self.backup_reads, self._add)
-        self.fetcher = LayerFetcher(host, self.backup_reads, self.restorer, self.gossip.copier, dice)
+        self.fetcher = LayerFetcher(host, self.backup_reads, self.restorer, self.gossip.copier, rng)
         self.must_restart = asyncio.Event()
         """Set when a restart of this process would help."""
         self.restarts_because = ""
@@ -248,7 +248,7 @@ class StorageNode:
             segment.on_streamed(self.host.clock.monotonic())
         # Several times a second, a writer sends a message without frames. From these, the other segments learn the VDL.
         for segment in touched.values() if frames else self.host.segments_of(volume):
-            segment.hear_writer(epoch, vdl, read_floor)
+            segment.on_writer_message(epoch, vdl, read_floor)
         self.host.batches += bool(touched)
         return list(touched.values())
 

@@ -106,15 +106,15 @@ class Restorer:
 async def _log_above_base(
     segment: SegmentStore, origin: BackupOrigin, archive: BackupStore
 ) -> AsyncIterator[SortedLog]:
-    recipe = origin.recipe
-    last = recipe.complete
-    async for sections in _log_in_portions(recipe, archive):
+    restore_plan = origin.recipe
+    last = restore_plan.complete
+    async for sections in _log_in_portions(restore_plan, archive):
         by_page: dict[PageNumber, list[bytes]] = {}
         begins = LSN_ZERO
         for records in sections:
             for page, record in records:
                 lsn, previous = HEADER.unpack_from(record)[:2]
-                if not last < lsn <= recipe.end:
+                if not last < lsn <= restore_plan.end:
                     continue
                 if previous > last:
                     raise _gap(origin, segment, last)
@@ -125,15 +125,15 @@ async def _log_above_base(
             await asyncio.sleep(0)
         if by_page:
             yield SortedLog(by_page, begins, last)
-    if last < recipe.end:
+    if last < restore_plan.end:
         raise _gap(origin, segment, last)
 
 
 async def _log_in_portions(
-    recipe: GroupRestorePlan, archive: BackupStore
+    restore_plan: GroupRestorePlan, archive: BackupStore
 ) -> AsyncIterator[list[list[tuple[PageNumber, bytes]]]]:
     """For each delta layer: the records of its sections."""
-    for portion in portions(recipe.sections, _DELTA_BYTES, lambda section: section.size):
+    for portion in portions(restore_plan.sections, _DELTA_BYTES, lambda section: section.size):
         found = []
         for at in range(0, len(portion), _SECTIONS_AT_ONCE):
             found += await asyncio.gather(*map(archive.records, portion[at : at + _SECTIONS_AT_ONCE]))

@@ -49,7 +49,7 @@ _SLICE_STEPS: Final = 64
 
 _LOOK_EVERY_S: Final = 0.1
 _NO_PROGRESS_S: Final = 60.0
-_MENDING_S_MAX: Final = 1800.0
+_REPAIR_S_MAX: Final = 1800.0
 """How long a scrub waits until a segment is mended: without any progress, and in total."""
 
 _LINES_MAX: Final = 1_000
@@ -71,7 +71,7 @@ class ScrubProgress:
 
 
 class Scrubber:
-    def __init__(self, host: SegmentHost, flusher: Flusher, copier: Copier, dice: random.Random) -> None:
+    def __init__(self, host: SegmentHost, flusher: Flusher, copier: Copier, rng: random.Random) -> None:
         self.report = ScrubProgress()
         self.bytes_read = 0
         self.damage = 0
@@ -79,7 +79,7 @@ class Scrubber:
         self._clock = host.clock
         self._flusher = flusher
         self._copier = copier
-        self._dice = dice
+        self._rng = rng
         self._checked: dict[int, Exception | None] = {}
         """By file number: what is wrong with the file. Forks share files with their source, and each file is read once."""
         self._asked = asyncio.Event()
@@ -97,7 +97,7 @@ class Scrubber:
 
     async def run(self) -> None:
         """Scrub once a day, and when asked. Each node begins at another time of the day."""
-        wait_s = self._dice.uniform(0.0, EVERY_S)
+        wait_s = self._rng.uniform(0.0, EVERY_S)
         while True:
             try:
                 async with asyncio.timeout(wait_s):
@@ -209,7 +209,7 @@ class Scrubber:
         if problem is None or not self._is_here(segment):
             return
         line = self._found(f"{_name(segment)}: {problem}")
-        why_not = await self._mend(segment, error)
+        why_not = await self._repair(segment, error)
         how = "replaced by a peer's layers" if self._is_here(segment) else "another node has the segment now"
         self._note_end(line, how, why_not)
 
@@ -251,7 +251,7 @@ class Scrubber:
         if crc != info.crc:
             raise CorruptPage(f"read layer {info.name}: checksum differs")
 
-    async def _mend(self, segment: SegmentStore, error: Exception | None) -> str:
+    async def _repair(self, segment: SegmentStore, error: Exception | None) -> str:
         """Wait until a peer's layers have replaced the segment's own. Returns why this has failed; empty if it has not."""
         if segment.failed is None:
             others = await self._count_other_copies(segment)
@@ -259,7 +259,7 @@ class Scrubber:
                 return f"the segment still serves, because only {others} other copies do"
             segment.fail(str(error), SegmentHealth.DAMAGED, error)
         now = self._clock.monotonic()
-        give_up, deadline, copied = now + _MENDING_S_MAX, now + _NO_PROGRESS_S, 0
+        give_up, deadline, copied = now + _REPAIR_S_MAX, now + _NO_PROGRESS_S, 0
         while self._is_here(segment) and segment.failed is not None:
             if segment.condition.health is not SegmentHealth.DAMAGED:
                 return segment.failed
@@ -275,7 +275,7 @@ class Scrubber:
         """How many other copies serve. Scrubs run on many nodes, and together they must not stop a quorum."""
         deadline = self._clock.monotonic() + _NO_PROGRESS_S
         while True:
-            await self._clock.sleep(self._dice.uniform(0.0, 1.0))
+            await self._clock.sleep(self._rng.uniform(0.0, 1.0))
             others = await self._copier.count_serving_copies(segment)
             if others >= WRITE_QUORUM or segment.failed is not None or self._clock.monotonic() > deadline:
                 return others

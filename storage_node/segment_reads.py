@@ -65,7 +65,7 @@ def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES
         return b"", log_start
     found: list[bytes] = []
     if lsn < segment.flushed_lsn:
-        with segment.noticing_damage():
+        with segment.detecting_corruption():
             found = segment.peer_log.frames_after(lsn, segment.chain)
     if not found:
         found = [*segment.memory.frames_after(lsn), *segment.chain.held_frames]

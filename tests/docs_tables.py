@@ -138,7 +138,7 @@ def format_rows() -> Rows:
         ("base backup and log chunk", "backup location", envelope, "ARCHIVE_FORMAT"),
         ("credentials for object stores", "`object-keys.json`", keyring, "_FORMAT"),
         ("TLS policy and revocations", "`tls/policy.json`", tls, "POLICY_FORMAT"),
-        ("encrypted file", "each file of an encrypted `s1/`", sealed_disk, "SEALED_FORMAT"),
+        ("encrypted file", "each file of an encrypted `s1/`", sealed_disk, "ENCRYPTED_FORMAT"),
         ("wrapped key", "`encryption.json`; `key` in a backup", master_key, "KEY_FORMAT"),
         ("stream", "network", stream_format, "STREAM_FORMAT"),
         ("messages of `proto/`", "network", socket_transport, "PROTOCOL"),

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
-from volume.regions import NO_STANDING, RegionState
+from volume.regions import NO_REGION_STATE, RegionState
 
 
 class EngineName(StrEnum):
@@ -37,7 +37,7 @@ class Database:
     """On other volumes the cluster's engine has used history numbers up to this one. Here it needs a higher one."""
     before: tuple[str, ...] = ()
     """Volumes that the cluster used before. Their writers may still answer clients, until one of this volume does."""
-    standing: RegionState = NO_STANDING
+    standing: RegionState = NO_REGION_STATE
 
 
 NO_DATABASE: Final = Database(VolumeId(0))

@@ -53,12 +53,12 @@ class GlobalTopology:
     """Commits wait while every follower is further behind. 0: they never wait."""
 
     @property
-    def reign(self) -> PrimaryTerm:
+    def primary_term(self) -> PrimaryTerm:
         return self.reigns[-1]
 
     @property
     def primary(self) -> Region:
-        return next(each for each in self.regions if each.name == self.reign.primary)
+        return next(each for each in self.regions if each.name == self.primary_term.primary)
 
     def region(self, name: str) -> Region | None:
         return next((each for each in self.regions if each.name == name), None)
@@ -66,13 +66,13 @@ class GlobalTopology:
     @property
     def mark(self) -> str:
         """A volume gets this mark when its log is known to be a part of the present primary's history."""
-        return f"{self.id}/{self.reign.id}"
+        return f"{self.id}/{self.primary_term.id}"
 
-    def partings_since(self, mark: str) -> list[str] | None:
+    def divergences_since(self, mark: str) -> list[str] | None:
         """The positions that the log of a volume with this mark must not exceed. None: its whole reign was abandoned."""
-        database, _, reign = mark.partition("/")
+        database, _, primary_term = mark.partition("/")
         for at, each in enumerate(self.reigns):
-            if each.id == reign if database == self.id else each.term == 1:
+            if each.id == primary_term if database == self.id else each.term == 1:
                 return [later.parting for later in self.reigns[at + 1 :] if later.cut_s]
         return None
 
@@ -92,7 +92,7 @@ class RegionState:
 
     @property
     def follows(self) -> bool:
-        return self.charter is not None and self.charter.reign.primary != self.own
+        return self.charter is not None and self.charter.primary_term.primary != self.own
 
     @property
     def others(self) -> tuple[Region, ...]:
@@ -101,19 +101,19 @@ class RegionState:
     @property
     def course(self) -> tuple[object, ...]:
         """When this changes, the engine of the region's writer must start again."""
-        charter = self.charter
-        if charter and self.follows:
-            return charter.mark, charter.primary.sql, charter.user, charter.reign.is_undecided
-        return charter.mark if charter and charter.reign.term > 1 else "", self.pause
+        topology = self.charter
+        if topology and self.follows:
+            return topology.mark, topology.primary.sql, topology.user, topology.primary_term.is_undecided
+        return topology.mark if topology and topology.primary_term.term > 1 else "", self.pause
 
     @property
     def last_cut(self) -> str:
         """The last promotion of another region. A reader that has started before it may show lost commits."""
-        reigns = reversed(self.charter.reigns) if self.charter else ()
-        return next((each.id for each in reigns if each.cut_s and each.primary != self.own), "")
+        primary_terms = reversed(self.charter.reigns) if self.charter else ()
+        return next((each.id for each in primary_terms if each.cut_s and each.primary != self.own), "")
 
 
-NO_STANDING: Final = RegionState()
+NO_REGION_STATE: Final = RegionState()
 """Of a cluster that has never had another region."""
 
 

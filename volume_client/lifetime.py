@@ -21,10 +21,10 @@ def _wake(waiter: asyncio.Future[None], _cause: object) -> None:
 
 
 class Lifetime:
-    def __init__(self, dice: random.Random, ends_with: type[VolumeError]) -> None:
+    def __init__(self, rng: random.Random, ends_with: type[VolumeError]) -> None:
         self.ended: asyncio.Future[VolumeError] = asyncio.get_running_loop().create_future()
         """Done when the volume or view cannot go on. The result is the reason."""
-        self._dice = dice
+        self._rng = rng
         self._ends_with = ends_with
         """The error after which another attempt is useless."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -79,7 +79,7 @@ class Lifetime:
                     self.end(error)
                 except VolumeError as error:
                     self._refused[what] = error
-                    await asyncio.sleep(delay * self._dice.uniform(0.5, 1.0))
+                    await asyncio.sleep(delay * self._rng.uniform(0.5, 1.0))
                     delay = min(2 * delay, longest)
         finally:
             self._refused.pop(what, None)

@@ -32,22 +32,22 @@ class ReadSnapshot:
         cls,
         control: VolumeControl,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         at: ReadPoint,
         az: str,
         cache_bytes: int,
     ) -> "ReadSnapshot":
         """One attempt. Raises LsnCollected if storage has deleted the moment."""
-        holder = f"view of {control.instance} {dice.getrandbits(32):08x}"
+        holder = f"view of {control.instance} {rng.getrandbits(32):08x}"
         pin = await Pin.take(control, clock, holder, at.lsn)
-        return cls(pin, control, clock, dice, at, az, cache_bytes)
+        return cls(pin, control, clock, rng, at, az, cache_bytes)
 
     def __init__(
         self,
         pin: Pin,
         control: VolumeControl,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         at: ReadPoint,
         az: str,
         cache_bytes: int,
@@ -56,7 +56,7 @@ class ReadSnapshot:
         self.at = at
         self._pin = pin
         self._calls = SegmentCalls(control.transport, self.id)
-        self._lifetime = Lifetime(dice, ends_with=LsnCollected)
+        self._lifetime = Lifetime(rng, ends_with=LsnCollected)
         stream_to = partial(NodeStream, control.transport, self.id, NO_EPOCH, at.timeline_epoch)
         self._chooser = SegmentChooser(stream_to, clock, az, self._candidates)
         self._cache = PageCache(cache_bytes, at.lsn)

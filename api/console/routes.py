@@ -114,7 +114,7 @@ class BrowserConsole:
                 "SignedOut", "This browser is not signed in. On a machine of the deployment, run:", 401
             )
         fields = await self._fields(request)
-        plane = replace(self._plane, visitor=Caller(who, host_of(request), "console"))
+        plane = replace(self._plane, caller=Caller(who, host_of(request), "console"))
         return JSONResponse(await perform(plane, request.path_params["action"], fields))
 
     async def _still_holds(self, who: Principal, request: Request) -> bool:

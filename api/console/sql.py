@@ -8,7 +8,7 @@ from typing import Any, Final
 from api.console.sql_output import RUN_S_MAX, SqlOutput
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
-from api.waking import wake
+from api.waking import resume
 from launcher.local_cluster import DataDirectory
 from proto import clusters_pb2
 from proto import control_pb2 as pb
@@ -68,7 +68,7 @@ async def _until_awake(plane: ControlClient, cluster: str, instance: str) -> Non
     found = await described()
     if found.stopped or not found.capacity.HasField("min_acu") or found.capacity.min_acu:
         return
-    await wake(plane, cluster, "the console")  # this also resets the idle timer
+    await resume(plane, cluster, "the console")  # this also resets the idle timer
     deadline_s = time.monotonic() + _WAKE_S_MAX
     while found.instance and time.monotonic() < deadline_s:
         if any(it.serves and (it.name == instance if instance else it.writes) for it in found.instance):

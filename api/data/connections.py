@@ -32,7 +32,7 @@ class Limits:
     connect_s: float = 10
     call_s: float = 45
     idle_s: float = 180
-    life_s: float = 24 * 3600
+    lifetime_s: float = 24 * 3600
 
 
 @dataclass
@@ -81,7 +81,7 @@ class Connections:
             session = await self._open(target)
         finally:
             self._beginning -= 1
-        ends_s = asyncio.get_running_loop().time() + self._limits.life_s
+        ends_s = asyncio.get_running_loop().time() + self._limits.lifetime_s
         transaction = _Transaction(secrets.token_urlsafe(48), target, session, ends_s)
         self._transactions[transaction.id] = transaction
         await self._within_time(self._in_transaction(transaction, lambda session: session.begin()))
@@ -127,7 +127,7 @@ class Connections:
     async def _alone(self, target: CallTarget, work: Work[T]) -> T:
         session = await self._open(target)
         try:
-            async with asyncio.timeout(self._limits.life_s):
+            async with asyncio.timeout(self._limits.lifetime_s):
                 return await work(session)
         finally:
             await self._close(session)

@@ -11,7 +11,7 @@ from api.errors import ApiError
 from api.plane import ControlClient
 from api.records import ApiRecord, Fields, get_records
 from api.secrets import find_secret
-from api.waking import is_resuming, wake
+from api.waking import is_resuming, resume
 from proto import clusters_pb2 as pb
 from volume.database import Login
 from volume.rights import Action, may
@@ -72,7 +72,7 @@ async def find_target(plane: ControlClient, given: Fields) -> CallTarget:
             "SecretsErrorException", "The secret in secretArn does not exist, or is marked for deletion."
         )
     if cluster.paused and not cluster.stopped and not given.get("transactionId"):
-        await wake(plane, cluster.name, "the Data API")
+        await resume(plane, cluster.name, "the Data API")
     return CallTarget(cluster, secret, given.get("database", ""), not may(plane.who, Action.ADMINISTER))
 
 

@@ -8,10 +8,10 @@ from typing import Final
 
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
-from api.rds.estate import look
+from api.rds.estate import read_inventory
 from api.rds.failover import check_runs, wait_for_writer
 from api.rds.listing import filtered, paged
-from api.rds.moments import in_words, microseconds, too_early
+from api.rds.moments import format_time, microseconds, too_early
 from api.records import ApiRecord, Fields, get_records, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2
@@ -21,10 +21,10 @@ _FILTERS: Final = {"db-cluster-backtrack-id": "BacktrackIdentifier", "db-cluster
 
 
 async def backtrack_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    cluster = (await look(plane)).cluster(given["DBClusterIdentifier"])
+    cluster = (await read_inventory(plane)).cluster(given["DBClusterIdentifier"])
     check_runs(cluster)
     if given["BacktrackTo"] > time.time():
-        raise invalid(f"BacktrackTo is in the future: it is now {in_words(time.time())}")
+        raise invalid(f"BacktrackTo is in the future: it is now {format_time(time.time())}")
     times_s = [given["BacktrackTo"]]
     if given.get("UseEarliestTimeOnPointInTimeUnavailable") and cluster.readable_since_s:
         times_s.append(min(cluster.readable_since_s, time.time()))
@@ -44,7 +44,7 @@ async def backtrack_db_cluster(plane: ControlClient, given: Fields) -> Fields:
 
 
 async def describe_db_cluster_backtracks(plane: ControlClient, given: Fields) -> Fields:
-    found = await _backtracks(plane, (await look(plane)).cluster(given["DBClusterIdentifier"]))
+    found = await _backtracks(plane, (await read_inventory(plane)).cluster(given["DBClusterIdentifier"]))
     if id := given.get("BacktrackIdentifier"):
         found = [each for each in found if each["BacktrackIdentifier"] == id.lower()]
         if not found:

@@ -15,7 +15,7 @@ from api.errors import ApiError, invalid
 from api.plane import ControlClient
 from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_fields
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.serverless import capacity_change
 from api.rds.tags import with_tags
@@ -35,11 +35,11 @@ _OF_THE_CLUSTER: Final = (
 
 
 async def create_branch(plane: ControlClient, given: Fields) -> Fields:
-    estate, name = await look(plane), given["BranchName"]
-    root = estate.cluster(given["SourceDBClusterIdentifier"])
-    _check_new(estate, root, name)
-    source, ttl_s = _source_and_ttl(estate, root, given)
-    request = new_cluster(estate, _inherited(estate, source), source, _cluster_name(root.name, name))
+    inventory, name = await read_inventory(plane), given["BranchName"]
+    root = inventory.cluster(given["SourceDBClusterIdentifier"])
+    _check_new(inventory, root, name)
+    source, ttl_s = _source_and_ttl(inventory, root, given)
+    request = new_cluster(inventory, _inherited(inventory, source), source, _cluster_name(root.name, name))
     request.own_options = False  # also inherit settings that belong to no parameter group
     if scaling := given.get("ScalingConfiguration"):
         request.capacity.CopyFrom(capacity_change(scaling | {"MinCapacity": 0}))
@@ -54,25 +54,25 @@ async def create_branch(plane: ControlClient, given: Fields) -> Fields:
     request.record.append(ApiRecord(arn("branch", request.name), fields, request.name).saved())
     request.ttl_s, request.with_writer = ttl_s, True
     await plane.ask(request, pb.MakeClusterReply)
-    return {"Branch": _find(await look(plane), root.name, name)}
+    return {"Branch": _find(await read_inventory(plane), root.name, name)}
 
 
 async def describe_branches(plane: ControlClient, given: Fields) -> Fields:
     """List branches. A missing one yields an empty list, because botocore's waiter `branch_deleted` does not
     know BranchNotFound.
     """
-    estate, root = await look(plane), name_in(given.get("DBClusterIdentifier", ""))
+    inventory, root = await read_inventory(plane), name_in(given.get("DBClusterIdentifier", ""))
     if name := given.get("BranchName"):
         if not root and not name.startswith("arn:"):
             raise ApiError(
                 "InvalidParameterCombination", "give the branch's ARN, or also DBClusterIdentifier"
             )
-        found = _matching(estate, root, name)
+        found = _matching(inventory, root, name)
     else:
-        found = [each for each in _branches(estate) if root in ("", each["Root"])]
+        found = [each for each in _branches(inventory) if root in ("", each["Root"])]
     if root and not name and not found:
-        estate.cluster(root)
-    names = {name_in(each["BranchArn"]): each["BranchName"] for each in _branches(estate)}
+        inventory.cluster(root)
+    names = {name_in(each["BranchArn"]): each["BranchName"] for each in _branches(inventory)}
     for each in given.get("Filters", []):
         if each["Name"] == "source-branch":
             each["Values"] = [names.get(name_in(value), value) for value in each["Values"]]
@@ -81,15 +81,15 @@ async def describe_branches(plane: ControlClient, given: Fields) -> Fields:
 
 
 async def delete_branch(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    branch = _find(estate, name_in(given["DBClusterIdentifier"]), given["BranchName"])
+    inventory = await read_inventory(plane)
+    branch = _find(inventory, name_in(given["DBClusterIdentifier"]), given["BranchName"])
     if children := [
-        each["BranchName"] for each in _branches(estate) if each["SourceArn"] == branch["BranchArn"]
+        each["BranchName"] for each in _branches(inventory) if each["SourceArn"] == branch["BranchArn"]
     ]:
         raise ApiError(
             "InvalidBranchState", f"delete the branches of this branch first: {', '.join(children)}"
         )
-    request = control_pb2.DeleteClusterRequest(name=estate.cluster(branch["BranchArn"]).name)
+    request = control_pb2.DeleteClusterRequest(name=inventory.cluster(branch["BranchArn"]).name)
     try:
         await plane.ask(request, control_pb2.DeleteClusterReply)
     except Protected as error:
@@ -97,12 +97,12 @@ async def delete_branch(plane: ControlClient, given: Fields) -> Fields:
     return {"Branch": branch | {"Status": "deleting"}}
 
 
-def _check_new(estate: Inventory, root: pb.Cluster, name: str) -> None:
+def _check_new(inventory: Inventory, root: pb.Cluster, name: str) -> None:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", name):
         raise invalid(
             f"invalid branch name {name!r}: use up to 63 letters, digits and hyphens, beginning with a letter"
         )
-    for each in _branches(estate):
+    for each in _branches(inventory):
         if each["BranchArn"] == arn("branch", root.name):
             raise ApiError(
                 "InvalidBranchSource",
@@ -110,10 +110,10 @@ def _check_new(estate: Inventory, root: pb.Cluster, name: str) -> None:
             )
         if (each["Root"], each["BranchName"].lower()) == (root.name, name.lower()):
             raise ApiError("BranchAlreadyExists", f"{root.name} already has a branch {each['BranchName']}")
-    estate.check_free(_cluster_name(root.name, name), "BranchAlreadyExists")
+    inventory.check_free(_cluster_name(root.name, name), "BranchAlreadyExists")
 
 
-def _source_and_ttl(estate: Inventory, root: pb.Cluster, given: Fields) -> tuple[pb.Cluster, int]:
+def _source_and_ttl(inventory: Inventory, root: pb.Cluster, given: Fields) -> tuple[pb.Cluster, int]:
     if "SourceBranchName" not in given:
         if not 1 <= (ttl_s := given.get("TtlSeconds", _TTL_S)) <= _TTL_S_MAX:
             raise invalid(f"TtlSeconds must be from 1 to {_TTL_S_MAX}, which is 90 days")
@@ -122,14 +122,14 @@ def _source_and_ttl(estate: Inventory, root: pb.Cluster, given: Fields) -> tuple
         raise ApiError(
             "InvalidParameterCombination", "a branch of a branch expires with its parent: omit TtlSeconds"
         )
-    source = estate.cluster(_find(estate, root.name, given["SourceBranchName"])["BranchArn"])
+    source = inventory.cluster(_find(inventory, root.name, given["SourceBranchName"])["BranchArn"])
     left_s = source.expires_s - time.time()
     return source, max(1, int(left_s)) if left_s > 0 else _TTL_S
 
 
-def _inherited(estate: Inventory, source: pb.Cluster) -> Fields:
+def _inherited(inventory: Inventory, source: pb.Cluster) -> Fields:
     """Return the restore parameters that give a clone the settings of its source."""
-    found = cluster_fields(estate, source)
+    found = cluster_fields(inventory, source)
     given = {
         "DBClusterParameterGroupName": found.get("DBClusterParameterGroup"),
         "DBSubnetGroupName": found.get("DBSubnetGroup"),
@@ -147,29 +147,29 @@ def _cluster_name(root: str, branch: str) -> str:
     return f"{name[: _NAME_MAX - 9]}.{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 
 
-def _find(estate: Inventory, root: str, identifier: str) -> Fields:
-    if not (found := _matching(estate, root, identifier)):
+def _find(inventory: Inventory, root: str, identifier: str) -> Fields:
+    if not (found := _matching(inventory, root, identifier)):
         raise ApiError("BranchNotFound", f"Branch {identifier} not found.")
     return found[0]
 
 
-def _matching(estate: Inventory, root: str, identifier: str) -> list[Fields]:
+def _matching(inventory: Inventory, root: str, identifier: str) -> list[Fields]:
     """Find branches by name or ARN. An empty `root` matches any. The root need not exist, because a branch
     outlives it.
     """
     key = "BranchArn" if identifier.startswith("arn:") else "BranchName"
     return [
         each
-        for each in _branches(estate)
+        for each in _branches(inventory)
         if root in ("", each["Root"]) and name_in(each[key]) == name_in(identifier)
     ]
 
 
-def _branches(estate: Inventory) -> list[Fields]:
+def _branches(inventory: Inventory) -> list[Fields]:
     found: dict[str, Fields] = {}
-    for each in sorted(estate.clusters.values(), key=lambda it: it.created_s):
-        own = estate.record("branch", each.name).fields
-        if "Root" in own or (each.expires_s and each.source in estate.clusters):
+    for each in sorted(inventory.clusters.values(), key=lambda it: it.created_s):
+        own = inventory.record("branch", each.name).fields
+        if "Root" in own or (each.expires_s and each.source in inventory.clusters):
             parent = found.get(each.source)
             usual: Fields = {
                 "BranchName": each.name,
@@ -178,12 +178,12 @@ def _branches(estate: Inventory) -> list[Fields]:
                 "TtlSeconds": round(each.expires_s - each.created_s),
                 "TagList": [],
             }
-            found[each.name] = _fields(estate, each, usual | own)
+            found[each.name] = _fields(inventory, each, usual | own)
     return list(found.values())
 
 
-def _fields(estate: Inventory, cluster: pb.Cluster, own: Fields) -> Fields:
-    described = cluster_fields(estate, cluster)
+def _fields(inventory: Inventory, cluster: pb.Cluster, own: Fields) -> Fields:
+    described = cluster_fields(inventory, cluster)
     has_served = any(each.has_served for each in cluster.instance)
     has_failed = any(each.failure for each in cluster.instance)
     return (

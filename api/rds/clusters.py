@@ -7,11 +7,11 @@ from api.errors import ApiError, invalid
 from api.plane import ControlClient
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, fetch_programs
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS
 from api.rds.listing import filtered, paged
 from api.rds.master_secret import password_change, secret_of
-from api.rds.model import to_remember
+from api.rds.model import fields_to_store
 from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
 from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
@@ -43,25 +43,25 @@ _NOT_OFFERED: Final = {
 
 
 async def create_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    request = new_cluster(await look(plane), given, None)
+    request = new_cluster(await read_inventory(plane), given, None)
     await fetch_programs(plane, engine_named(given["Engine"]))
     await plane.ask(request, pb.MakeClusterReply)
     return await cluster_answer(plane, request.name)
 
 
 def new_cluster(
-    estate: Inventory, given: Fields, source: pb.Cluster | None, name: str = ""
+    inventory: Inventory, given: Fields, source: pb.Cluster | None, name: str = ""
 ) -> pb.MakeClusterRequest:
     """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
     master user.
     """
     name = name or new_name(given["DBClusterIdentifier"])
-    estate.check_free(name)
+    inventory.check_free(name)
     engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
     if source is not None and engine != source.engine:
         raise invalid(f"{source.name} has the engine {ENGINES[source.engine]}, and so has each copy")
-    inherited = _inherited(estate, source) if source else {}
-    record = _changed(estate, estate.record("cluster", name).with_fields(inherited), given)
+    inherited = _inherited(inventory, source) if source else {}
+    record = _changed(inventory, inventory.record("cluster", name).with_fields(inherited), given)
     user = source.options.admin.user or _FIRST_ADMIN if source else given.get("MasterUsername", "")
     password, records = password_change(record, None, user, given)
     request = pb.MakeClusterRequest(
@@ -72,7 +72,7 @@ def new_cluster(
         request.capacity.CopyFrom(capacity_change(given[SCALING]))
     request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
     if "DBClusterParameterGroupName" in given:
-        request.options.settings.update(_use_group(estate, given, engine, request))
+        request.options.settings.update(_use_group(inventory, given, engine, request))
     if source is None:
         request.engine = engine
         request.options.admin.CopyFrom(_admin(given | {"MasterUserPassword": password}))
@@ -84,8 +84,8 @@ def new_cluster(
     return request
 
 
-def _inherited(estate: Inventory, source: pb.Cluster) -> Fields:
-    fields = estate.record("cluster-snapshot" if source.is_snapshot else "cluster", source.name).fields
+def _inherited(inventory: Inventory, source: pb.Cluster) -> Fields:
+    fields = inventory.record("cluster-snapshot" if source.is_snapshot else "cluster", source.name).fields
     return {
         name: fields[name] for name in ("EngineVersion", "KmsKeyId", "StorageEncrypted") if name in fields
     }
@@ -102,7 +102,7 @@ def _admin(given: Fields) -> pb.Admin:
     )
 
 
-def _changed(estate: Inventory, record: ApiRecord, given: Fields) -> ApiRecord:
+def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecord:
     """Validate the request's parameters, and return the cluster's record with them applied."""
     for name, (least, most) in _RANGES.items():
         if not least <= given.get(name, least) <= most:
@@ -110,11 +110,11 @@ def _changed(estate: Inventory, record: ApiRecord, given: Fields) -> ApiRecord:
     for name, instead in _NOT_OFFERED.items():
         if given.get(name):
             raise ApiError("InvalidParameterCombination", f"Sixfold does not support {name}: {instead}")
-    fields = to_remember(given, "DBCluster", record.fields)
+    fields = fields_to_store(given, "DBCluster", record.fields)
     if "Tags" in given:
         fields["TagList"] = with_tags([], given["Tags"])
     if "DBSubnetGroupName" in given:
-        fields["DBSubnetGroup"] = subnet_group(estate, given["DBSubnetGroupName"])["DBSubnetGroupName"]
+        fields["DBSubnetGroup"] = subnet_group(inventory, given["DBSubnetGroupName"])["DBSubnetGroupName"]
     if "DBClusterParameterGroupName" in given:
         fields["DBClusterParameterGroup"] = name_in(given["DBClusterParameterGroupName"])
     if fields.get("StorageType") == "aurora":
@@ -123,31 +123,31 @@ def _changed(estate: Inventory, record: ApiRecord, given: Fields) -> ApiRecord:
 
 
 def _use_group(
-    estate: Inventory, given: Fields, engine: str, request: pb.MakeClusterRequest | pb.ChangeClusterRequest
+    inventory: Inventory, given: Fields, engine: str, request: pb.MakeClusterRequest | pb.ChangeClusterRequest
 ) -> dict[str, str]:
     """Returns the group's settings. The request fails if the group changes meanwhile."""
-    group = CLUSTER_GROUPS.for_engine(estate, given["DBClusterParameterGroupName"], engine)
+    group = CLUSTER_GROUPS.for_engine(inventory, given["DBClusterParameterGroupName"], engine)
     if group.version:
         request.record.append(group.saved())
     return settings_in(group.fields)
 
 
 async def describe_db_clusters(plane: ControlClient, given: Fields) -> Fields:
-    estate, name = await look(plane), given.get("DBClusterIdentifier")
-    clusters = [estate.cluster(name)] if name else estate.clusters.values()
-    found = filtered(given, (cluster_fields(estate, each) for each in clusters), _FILTERS)
+    inventory, name = await read_inventory(plane), given.get("DBClusterIdentifier")
+    clusters = [inventory.cluster(name)] if name else inventory.clusters.values()
+    found = filtered(given, (cluster_fields(inventory, each) for each in clusters), _FILTERS)
     return paged(given, "DBClusters", found, "DBClusterIdentifier")
 
 
 async def modify_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     """Apply every change immediately, because there is no maintenance window."""
-    estate = await look(plane)
-    cluster = estate.cluster(given["DBClusterIdentifier"])
+    inventory = await read_inventory(plane)
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
     if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
         raise ApiError(
             "InvalidParameterCombination", "a cluster cannot be renamed: clone it under the new name"
         )
-    record = _changed(estate, estate.record("cluster", cluster.name), given)
+    record = _changed(inventory, inventory.record("cluster", cluster.name), given)
     secret = await secret_of(plane, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
     request = pb.ChangeClusterRequest(
@@ -160,19 +160,19 @@ async def modify_db_cluster(plane: ControlClient, given: Fields) -> Fields:
         capacity=capacity_change(given[SCALING]) if given.get(SCALING) else None,
     )
     if given.keys() & {"BackupRetentionPeriod", "BacktrackWindow"}:
-        days = given.get("BackupRetentionPeriod", cluster_fields(estate, cluster)["BackupRetentionPeriod"])
+        days = given.get("BackupRetentionPeriod", cluster_fields(inventory, cluster)["BackupRetentionPeriod"])
         request.window_s = window_s_of(record.fields | {"BackupRetentionPeriod": days})
     if "DBClusterParameterGroupName" in given:
         request.settings.SetInParent()
-        request.settings.all.update(_use_group(estate, given, cluster.engine, request))
+        request.settings.all.update(_use_group(inventory, given, cluster.engine, request))
     await plane.ask(request, pb.ChangeReply)
     return await cluster_answer(plane, cluster.name)
 
 
 async def delete_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    cluster = estate.cluster(given["DBClusterIdentifier"])
-    fields = cluster_fields(estate, cluster)
+    inventory = await read_inventory(plane)
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
+    fields = cluster_fields(inventory, cluster)
     check_unprotected(cluster.name, fields)  # the control plane would refuse only after the final snapshot
     if cluster.instance and not given.get("DeleteDBInstances"):
         names = ", ".join(each.name for each in cluster.instance)
@@ -184,7 +184,7 @@ async def delete_db_cluster(plane: ControlClient, given: Fields) -> Fields:
             "InvalidParameterCombination", "specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot"
         )
     if given.get("FinalDBSnapshotIdentifier"):
-        await make_final_snapshot(plane, estate, cluster, given["FinalDBSnapshotIdentifier"])
+        await make_final_snapshot(plane, inventory, cluster, given["FinalDBSnapshotIdentifier"])
     await plane.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
     return {"DBCluster": fields | {"Status": "deleting"}}
 
@@ -208,6 +208,6 @@ async def remove_role_from_db_cluster(plane: ControlClient, given: Fields) -> Fi
 
 
 async def _roles_of(plane: ControlClient, given: Fields) -> tuple[ApiRecord, list[Fields]]:
-    estate = await look(plane)
-    record = estate.record("cluster", estate.cluster(given["DBClusterIdentifier"]).name)
+    inventory = await read_inventory(plane)
+    record = inventory.record("cluster", inventory.cluster(given["DBClusterIdentifier"]).name)
     return record, record.fields.get("AssociatedRoles", [])

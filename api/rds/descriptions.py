@@ -11,7 +11,7 @@ from typing import Final
 from api.arns import arn
 from api.plane import ControlClient
 from api.rds.engines import ENGINES, engine_version, family_of
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
 from api.records import Fields
 from api.waking import is_resuming
@@ -57,17 +57,17 @@ _FROM_CLUSTER: Final = (
 
 
 async def cluster_answer(plane: ControlClient, name: str) -> Fields:
-    estate = await look(plane)
-    return {"DBCluster": cluster_fields(estate, estate.cluster(name))}
+    inventory = await read_inventory(plane)
+    return {"DBCluster": cluster_fields(inventory, inventory.cluster(name))}
 
 
 async def instance_answer(plane: ControlClient, name: str) -> Fields:
-    estate = await look(plane)
-    return {"DBInstance": instance_fields(estate, *estate.instance(name))}
+    inventory = await read_inventory(plane)
+    return {"DBInstance": instance_fields(inventory, *inventory.instance(name))}
 
 
-def cluster_fields(estate: Inventory, cluster: pb.Cluster) -> Fields:
-    kept, admin = estate.record("cluster", cluster.name).fields, cluster.options.admin
+def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
+    kept, admin = inventory.record("cluster", cluster.name).fields, cluster.options.admin
     host, port = host_and_port(cluster.endpoint) if cluster.endpoint else (None, None)
     days = kept.get("BackupRetentionPeriod") if window_s_of(kept) == cluster.window_s else None
     defaults = {
@@ -79,7 +79,7 @@ def cluster_fields(estate: Inventory, cluster: pb.Cluster) -> Fields:
         "DBClusterIdentifier": cluster.name,
         "DBClusterArn": arn("cluster", cluster.name),
         "DbClusterResourceId": resource_id("cluster", cluster.number),
-        "CloneGroupId": _clone_group(estate, cluster),
+        "CloneGroupId": _clone_group(inventory, cluster),
         "Engine": ENGINES[cluster.engine],
         "Status": cluster_status(cluster),
         "ClusterCreateTime": cluster.created_s or None,
@@ -111,8 +111,8 @@ def encryption_of(cluster: pb.Cluster) -> Fields:
     return {"StorageEncrypted": True} if cluster.encrypted else {}
 
 
-def instance_fields(estate: Inventory, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
-    kept, of_cluster = estate.record("db", instance.name).fields, cluster_fields(estate, cluster)
+def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
+    kept, of_cluster = inventory.record("db", instance.name).fields, cluster_fields(inventory, cluster)
     host, port = host_and_port(instance.sql)
     defaults = {
         "AvailabilityZone": instance.az,
@@ -133,7 +133,7 @@ def instance_fields(estate: Inventory, cluster: pb.Cluster, instance: pb.Instanc
         "Endpoint": {"Address": host, "Port": port},
         "PromotionTier": instance.tier,
         "DBName": of_cluster["DatabaseName"],
-        "DBSubnetGroup": estate.record("subgrp", of_cluster["DBSubnetGroup"]).fields
+        "DBSubnetGroup": inventory.record("subgrp", of_cluster["DBSubnetGroup"]).fields
         | {"DBSubnetGroupName": of_cluster["DBSubnetGroup"]},
         "DBParameterGroups": [{"DBParameterGroupName": group, "ParameterApplyStatus": "in-sync"}],
         "CertificateDetails": CERTIFICATE,
@@ -198,9 +198,9 @@ def _member(instance: pb.Instance) -> Fields:
     }
 
 
-def _clone_group(estate: Inventory, cluster: pb.Cluster) -> str:
+def _clone_group(inventory: Inventory, cluster: pb.Cluster) -> str:
     """Return an ID that is the same for all clusters that descend from one cluster."""
-    volumes = estate.clusters | estate.snapshots
+    volumes = inventory.clusters | inventory.snapshots
     while (source := volumes.pop(cluster.source, None)) is not None:
         cluster = source
     return resource_id("clones", cluster.number)

@@ -16,8 +16,8 @@ from starlette.responses import Response
 from api.errors import ApiError
 from api.plane import ControlClient
 from api.rds.model import CODEC
-from api.rds.repeats import Operation, made_before
-from api.records import CALL, Fields
+from api.rds.repeats import Operation, created_earlier
+from api.records import INVOCATION_ID, Fields
 from runtime import events
 from runtime.aws_signature import SignatureScope
 from volume.errors import RecordChanged
@@ -52,7 +52,7 @@ async def answer(plane: ControlClient, request: Request, body: bytes, signed: Si
         )
     plane = await plane.admit(_needed_for(action), f"rds:{action}")
     call = request.headers.get("amz-sdk-invocation-id", "")[:_ID_LENGTH_MAX]
-    CALL.set(call)
+    INVOCATION_ID.set(call)
     try:
         result = await _carry_out(plane, action, given, call)
     except ApiError as error:
@@ -71,7 +71,7 @@ def _needed_for(action: str) -> Action:
 
 async def _carry_out(plane: ControlClient, action: str, given: Fields, call: str) -> Fields:
     may_repeat = call and action.startswith(("Create", "Copy", "Restore"))
-    if may_repeat and (made := await made_before(plane, call, OPERATIONS)):
+    if may_repeat and (made := await created_earlier(plane, call, OPERATIONS)):
         return made
     for _ in range(_CONFLICTS_MAX):
         with suppress(RecordChanged):  # another request changed a record after this one read it

@@ -6,7 +6,7 @@ from typing import Final
 from api.arns import arn, name_in, new_name
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields
@@ -25,9 +25,9 @@ _FILTERS: Final = {
 
 
 async def create_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
-    estate, name = await look(plane), new_name(given["DBClusterEndpointIdentifier"])
-    cluster = estate.cluster(given["DBClusterIdentifier"])
-    if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(estate)):
+    inventory, name = await read_inventory(plane), new_name(given["DBClusterEndpointIdentifier"])
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
+    if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(inventory)):
         raise ApiError("DBClusterEndpointAlreadyExistsFault", f"an endpoint named {name} already exists")
     if len(cluster.custom_endpoint) >= CUSTOM_ENDPOINTS_MAX:
         raise ApiError(
@@ -35,22 +35,26 @@ async def create_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fie
             f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints",
         )
     record = ApiRecord(arn(_KIND, name), {"TagList": with_tags([], given.get("Tags", []))}, cluster.name)
-    stale = estate.record(_KIND, name).removed()  # the command line removes an endpoint without its record
+    stale = inventory.record(_KIND, name).removed()  # the command line removes an endpoint without its record
     return await _put(
-        plane, cluster, _changed(estate, cluster, pb.CustomEndpoint(name=name), given), stale, record.saved()
+        plane,
+        cluster,
+        _changed(inventory, cluster, pb.CustomEndpoint(name=name), given),
+        stale,
+        record.saved(),
     )
 
 
 async def modify_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    cluster, endpoint = _find(estate, given["DBClusterEndpointIdentifier"])
-    return await _put(plane, cluster, _changed(estate, cluster, endpoint, given))
+    inventory = await read_inventory(plane)
+    cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
+    return await _put(plane, cluster, _changed(inventory, cluster, endpoint, given))
 
 
 async def delete_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    cluster, endpoint = _find(estate, given["DBClusterEndpointIdentifier"])
-    records = [estate.record(_KIND, endpoint.name).removed()]
+    inventory = await read_inventory(plane)
+    cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
+    records = [inventory.record(_KIND, endpoint.name).removed()]
     await plane.ask(
         pb.DropEndpointRequest(cluster=cluster.name, name=endpoint.name, record=records), pb.ChangeReply
     )
@@ -59,10 +63,10 @@ async def delete_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fie
 
 async def describe_db_cluster_endpoints(plane: ControlClient, given: Fields) -> Fields:
     """List endpoints. As in AWS, a name without a match yields an empty list."""
-    estate = await look(plane)
+    inventory = await read_inventory(plane)
     found = [
-        *(fields for each in estate.clusters.values() for fields in _built_in(each)),
-        *(_fields(cluster, each) for cluster, each in _custom(estate)),
+        *(fields for each in inventory.clusters.values() for fields in _built_in(each)),
+        *(_fields(cluster, each) for cluster, each in _custom(inventory)),
     ]
     for key in ("DBClusterIdentifier", "DBClusterEndpointIdentifier"):
         if given.get(key):
@@ -71,7 +75,7 @@ async def describe_db_cluster_endpoints(plane: ControlClient, given: Fields) -> 
 
 
 def _changed(
-    estate: Inventory, cluster: pb.Cluster, old: pb.CustomEndpoint, given: Fields
+    inventory: Inventory, cluster: pb.Cluster, old: pb.CustomEndpoint, given: Fields
 ) -> pb.CustomEndpoint:
     """Apply the request to an endpoint. A member list replaces both old lists, because an endpoint has only
     one of them.
@@ -82,15 +86,15 @@ def _changed(
     only, besides = (given.get(key) for key in ("StaticMembers", "ExcludedMembers"))
     if only and besides:
         raise ApiError("InvalidParameterCombination", "give either StaticMembers or ExcludedMembers")
-    new.only.extend(old.only if only is None and not besides else _members(estate, cluster, only or []))
+    new.only.extend(old.only if only is None and not besides else _members(inventory, cluster, only or []))
     new.besides.extend(
-        old.besides if besides is None and not only else _members(estate, cluster, besides or [])
+        old.besides if besides is None and not only else _members(inventory, cluster, besides or [])
     )
     return new
 
 
-def _members(estate: Inventory, cluster: pb.Cluster, identifiers: list[str]) -> Iterator[str]:
-    for owner, instance in map(estate.instance, identifiers):
+def _members(inventory: Inventory, cluster: pb.Cluster, identifiers: list[str]) -> Iterator[str]:
+    for owner, instance in map(inventory.instance, identifiers):
         if owner.name != cluster.name:
             raise invalid(f"{instance.name} is an instance of {owner.name}, not of {cluster.name}")
         yield instance.name
@@ -102,15 +106,15 @@ async def _put(
     await plane.ask(
         pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records), pb.ChangeReply
     )
-    return _fields(*_find(await look(plane), endpoint.name))
+    return _fields(*_find(await read_inventory(plane), endpoint.name))
 
 
-def _custom(estate: Inventory) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
-    return [(cluster, each) for cluster in estate.clusters.values() for each in cluster.custom_endpoint]
+def _custom(inventory: Inventory) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
+    return [(cluster, each) for cluster in inventory.clusters.values() for each in cluster.custom_endpoint]
 
 
-def _find(estate: Inventory, identifier: str) -> tuple[pb.Cluster, pb.CustomEndpoint]:
-    for cluster, each in _custom(estate):
+def _find(inventory: Inventory, identifier: str) -> tuple[pb.Cluster, pb.CustomEndpoint]:
+    for cluster, each in _custom(inventory):
         if each.name.lower() == name_in(identifier):
             return cluster, each
     raise ApiError("DBClusterEndpointNotFoundFault", f"DBClusterEndpoint {identifier} not found.")

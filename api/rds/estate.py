@@ -1,5 +1,5 @@
 """The inventory of all clusters, snapshots, instances and API records. Most operations start by reading it
-with `look`.
+with `read_inventory`.
 """
 
 from dataclasses import dataclass
@@ -66,7 +66,7 @@ class Inventory:
             )
 
 
-async def look(plane: ControlClient) -> Inventory:
+async def read_inventory(plane: ControlClient) -> Inventory:
     found = (await plane.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster
     return Inventory(
         {each.name: each for each in found if not each.is_snapshot},

@@ -8,7 +8,7 @@ from typing import Final
 from api.errors import ApiError
 from api.plane import ControlClient
 from api.rds.descriptions import cluster_answer
-from api.rds.estate import look
+from api.rds.estate import read_inventory
 from api.records import Fields
 from proto import clusters_pb2 as pb
 from proto import control_pb2
@@ -23,11 +23,11 @@ _LOOK_S: Final = 0.1
 
 
 async def failover_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    cluster, to = estate.cluster(given["DBClusterIdentifier"]), ""
+    inventory = await read_inventory(plane)
+    cluster, to = inventory.cluster(given["DBClusterIdentifier"]), ""
     check_runs(cluster)
     if given.get("TargetDBInstanceIdentifier"):
-        owner, target = estate.instance(given["TargetDBInstanceIdentifier"])
+        owner, target = inventory.instance(given["TargetDBInstanceIdentifier"])
         if owner.name != cluster.name or target.writes:
             raise ApiError("InvalidDBInstanceState", f"{target.name} is not a reader of {cluster.name}")
         to = target.name
@@ -51,7 +51,7 @@ async def start_db_cluster(plane: ControlClient, given: Fields) -> Fields:
 
 
 async def _set_stopped(plane: ControlClient, given: Fields, *, stopped: bool) -> Fields:
-    cluster = (await look(plane)).cluster(given["DBClusterIdentifier"])
+    cluster = (await read_inventory(plane)).cluster(given["DBClusterIdentifier"])
     if cluster.stopped == stopped:
         raise ApiError(_STATE, f"{cluster.name} is {'stopped already' if stopped else 'not stopped'}")
     try:
@@ -66,7 +66,7 @@ async def _set_stopped(plane: ControlClient, given: Fields, *, stopped: bool) ->
 
 
 async def _writer_serves(plane: ControlClient, name: str) -> bool:
-    return any(each.writes and each.serves for each in (await look(plane)).cluster(name).instance)
+    return any(each.writes and each.serves for each in (await read_inventory(plane)).cluster(name).instance)
 
 
 def check_runs(cluster: pb.Cluster) -> None:

@@ -7,9 +7,9 @@ from api.arns import ACCOUNT, arn, name_in, new_name
 from api.errors import ApiError
 from api.plane import ControlClient
 from api.rds.descriptions import cluster_fields
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import paged
-from api.rds.regions import fail_over, regions_of, remove_follower, switch_over
+from api.rds.regions import detach_secondary, fail_over, regions_of, switch_over
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records
 from proto import regions_pb2 as pb
@@ -37,7 +37,7 @@ _OF_THE_CLUSTER: Final = (
 class _Global:
     """The one global cluster that a region can have."""
 
-    estate: Inventory
+    inventory: Inventory
     record: ApiRecord
     regions: pb.GlobalStatus
 
@@ -81,7 +81,7 @@ async def create_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     if found.record.version and found.name == name:
         raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
     source = given.get("SourceDBClusterIdentifier")
-    if not source or found.estate.cluster(source).name != MAIN_VOLUME:
+    if not source or found.inventory.cluster(source).name != MAIN_VOLUME:
         raise ApiError("InvalidParameterCombination", HOW_TO_ADD_REGIONS)
     if found.record.version:
         raise ApiError(
@@ -136,7 +136,7 @@ async def remove_from_global_cluster(plane: ControlClient, given: Fields) -> Fie
             not found.record.version
         ):  # without a record, the global cluster would vanish with its last secondary
             await _save(plane, found, found.record)
-        await remove_follower(plane, found.regions, member)
+        await detach_secondary(plane, found.regions, member)
         found = await _look(plane)
     return await _save(plane, found, found.record.with_fields({"HasSource": stays}))
 
@@ -163,9 +163,11 @@ async def failover_global_cluster(plane: ControlClient, given: Fields) -> Fields
 
 async def _look(plane: ControlClient) -> _Global:
     """Read the global cluster. If only the command line has set up its regions, it is named `main`."""
-    estate = await look(plane)
+    inventory = await read_inventory(plane)
     unnamed = ApiRecord(arn(_KIND, MAIN_VOLUME), {"HasSource": True})
-    return _Global(estate, next(iter(estate.records_of(_KIND).values()), unnamed), await regions_of(plane))
+    return _Global(
+        inventory, next(iter(inventory.records_of(_KIND).values()), unnamed), await regions_of(plane)
+    )
 
 
 async def _named(plane: ControlClient, given: Fields) -> _Global:
@@ -181,7 +183,7 @@ async def _save(plane: ControlClient, old: _Global, record: ApiRecord) -> Fields
     clusters.
     """
     new = replace(old, record=record)
-    source = old.estate.record("cluster", MAIN_VOLUME)
+    source = old.inventory.record("cluster", MAIN_VOLUME)
     source = source.with_fields({"GlobalClusterIdentifier": new.name if new.members else None})
     renamed = [old.record.removed()] if old.record.version and old.record.key != record.key else []
     await put_records(plane, record.saved(), source.saved(), *renamed)
@@ -189,9 +191,12 @@ async def _save(plane: ControlClient, old: _Global, record: ApiRecord) -> Fields
 
 
 def _fields(found: _Global) -> Fields:
-    source = cluster_fields(found.estate, found.estate.cluster(MAIN_VOLUME))
-    members, reign = found.members, found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True)
-    followers = [key for key, each in members.items() if each.role != "primary"]
+    source = cluster_fields(found.inventory, found.inventory.cluster(MAIN_VOLUME))
+    members, primary_term = (
+        found.members,
+        found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True),
+    )
+    secondaries = [key for key, each in members.items() if each.role != "primary"]
     usual = {key: source.get(key) for key in _OF_THE_CLUSTER} | {"DeletionProtection": False, "TagList": []}
     return (
         usual
@@ -200,16 +205,20 @@ def _fields(found: _Global) -> Fields:
             "GlobalClusterIdentifier": found.name,
             "GlobalClusterArn": found.record.key,
             "GlobalClusterResourceId": f"global-{source['DbClusterResourceId']}",
-            "Status": "available" if reign.begun else "failing-over" if reign.cut_s else "switching-over",
+            "Status": "available"
+            if primary_term.begun
+            else "failing-over"
+            if primary_term.cut_s
+            else "switching-over",
             "Endpoint": source["Endpoint"] if members else None,
-            "GlobalClusterMembers": [_member_fields(key, each, followers) for key, each in members.items()],
+            "GlobalClusterMembers": [_member_fields(key, each, secondaries) for key, each in members.items()],
         }
     )
 
 
-def _member_fields(key: str, region: pb.RegionStatus, followers: list[str]) -> Fields:
+def _member_fields(key: str, region: pb.RegionStatus, secondaries: list[str]) -> Fields:
     if region.role == "primary":
-        return {"DBClusterArn": key, "IsWriter": True, "Readers": followers}
+        return {"DBClusterArn": key, "IsWriter": True, "Readers": secondaries}
     return {
         "DBClusterArn": key,
         "IsWriter": False,

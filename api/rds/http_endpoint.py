@@ -3,7 +3,7 @@
 from api.arns import arn, kind_and_name
 from api.errors import ApiError
 from api.plane import ControlClient
-from api.rds.estate import look
+from api.rds.estate import read_inventory
 from api.records import Fields, put_records
 
 
@@ -17,9 +17,9 @@ async def disable_http_endpoint(plane: ControlClient, given: Fields) -> Fields:
 
 async def _switch(plane: ControlClient, resource: str, enabled: bool) -> Fields:
     kind, name = kind_and_name(resource)
-    estate = await look(plane)
-    if kind != "cluster" or name not in estate.clusters:
+    inventory = await read_inventory(plane)
+    if kind != "cluster" or name not in inventory.clusters:
         raise ApiError("ResourceNotFoundFault", f"No cluster has the ARN {resource}.")
     change = {"HttpEndpointEnabled": enabled}
-    await put_records(plane, estate.record("cluster", name).with_fields(change).saved())
+    await put_records(plane, inventory.record("cluster", name).with_fields(change).saved())
     return {"ResourceArn": arn("cluster", name)} | change

@@ -10,9 +10,9 @@ from api.errors import ApiError, invalid
 from api.plane import ControlClient
 from api.rds.descriptions import ZONES, instance_answer, instance_fields
 from api.rds.engines import ENGINES, engine_named
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import filtered, paged
-from api.rds.model import to_remember
+from api.rds.model import fields_to_store
 from api.rds.parameter_groups import INSTANCE_GROUPS
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields
@@ -40,13 +40,13 @@ _OF_THE_CLUSTER: Final = (
 
 async def create_db_instance(plane: ControlClient, given: Fields) -> Fields:
     """Create an instance. The first instance of a cluster becomes its writer."""
-    estate, name = await look(plane), new_name(given["DBInstanceIdentifier"])
+    inventory, name = await read_inventory(plane), new_name(given["DBInstanceIdentifier"])
     if not given.get("DBClusterIdentifier"):
         raise invalid(
             "every instance belongs to a cluster: call CreateDBCluster, then give DBClusterIdentifier"
         )
-    cluster = estate.cluster(given["DBClusterIdentifier"])
-    if name in estate.instances:
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
+    if name in inventory.instances:
         raise ApiError("DBInstanceAlreadyExists", f"an instance named {name} already exists")
     if engine_named(given["Engine"]) != cluster.engine:
         raise ApiError(
@@ -56,8 +56,8 @@ async def create_db_instance(plane: ControlClient, given: Fields) -> Fields:
         raise ApiError(
             "InvalidDBClusterStateFault", f"{cluster.name} is not currently in the available state"
         )
-    record = replace(estate.record("db", name), cluster=cluster.name, instance=name)
-    record = _changed(estate, record, given, cluster.engine).with_fields(
+    record = replace(inventory.record("db", name), cluster=cluster.name, instance=name)
+    record = _changed(inventory, record, given, cluster.engine).with_fields(
         {"InstanceCreateTime": time.time(), "TagList": with_tags([], given.get("Tags", []))}
     )
     request = pb.MakeInstanceRequest(
@@ -77,7 +77,7 @@ def _zone(name: str) -> str:
     return ZONES[(ord(found[1]) - ord("a")) % len(ZONES)] if found else name
 
 
-def _changed(estate: Inventory, record: ApiRecord, given: Fields, engine: str) -> ApiRecord:
+def _changed(inventory: Inventory, record: ApiRecord, given: Fields, engine: str) -> ApiRecord:
     """Validate the request's parameters, and return the instance's record with them applied."""
     for name in _OF_THE_CLUSTER:
         if given.get(name):
@@ -88,28 +88,28 @@ def _changed(estate: Inventory, record: ApiRecord, given: Fields, engine: str) -
         raise invalid(f"PromotionTier must be from 0 to {TIER_LAST}")
     if not given.get("DBInstanceClass", "db.").startswith("db."):
         raise invalid("DBInstanceClass is a name such as db.r6g.large or db.serverless")
-    fields = to_remember(given, "DBInstance", record.fields)
+    fields = fields_to_store(given, "DBInstance", record.fields)
     if group := given.get("DBParameterGroupName"):
-        INSTANCE_GROUPS.for_engine(estate, group, engine)
+        INSTANCE_GROUPS.for_engine(inventory, group, engine)
         fields["DBParameterGroupName"] = name_in(group)
     return record.with_fields(fields)
 
 
 async def describe_db_instances(plane: ControlClient, given: Fields) -> Fields:
-    estate, name = await look(plane), given.get("DBInstanceIdentifier")
-    instances = [estate.instance(name)] if name else estate.instances.values()
-    found = filtered(given, (instance_fields(estate, *each) for each in instances), _FILTERS)
+    inventory, name = await read_inventory(plane), given.get("DBInstanceIdentifier")
+    instances = [inventory.instance(name)] if name else inventory.instances.values()
+    found = filtered(given, (instance_fields(inventory, *each) for each in instances), _FILTERS)
     return paged(given, "DBInstances", found, "DBInstanceIdentifier")
 
 
 async def modify_db_instance(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    cluster, instance = estate.instance(given["DBInstanceIdentifier"])
+    inventory = await read_inventory(plane)
+    cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
         raise ApiError(
             "InvalidParameterCombination", "an instance cannot be renamed: add one with the new name"
         )
-    record = _changed(estate, estate.record("db", instance.name), given, cluster.engine)
+    record = _changed(inventory, inventory.record("db", instance.name), given, cluster.engine)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
     )
@@ -118,7 +118,7 @@ async def modify_db_instance(plane: ControlClient, given: Fields) -> Fields:
 
 
 async def reboot_db_instance(plane: ControlClient, given: Fields) -> Fields:
-    cluster, instance = (await look(plane)).instance(given["DBInstanceIdentifier"])
+    cluster, instance = (await read_inventory(plane)).instance(given["DBInstanceIdentifier"])
     if given.get("ForceFailover"):
         raise ApiError(
             "InvalidParameterCombination", "ForceFailover is not for Aurora: use FailoverDBCluster"
@@ -134,9 +134,9 @@ async def delete_db_instance(plane: ControlClient, given: Fields) -> Fields:
 
     If it is the writer, another instance takes over first. The cluster keeps the data.
     """
-    estate = await look(plane)
-    cluster, instance = estate.instance(given["DBInstanceIdentifier"])
+    inventory = await read_inventory(plane)
+    cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("FinalDBSnapshotIdentifier"):
         raise ApiError("InvalidParameterCombination", "a final snapshot belongs to DeleteDBCluster")
     await plane.ask(pb.DropInstanceRequest(name=instance.name), pb.ChangeReply)
-    return {"DBInstance": instance_fields(estate, cluster, instance) | {"DBInstanceStatus": "deleting"}}
+    return {"DBInstance": instance_fields(inventory, cluster, instance) | {"DBInstanceStatus": "deleting"}}

@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
-from api.rds.estate import look
+from api.rds.estate import read_inventory
 from api.rds.listing import paged
 from api.records import Fields
 from clients.instance import INSTANCE
@@ -50,7 +50,7 @@ async def download_db_log_file_portion(plane: ControlClient, given: Fields) -> F
 
 
 async def _ask(plane: ControlClient, given: Fields, request: Message, reply: type[Reply]) -> Reply:
-    _, instance = (await look(plane)).instance(given["DBInstanceIdentifier"])
+    _, instance = (await read_inventory(plane)).instance(given["DBInstanceIdentifier"])
     try:
         return await INSTANCE.ask(plane.transport, instance.address, request, reply)
     except (PeerUnavailable, DeadlineExceeded) as error:

@@ -18,7 +18,7 @@ _FIELD_OF: Final = {
 }
 
 
-def to_remember(given: Fields, shape: str, before: Fields) -> Fields:
+def fields_to_store(given: Fields, shape: str, before: Fields) -> Fields:
     """Return the parameters that the shape has a field for, by field name. No shape has a field for a
     password.
     """

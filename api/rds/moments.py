@@ -11,10 +11,10 @@ def microseconds(time_s: float) -> int:
     return max(1, round(1e6 * time_s))
 
 
-def in_words(time_s: float) -> str:
+def format_time(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def too_early(code: str, cluster: pb.Cluster) -> ApiError:
-    since = f", which is {in_words(cluster.readable_since_s)}" if cluster.readable_since_s else ""
+    since = f", which is {format_time(cluster.readable_since_s)}" if cluster.readable_since_s else ""
     return ApiError(code, f"that time is before the earliest restorable time of {cluster.name}{since}")

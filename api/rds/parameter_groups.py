@@ -9,7 +9,7 @@ from api.errors import ApiError, invalid
 from api.plane import ControlClient
 from api.rds.descriptions import default_group
 from api.rds.engines import ENGINES, check_parameters, engine_named
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records
@@ -30,12 +30,12 @@ class _Groups:
     user_field: str
     """The field in which a cluster's or an instance's record names its group."""
 
-    def find(self, estate: Inventory, identifier: str) -> ApiRecord:
+    def find(self, inventory: Inventory, identifier: str) -> ApiRecord:
         """Return the group's record. Each family has a default group, with no parameters and no stored
         record.
         """
         name = name_in(identifier)
-        record = estate.record(self.kind, name)
+        record = inventory.record(self.kind, name)
         if re.fullmatch(rf"default\.({'|'.join(ENGINES.values())})[\d.]+", name):
             family = name.removeprefix("default.")
             return record.with_fields(self._fields(name, family, f"The defaults of {family}"))
@@ -43,8 +43,8 @@ class _Groups:
             raise ApiError("DBParameterGroupNotFound", f"{self.shape} {name} not found.")
         return record
 
-    def for_engine(self, estate: Inventory, identifier: str, engine: str) -> ApiRecord:
-        group = self.find(estate, identifier)
+    def for_engine(self, inventory: Inventory, identifier: str, engine: str) -> ApiRecord:
+        group = self.find(inventory, identifier)
         if engine_named(group.fields["DBParameterGroupFamily"]) != engine:
             raise ApiError(
                 "InvalidParameterCombination", f"{identifier} is not a group for {ENGINES[engine]}"
@@ -58,7 +58,7 @@ class _Groups:
                 "a group's name begins with a letter, and has up to 255 letters, digits, dots and hyphens"
             )
         engine_named(family)
-        record = (await look(plane)).record(self.kind, name)
+        record = (await read_inventory(plane)).record(self.kind, name)
         if record.version:
             raise ApiError("DBParameterGroupAlreadyExists", f"a parameter group named {name} already exists")
         own = {"TagList": with_tags([], given.get("Tags", [])), "Parameters": parameters or {}}
@@ -67,7 +67,7 @@ class _Groups:
         return {self.shape: record.fields}
 
     async def copy(self, plane: ControlClient, given: Fields) -> Fields:
-        source = self.find(await look(plane), given[f"Source{self.shape}Identifier"]).fields
+        source = self.find(await read_inventory(plane), given[f"Source{self.shape}Identifier"]).fields
         wanted = {
             f"{self.shape}Name": given[f"Target{self.shape}Identifier"],
             "Description": given[f"Target{self.shape}Description"],
@@ -76,65 +76,68 @@ class _Groups:
         return await self.create(plane, given | wanted, source.get("Parameters"))
 
     async def describe(self, plane: ControlClient, given: Fields) -> Fields:
-        estate, name = await look(plane), given.get(f"{self.shape}Name")
-        names = [name] if name else [*map(default_group, ENGINES), *estate.records_of(self.kind)]
+        inventory, name = await read_inventory(plane), given.get(f"{self.shape}Name")
+        names = [name] if name else [*map(default_group, ENGINES), *inventory.records_of(self.kind)]
         return paged(
-            given, f"{self.shape}s", (self.find(estate, each).fields for each in names), f"{self.shape}Name"
+            given,
+            f"{self.shape}s",
+            (self.find(inventory, each).fields for each in names),
+            f"{self.shape}Name",
         )
 
     async def parameters(self, plane: ControlClient, given: Fields) -> Fields:
         """List only the parameters that a user has set. The engine shows the others in SQL."""
-        group = self.find(await look(plane), given[f"{self.shape}Name"])
+        group = self.find(await read_inventory(plane), given[f"{self.shape}Name"])
         found = group.fields.get("Parameters", {}).values() if given.get("Source", "user") == "user" else ()
         return paged(given, "Parameters", found, "ParameterName")
 
     async def modify(self, plane: ControlClient, given: Fields) -> Fields:
         changes = {each["ParameterName"]: each for each in map(_parameter, given["Parameters"])}
-        estate = await look(plane)
-        group = self._own(estate, given)
+        inventory = await read_inventory(plane)
+        group = self._own(inventory, given)
         group = group.with_fields({"Parameters": group.fields["Parameters"] | changes})
         if self is CLUSTER_GROUPS:
             engine = engine_named(group.fields["DBParameterGroupFamily"])
             await check_parameters(plane, engine, settings_in(group.fields))
-        return await self._save(plane, await look(plane), group)
+        return await self._save(plane, await read_inventory(plane), group)
 
     async def reset(self, plane: ControlClient, given: Fields) -> Fields:
         names = {each.get("ParameterName", "").lower() for each in given.get("Parameters", [])}
         if bool(names) == bool(given.get("ResetAllParameters")):
             raise ApiError("InvalidParameterCombination", "give either Parameters or ResetAllParameters")
-        estate = await look(plane)
-        group = self._own(estate, given)
+        inventory = await read_inventory(plane)
+        group = self._own(inventory, given)
         left = {
             name: each for name, each in group.fields["Parameters"].items() if names and name not in names
         }
-        return await self._save(plane, estate, group.with_fields({"Parameters": left}))
+        return await self._save(plane, inventory, group.with_fields({"Parameters": left}))
 
     async def delete(self, plane: ControlClient, given: Fields) -> Fields:
-        estate = await look(plane)
-        group = self._own(estate, given)
-        if users := self._users(estate, group):
+        inventory = await read_inventory(plane)
+        group = self._own(inventory, given)
+        if users := self._users(inventory, group):
             raise ApiError("InvalidDBParameterGroupState", f"the group is still used by {', '.join(users)}")
         await put_records(plane, group.removed())
         return {}
 
-    async def _save(self, plane: ControlClient, estate: Inventory, group: ApiRecord) -> Fields:
+    async def _save(self, plane: ControlClient, inventory: Inventory, group: ApiRecord) -> Fields:
         """Apply the group, then store its record. If the request is interrupted, the group looks unchanged
         and clients retry.
         """
         settings = pb.ChangeClusterRequest.Settings(all=settings_in(group.fields))
-        for cluster in self._users(estate, group) if self is CLUSTER_GROUPS else ():
+        for cluster in self._users(inventory, group) if self is CLUSTER_GROUPS else ():
             await plane.ask(pb.ChangeClusterRequest(name=cluster, settings=settings), pb.ChangeReply)
         await put_records(plane, group.saved())
         return group.fields
 
-    def _own(self, estate: Inventory, given: Fields) -> ApiRecord:
-        group = self.find(estate, given[f"{self.shape}Name"])
+    def _own(self, inventory: Inventory, given: Fields) -> ApiRecord:
+        group = self.find(inventory, given[f"{self.shape}Name"])
         if not group.version:
             raise invalid("a default parameter group cannot be modified: create your own")
         return group
 
-    def _users(self, estate: Inventory, group: ApiRecord) -> list[str]:
-        records, own_name = estate.records_of(self.user_kind), group.fields[f"{self.shape}Name"]
+    def _users(self, inventory: Inventory, group: ApiRecord) -> list[str]:
+        records, own_name = inventory.records_of(self.user_kind), group.fields[f"{self.shape}Name"]
         return [name for name, each in records.items() if each.fields.get(self.user_field) == own_name]
 
     def _fields(self, name: str, family: str, description: str) -> Fields:

@@ -24,8 +24,8 @@ async def regions_of(plane: ControlClient) -> pb.GlobalStatus:
 
 
 async def switch_over(plane: ControlClient, target: pb.RegionStatus) -> None:
-    standing = await plane.ask(pb.SwitchoverRequest(to=target.name), pb.Standing, _CHANGE_S_MAX)
-    await _wait_until_begun(plane, standing)
+    region_state = await plane.ask(pb.SwitchoverRequest(to=target.name), pb.Standing, _CHANGE_S_MAX)
+    await _wait_until_begun(plane, region_state)
 
 
 async def fail_over(plane: ControlClient, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
@@ -33,21 +33,23 @@ async def fail_over(plane: ControlClient, regions: pb.GlobalStatus, target: pb.R
     there = await _plane_of(plane, regions, target)
     if there is None:
         raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
-    await _note_if_abroad(plane, there, f"Regions/Promote region={target.name}")
+    await _note_if_other_region(plane, there, f"Regions/Promote region={target.name}")
     await _wait_until_begun(plane, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX))
 
 
-async def remove_follower(plane: ControlClient, regions: pb.GlobalStatus, follower: pb.RegionStatus) -> None:
+async def detach_secondary(
+    plane: ControlClient, regions: pb.GlobalStatus, secondary: pb.RegionStatus
+) -> None:
     """Detach a secondary region as a standalone cluster.
 
     If it is unreachable, only the primary forgets it.
     """
-    there = await _plane_of(plane, regions, follower)
-    await _note_if_abroad(plane, there or plane, f"Regions/Leave region={follower.name}")
-    await (there or plane).ask(pb.LeaveRequest(region=follower.name), pb.Standing, _CHANGE_S_MAX)
+    there = await _plane_of(plane, regions, secondary)
+    await _note_if_other_region(plane, there or plane, f"Regions/Leave region={secondary.name}")
+    await (there or plane).ask(pb.LeaveRequest(region=secondary.name), pb.Standing, _CHANGE_S_MAX)
 
 
-async def _note_if_abroad(plane: ControlClient, there: ControlClient, what: str) -> None:
+async def _note_if_other_region(plane: ControlClient, there: ControlClient, what: str) -> None:
     """Audit a call to another region locally, because that region's audit log cannot name the user."""
     if there is not plane:
         await plane.note(what)
@@ -62,20 +64,22 @@ async def _plane_of(
     if region.name == regions.own:
         return plane
     # The other region does not know this region's access tokens.
-    there = replace(plane, transport=plane.abroad or plane.transport, address=region.control, visitor=None)
+    there = replace(
+        plane, transport=plane.region_transport or plane.transport, address=region.control, caller=None
+    )
     try:
         found = (
             await there.ask(control_pb2.StatusRequest(), control_pb2.StatusReply, _REACH_S)
         ).status.regions
     except (PeerUnavailable, DeadlineExceeded):
         return None
-    shared_reigns = {each.id for each in found.reigns} & {each.id for each in regions.reigns}
-    return there if found.own == region.name and shared_reigns else None
+    shared_primary_terms = {each.id for each in found.reigns} & {each.id for each in regions.reigns}
+    return there if found.own == region.name and shared_primary_terms else None
 
 
-async def _wait_until_begun(plane: ControlClient, standing: pb.Standing) -> None:
+async def _wait_until_begun(plane: ControlClient, region_state: pb.Standing) -> None:
     """Wait until this region learns that the new primary serves clients. Time out silently."""
-    id = standing.charter.reigns[-1].id
+    id = region_state.charter.reigns[-1].id
     with suppress(TimeoutError):
         async with asyncio.timeout(_BEGUN_S_MAX):
             while not any(each.id == id and each.begun for each in (await regions_of(plane)).reigns):

@@ -9,7 +9,7 @@ from typing import Final
 
 from api.arns import kind_and_name
 from api.plane import ControlClient
-from api.records import MADE_BY, Fields, get_records
+from api.records import CREATED_BY, Fields, get_records
 
 Operation = Callable[[ControlClient, Fields], Awaitable[Fields]]
 
@@ -26,11 +26,11 @@ _SHAPES: Final = {
 """For each resource type: its shape, and the suffix of the parameter that names it."""
 
 
-async def made_before(plane: ControlClient, call: str, operations: Mapping[str, Operation]) -> Fields:
+async def created_earlier(plane: ControlClient, call: str, operations: Mapping[str, Operation]) -> Fields:
     """Return the descriptions of what an earlier attempt of this call created, if anything."""
     answer: Fields = {}
     for key, record in (await get_records(plane, "arn:aws:rds:")).items():
-        if record.fields.get(MADE_BY) != call:
+        if record.fields.get(CREATED_BY) != call:
             continue
         if (found := kind_and_name(key))[0] == "branch":
             answer["Branch"] = (await operations["DescribeBranches"](plane, {"BranchName": key}))["Branches"][

@@ -7,7 +7,7 @@ from api.errors import ApiError, invalid
 from api.plane import ControlClient
 from api.rds.descriptions import cluster_fields, encryption_of
 from api.rds.engines import ENGINES, engine_version
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records
@@ -34,34 +34,34 @@ _FILTERS: Final = {
 
 
 async def create_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    cluster = estate.cluster(given["DBClusterIdentifier"])
+    inventory = await read_inventory(plane)
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
     name = new_name(given["DBClusterSnapshotIdentifier"])
-    estate.check_free(name, _EXISTS)
-    await _make(plane, name, cluster, _remembered(estate, cluster, with_tags([], given.get("Tags", []))))
+    inventory.check_free(name, _EXISTS)
+    await _make(plane, name, cluster, _remembered(inventory, cluster, with_tags([], given.get("Tags", []))))
     return await _answer(plane, name)
 
 
 async def make_final_snapshot(
-    plane: ControlClient, estate: Inventory, cluster: pb.Cluster, identifier: str
+    plane: ControlClient, inventory: Inventory, cluster: pb.Cluster, identifier: str
 ) -> None:
     """Create the final snapshot. One left by an interrupted deletion is recreated, because the cluster may
     have changed since.
     """
     name = new_name(identifier)
-    if estate.record(_KIND, name).fields.get("FinalOf") == cluster.number:
+    if inventory.record(_KIND, name).fields.get("FinalOf") == cluster.number:
         await _delete(plane, name)
     else:
-        estate.check_free(name, _EXISTS)
-    await _make(plane, name, cluster, _remembered(estate, cluster, []) | {"FinalOf": cluster.number})
+        inventory.check_free(name, _EXISTS)
+    await _make(plane, name, cluster, _remembered(inventory, cluster, []) | {"FinalOf": cluster.number})
 
 
 async def copy_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    source = estate.snapshot(given["SourceDBClusterSnapshotIdentifier"])
+    inventory = await read_inventory(plane)
+    source = inventory.snapshot(given["SourceDBClusterSnapshotIdentifier"])
     name = new_name(given["TargetDBClusterSnapshotIdentifier"])
-    estate.check_free(name, _EXISTS)
-    old = _fields(estate, source)
+    inventory.check_free(name, _EXISTS)
+    old = _fields(inventory, source)
     fields = {key: old[key] for key in _OF_THE_CLUSTER if key in old} | {
         "SourceDBClusterSnapshotArn": arn(_KIND, source.name),
         "TagList": with_tags([], given.get("Tags", [])) or (old["TagList"] if given.get("CopyTags") else []),
@@ -73,11 +73,12 @@ async def copy_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Field
 
 
 async def describe_db_cluster_snapshots(plane: ControlClient, given: Fields) -> Fields:
-    estate, name = await look(plane), given.get("DBClusterSnapshotIdentifier")
+    inventory, name = await read_inventory(plane), given.get("DBClusterSnapshotIdentifier")
     if given.get("SnapshotType", "manual") not in _TYPES:
         raise invalid(f"SnapshotType must be one of: {', '.join(_TYPES)}")
     found = [
-        _fields(estate, each) for each in ([estate.snapshot(name)] if name else estate.snapshots.values())
+        _fields(inventory, each)
+        for each in ([inventory.snapshot(name)] if name else inventory.snapshots.values())
     ]
     for key in ("DBClusterIdentifier", "SnapshotType", "DbClusterResourceId"):
         if given.get(key):
@@ -86,21 +87,21 @@ async def describe_db_cluster_snapshots(plane: ControlClient, given: Fields) -> 
 
 
 async def delete_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    snapshot = estate.snapshot(given["DBClusterSnapshotIdentifier"])
+    inventory = await read_inventory(plane)
+    snapshot = inventory.snapshot(given["DBClusterSnapshotIdentifier"])
     await _delete(plane, snapshot.name)
-    return {"DBClusterSnapshot": _fields(estate, snapshot) | {"Status": "deleted"}}
+    return {"DBClusterSnapshot": _fields(inventory, snapshot) | {"Status": "deleted"}}
 
 
 async def describe_db_cluster_snapshot_attributes(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    return _attributes(estate.record(_KIND, estate.snapshot(given["DBClusterSnapshotIdentifier"]).name))
+    inventory = await read_inventory(plane)
+    return _attributes(inventory.record(_KIND, inventory.snapshot(given["DBClusterSnapshotIdentifier"]).name))
 
 
 async def modify_db_cluster_snapshot_attribute(plane: ControlClient, given: Fields) -> Fields:
     """Only store the list of accounts, because there are no other accounts."""
-    estate = await look(plane)
-    record = estate.record(_KIND, estate.snapshot(given["DBClusterSnapshotIdentifier"]).name)
+    inventory = await read_inventory(plane)
+    record = inventory.record(_KIND, inventory.snapshot(given["DBClusterSnapshotIdentifier"]).name)
     if given["AttributeName"] != "restore":
         raise invalid("the only attribute of a snapshot is 'restore'")
     accounts = {*record.fields.get("SharedWith", []), *given.get("ValuesToAdd", [])}
@@ -109,8 +110,8 @@ async def modify_db_cluster_snapshot_attribute(plane: ControlClient, given: Fiel
     return _attributes(record)
 
 
-def _remembered(estate: Inventory, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
-    found = cluster_fields(estate, cluster)
+def _remembered(inventory: Inventory, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
+    found = cluster_fields(inventory, cluster)
     inherited = found.get("TagList", []) if found.get("CopyTagsToSnapshot") else []
     return {key: found[key] for key in _OF_THE_CLUSTER if found.get(key) is not None} | {
         "TagList": tags or inherited
@@ -132,20 +133,20 @@ async def _delete(plane: ControlClient, name: str) -> None:
 
 
 async def _answer(plane: ControlClient, name: str) -> Fields:
-    estate = await look(plane)
-    return {"DBClusterSnapshot": _fields(estate, estate.snapshot(name))}
+    inventory = await read_inventory(plane)
+    return {"DBClusterSnapshot": _fields(inventory, inventory.snapshot(name))}
 
 
-def _fields(estate: Inventory, snapshot: pb.Cluster) -> Fields:
-    source = estate.clusters.get(snapshot.source)
+def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
+    source = inventory.clusters.get(snapshot.source)
     usual = {
         "DBClusterIdentifier": snapshot.source,
         "EngineVersion": engine_version(snapshot.engine),
         "TagList": [],
     }
-    record = estate.record(_KIND, snapshot.name).fields
+    record = inventory.record(_KIND, snapshot.name).fields
     if source and "DBClusterIdentifier" not in record:  # created on the command line
-        usual |= _remembered(estate, source, []) | {"TagList": []}
+        usual |= _remembered(inventory, source, []) | {"TagList": []}
     return (
         usual
         | record

@@ -7,7 +7,7 @@ from api.arns import arn, name_in
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
 from api.rds.descriptions import ZONES
-from api.rds.estate import Inventory, look
+from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records
@@ -16,12 +16,12 @@ _KIND: Final = "subgrp"
 _DEFAULT: Final = "default"
 
 
-def subnet_group(estate: Inventory, identifier: str) -> Fields:
+def subnet_group(inventory: Inventory, identifier: str) -> Fields:
     """Describe a subnet group. Raises ApiError if it does not exist."""
     name = name_in(identifier)
-    if name != _DEFAULT and not estate.record(_KIND, name).version:
+    if name != _DEFAULT and not inventory.record(_KIND, name).version:
         raise ApiError("DBSubnetGroupNotFoundFault", f"DBSubnetGroup {name} not found.")
-    return _fields(name, estate.record(_KIND, name))
+    return _fields(name, inventory.record(_KIND, name))
 
 
 def _fields(name: str, record: ApiRecord) -> Fields:
@@ -42,7 +42,7 @@ async def create_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
         raise invalid(
             "DBSubnetGroupName has up to 255 letters, digits, spaces, dots, hyphens and underscores"
         )
-    record = (await look(plane)).record(_KIND, name)
+    record = (await read_inventory(plane)).record(_KIND, name)
     if record.version or name == _DEFAULT:
         raise ApiError("DBSubnetGroupAlreadyExists", f"a subnet group named {name} already exists")
     return await _save(
@@ -51,9 +51,9 @@ async def create_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
 
 
 async def modify_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    name = _own(estate, given)
-    return await _save(plane, name, estate.record(_KIND, name), given)
+    inventory = await read_inventory(plane)
+    name = _own(inventory, given)
+    return await _save(plane, name, inventory.record(_KIND, name), given)
 
 
 async def _save(plane: ControlClient, name: str, record: ApiRecord, given: Fields) -> Fields:
@@ -72,24 +72,26 @@ async def _save(plane: ControlClient, name: str, record: ApiRecord, given: Field
 
 
 async def describe_db_subnet_groups(plane: ControlClient, given: Fields) -> Fields:
-    estate, name = await look(plane), given.get("DBSubnetGroupName")
-    names = [name] if name else [_DEFAULT, *estate.records_of(_KIND)]
-    return paged(given, "DBSubnetGroups", (subnet_group(estate, each) for each in names), "DBSubnetGroupName")
+    inventory, name = await read_inventory(plane), given.get("DBSubnetGroupName")
+    names = [name] if name else [_DEFAULT, *inventory.records_of(_KIND)]
+    return paged(
+        given, "DBSubnetGroups", (subnet_group(inventory, each) for each in names), "DBSubnetGroupName"
+    )
 
 
 async def delete_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
-    estate = await look(plane)
-    name = _own(estate, given)
-    for cluster, record in estate.records_of("cluster").items():
+    inventory = await read_inventory(plane)
+    name = _own(inventory, given)
+    for cluster, record in inventory.records_of("cluster").items():
         if record.fields.get("DBSubnetGroup") == name:
             raise ApiError("InvalidDBSubnetGroupStateFault", f"the cluster {cluster} still uses {name}")
-    await put_records(plane, estate.record(_KIND, name).removed())
+    await put_records(plane, inventory.record(_KIND, name).removed())
     return {}
 
 
-def _own(estate: Inventory, given: Fields) -> str:
+def _own(inventory: Inventory, given: Fields) -> str:
     """Return the name of a user-created group, and reject the default group."""
-    name: str = subnet_group(estate, given["DBSubnetGroupName"])["DBSubnetGroupName"]
+    name: str = subnet_group(inventory, given["DBSubnetGroupName"])["DBSubnetGroupName"]
     if name == _DEFAULT:
         raise invalid("the default subnet group cannot be modified: create your own")
     return name

@@ -5,7 +5,7 @@ from typing import Final
 from api.arns import kind_and_name
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
-from api.rds.estate import look
+from api.rds.estate import read_inventory
 from api.records import ApiRecord, Fields, put_records
 
 TAGS_MAX: Final = 50
@@ -63,9 +63,9 @@ async def _record(plane: ControlClient, given: Fields) -> ApiRecord:
     groups never do.
     """
     kind, name = kind_and_name(given["ResourceName"])
-    estate = await look(plane)
-    record = estate.record(kind, name)
-    finders = {"cluster": estate.cluster, "cluster-snapshot": estate.snapshot, "db": estate.instance}
+    inventory = await read_inventory(plane)
+    record = inventory.record(kind, name)
+    finders = {"cluster": inventory.cluster, "cluster-snapshot": inventory.snapshot, "db": inventory.instance}
     if kind in finders:
         finders[kind](name)
     elif not record.version and not (kind in _NOT_FOUND and name.partition(".")[0] == "default"):

@@ -17,7 +17,7 @@ from control_plane.backup.marks import LogPositions
 from control_plane.backup.nodes import BackupNodes
 from control_plane.backup.sealing import BackupEncryption
 from control_plane.backup.uploader import Uploader
-from control_plane.decisions.backups import BackupSchedule, backup_of, check_place, put_backup
+from control_plane.decisions.backups import BackupSchedule, backup_of, check_location, put_backup
 from control_plane.decisions.model import Backup
 from control_plane.deployment_clock import DeploymentClock
 from control_plane.metadata.metadata import Metadata
@@ -44,16 +44,16 @@ class BackupController:
     def __init__(
         self,
         metadata: Metadata,
-        agents: RpcClients,
+        rpc_clients: RpcClients,
         transport: Transport,
         keyring: Keyring,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         pace: BackupSchedule = _USUAL_PACE,
         configured: Callable[[], ClusterProperties] = lambda: ClusterProperties(0),
     ) -> None:
         """`configured` returns the properties that the metadata lacks, such as the engine's settings."""
-        marks = LogPositions(metadata, RestorePointFinder(metadata, agents))
+        marks = LogPositions(metadata, RestorePointFinder(metadata, rpc_clients))
         history = (clock if isinstance(clock, DeploymentClock) else DeploymentClock(clock, metadata)).history
         self.parts: Final = BackupContext(
             metadata, BackupNodes(metadata, transport), marks, clock, pace, configured, history
@@ -61,10 +61,10 @@ class BackupController:
         self.uploaders: Final[dict[str, Uploader]] = {}
         self.unopened: Final[dict[str, str]] = {}
         """By cluster: why it has no uploader."""
-        self.sealing: Final = BackupEncryption(metadata.key) if metadata.key else None
+        self.encryption: Final = BackupEncryption(metadata.key) if metadata.key else None
         self._metadata = metadata
         self._keyring = keyring
-        self._dice = dice
+        self._rng = rng
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._turn = asyncio.Lock()
 
@@ -88,8 +88,8 @@ class BackupController:
         async with self._turn:
             state = await self._metadata.state()
             volume, objects = state.volume(cluster).id, self._keyring.connect(access)
-            check_place(state, cluster, access.url)
-            old = backup_of(state, cluster) or Backup(cluster, f"{self._dice.getrandbits(128):032x}")
+            check_location(state, cluster, access.url)
+            old = backup_of(state, cluster) or Backup(cluster, f"{self._rng.getrandbits(128):032x}")
             await self._put(old)  # before the claim, so that the location is still ours after a crash
             try:
                 async with asyncio.timeout(_CLAIM_S):
@@ -105,8 +105,8 @@ class BackupController:
         events.info("backup.on", cluster=cluster, url=access.url)
 
     async def _claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
-        if self.sealing:
-            await self.sealing.claim(objects, identity, cluster)
+        if self.encryption:
+            await self.encryption.claim(objects, identity, cluster)
             return
         try:
             await BackupStore(objects).claim(identity, cluster)
@@ -160,14 +160,14 @@ class BackupController:
             except VolumeError as error:
                 self.unopened[cluster] = str(error)
                 continue
-            archive = self.sealing.archive(objects) if self.sealing else BackupStore(objects)
+            archive = self.encryption.archive(objects) if self.encryption else BackupStore(objects)
             self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.parts)
             self._tasks[cluster] = asyncio.create_task(self._run(self.uploaders[cluster], objects))
 
     async def _run(self, uploader: Uploader, objects: ObjectStore) -> None:
         async with asyncio.TaskGroup() as tasks:
-            if self.sealing:
-                tasks.create_task(self.sealing.keep_current(objects, uploader, self.parts.clock))
+            if self.encryption:
+                tasks.create_task(self.encryption.keep_current(objects, uploader, self.parts.clock))
             tasks.create_task(Pruner(uploader, self.parts).run())
             await uploader.run()
 

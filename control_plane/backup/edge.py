@@ -23,10 +23,10 @@ class BackupHandlers:
     """The RPC handler and metrics collector for backups."""
 
     def __init__(
-        self, backups: BackupController, absence_of: Callable[[str], WriterTerm | None] = lambda _: None
+        self, backups: BackupController, pending_term_of: Callable[[str], WriterTerm | None] = lambda _: None
     ) -> None:
-        """`absence_of` is `Clusters.absence_of`."""
-        self._absence_of = absence_of
+        """`pending_term_of` is `Clusters.pending_term_of`."""
+        self._pending_term_of = pending_term_of
         self.backups: Final = backups
 
     async def set_backup(self, request: pb.SetBackupRequest) -> None:
@@ -49,14 +49,14 @@ class BackupHandlers:
         status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
         if (uploader := self.backups.uploaders.get(cluster)) and uploader.index.spans:
             status.lacks_options = uploader.index.spans[-1].facts.options != state.profile(cluster).options
-        if self.backups.sealing:
-            status.master_key = self.backups.sealing.master_ids.get(backup.url, "")
+        if self.backups.encryption:
+            status.master_key = self.backups.encryption.master_ids.get(backup.url, "")
         return status
 
     def _describe(self, cluster: str) -> pb.BackupStatus:
         if uploader := self.backups.uploaders.get(cluster):
             status = _status_of(uploader, now_s := self.backups.parts.clock.now())
-            if absence := self._absence_of(cluster):
+            if absence := self._pending_term_of(cluster):
                 status.held_by = (
                     f"it copies the volume of {absence.writer}, which is not an active writer now"
                 )

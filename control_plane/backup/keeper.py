@@ -6,7 +6,7 @@ from typing import Final
 from archive.contents import BackupIndex, BackupSnapshot, BaseBackupEntry
 from archive.retention import trimmed
 from archive.snapshots import with_snapshot
-from archive.tidying import confirm_stored, delete_unused, join_old_pieces
+from archive.tidying import confirm_stored, delete_unused, merge_old_chunks
 from control_plane.backup.log_chain import BackupContext
 from control_plane.backup.uploader import Uploader
 from control_plane.decisions.backups import snapshots_to_archive
@@ -26,7 +26,7 @@ class Pruner:
     def __init__(self, uploader: Uploader, parts: BackupContext) -> None:
         self._uploader = uploader
         self._parts = parts
-        self._tidy_at_s = 0.0
+        self._prune_at_s = 0.0
         self._attempts = 0
 
     async def run(self) -> None:
@@ -38,7 +38,7 @@ class Pruner:
             # cluster.
             if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
                 await self._uploader.attempt("snapshot", self._copy_next_snapshot)
-                if clock.monotonic() >= self._tidy_at_s:
+                if clock.monotonic() >= self._prune_at_s:
                     await self._uploader.attempt("retention", self._tidy)
 
     async def _copy_next_snapshot(self) -> None:
@@ -59,9 +59,9 @@ class Pruner:
         events.info("backup.snapshot", cluster=self._uploader.backup.cluster, snapshot=snapshot.name)
 
     async def _tidy(self) -> None:
-        uploader, clock, pause_s = self._uploader, self._parts.clock, self._parts.pace.tidy_s
+        uploader, clock, pause_s = self._uploader, self._parts.clock, self._parts.pace.prune_s
         archive, backup = uploader.archive, uploader.backup
-        self._tidy_at_s = clock.monotonic() + _RETRY_SHARE * pause_s
+        self._prune_at_s = clock.monotonic() + _RETRY_SHARE * pause_s
         async with uploader.copying:  # a new generation would invalidate a running upload
             history = self._parts.clock_history()
             skipped_s = history.skipped_s(backup.keep_s)
@@ -73,9 +73,9 @@ class Pruner:
                 await confirm_stored(archive, kept, await archive.objects.sizes())
             await uploader.change(trim)
         freed = await delete_unused(archive, backup.identity)  # first, because merging fails in a full store
-        if joined := await join_old_pieces(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
+        if joined := await merge_old_chunks(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
             freed += await delete_unused(archive, backup.identity)
         await uploader.measure()
-        self._tidy_at_s = clock.monotonic() + pause_s
+        self._prune_at_s = clock.monotonic() + pause_s
         if freed or joined:
             events.info("backup.tidied", cluster=backup.cluster, bytes_deleted=freed, pieces_joined=joined)

@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from archive.contents import BackupIndex, ClusterProperties, LogPosition, Span
-from archive.pieces import LogChunk, decode_piece
-from archive.recipes import pieces_from
+from archive.pieces import LogChunk, decode_chunk
+from archive.recipes import chunks_from
 from archive.store import BackupStore
-from control_plane.backup.log_fetching import fetch_piece, is_collected, known_end
+from control_plane.backup.log_fetching import fetch_chunk, is_collected, known_end
 from control_plane.backup.marks import LogPositions
 from control_plane.backup.nodes import BackupNodes
 from control_plane.decisions.backups import BackupSchedule, facts_of, used_since_us, volumes_to_archive
@@ -60,11 +60,11 @@ class ChainEnd:
     pieces: int = 0
     """These two count from the last base backup."""
 
-    def add(self, piece: LogChunk) -> None:
-        self.mark = piece.head.end
-        if piece.head.commit_lsn == self.mark.lsn:
+    def add(self, chunk: LogChunk) -> None:
+        self.mark = chunk.head.end
+        if chunk.head.commit_lsn == self.mark.lsn:
             self.commit = self.mark
-        self.log_bytes += piece.size_bytes
+        self.log_bytes += chunk.size_bytes
         self.pieces += 1
 
 
@@ -149,14 +149,14 @@ class LogChain:
         while end.mark.lsn < vdl:
             if parts.clock.monotonic() - self._index_s > _INDEX_S:
                 await self.change(lambda index: index)
-            name = span.piece_name(end.mark.lsn)
-            data = await fetch_piece(
+            name = span.chunk_name(end.mark.lsn)
+            data = await fetch_chunk(
                 parts.nodes, span.volume, end.mark, vdl, timeline, parts.pace.piece_bytes
             )
             await self._archive.objects.put(name, data)
             if await self._is_overtaken(end):
                 raise ObjectExists(f"write {name}: its name was free only because retention had deleted it")
-            end.add(decode_piece(name, data))
+            end.add(decode_chunk(name, data))
             self.written_bytes += len(data)
             self._misses = 0
 
@@ -170,8 +170,8 @@ class LogChain:
     async def _find_end(self, span: Span, *, checked: bool) -> ChainEnd:
         start = (await self._archive.base(span.bases[-1])).mark if span.bases else span.start
         end = ChainEnd(span.number, start, start)
-        async for piece in pieces_from(self._archive, span, start.lsn):
-            end.add(piece)
+        async for chunk in chunks_from(self._archive, span, start.lsn):
+            end.add(chunk)
         if (
             checked
             and end.commit.time_us != span.since_us  # that time may be a placeholder for a fork's origin

@@ -26,7 +26,7 @@ async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: LogPosition) 
     return False
 
 
-async def fetch_piece(
+async def fetch_chunk(
     nodes: BackupNodes, volume: VolumeId, start: LogPosition, vdl: Lsn, timeline: Timeline, piece_bytes: int
 ) -> bytes:
     """Build the log chunk from `start` to the VDL, or about `piece_bytes` of it.

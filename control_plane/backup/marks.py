@@ -24,11 +24,11 @@ class LogPositions:
         Raises VolumeBusy or QuorumLost.
         """
         volume = await self._volume(id)
-        landing, end = await self._points.find(volume, None)
-        if not landing.point.lsn or len((await self._volume(id)).groups) != len(volume.groups):
+        restore_point, end = await self._points.find(volume, None)
+        if not restore_point.point.lsn or len((await self._volume(id)).groups) != len(volume.groups):
             raise VolumeBusy(f"{volume.name} is still empty, or has just grown")
-        ends = tuple(landing.point.group_ends[group.id] for group in volume.groups)
-        return LogPosition(landing.point.lsn, landing.commit_us, end.timeline, ends)
+        ends = tuple(restore_point.point.group_ends[group.id] for group in volume.groups)
+        return LogPosition(restore_point.point.lsn, restore_point.commit_us, end.timeline, ends)
 
     async def origin(self, id: VolumeId, time_us: int) -> LogPosition:
         """Return the position at which a fork starts.
@@ -48,10 +48,10 @@ class LogPositions:
         A copied data directory reuses LSNs for other log.
         """
         try:
-            landing, _ = await self._points.find(await self._volume(id), Bound(mark.lsn, ANY_TIME))
+            restore_point, _ = await self._points.find(await self._volume(id), Bound(mark.lsn, ANY_TIME))
         except LsnCollected:
             return False
-        return landing.commit_us != mark.time_us
+        return restore_point.commit_us != mark.time_us
 
     async def _volume(self, id: VolumeId) -> PlacedVolume:
         return (await self._metadata.state()).live_record(id).volume

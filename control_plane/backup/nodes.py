@@ -10,7 +10,7 @@ from typing import Final
 
 from archive.contents import BackupLayer, LogPosition
 from clients.storage import StorageClient
-from control_plane.asking import answers_of
+from control_plane.asking import gather_responses
 from control_plane.metadata.metadata import Metadata
 from proto import storage_pb2 as pb
 from runtime.transport import Stream, Transport
@@ -64,7 +64,7 @@ class BackupNodes:
             if (ids := [group.id for group in groups if any(each.node == node.id for each in group.voters)])
         }
         found: list[list[SourceSegment]] = [[] for _ in groups]
-        for answer in await answers_of(
+        for answer in await gather_responses(
             self._ask(volume, ids, node.id, node.address) for node, ids in held.items()
         ):
             for each in answer or ():

@@ -111,10 +111,10 @@ class Uploader:
             except LsnCollected:
                 await self._make_base(span, end.commit)
         elif self._parts.pace.wants_base(end.log_bytes, end.pieces, self._round_bytes, since_s):
-            log_bytes, pieces = end.log_bytes, end.pieces
+            log_bytes, chunks = end.log_bytes, end.pieces
             if end.commit.lsn > span.bases[-1].lsn:
                 await self._make_base(span, end.commit)
-            end.log_bytes, end.pieces = end.log_bytes - log_bytes, end.pieces - pieces
+            end.log_bytes, end.pieces = end.log_bytes - log_bytes, end.pieces - chunks
         for each in earlier:
             if each.whole and not each.bases and each.volume in volumes:
                 with suppress(LsnCollected):

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 
 from archive.contents import BackupIndex, ClusterProperties
-from control_plane.decisions.kept_history import is_unmade_fork
+from control_plane.decisions.kept_history import is_incomplete_fork
 from control_plane.decisions.model import UNFINISHED, Backup, PlacedVolume
 from control_plane.decisions.rules import cluster_of
 from control_plane.decisions.state import State
@@ -24,7 +24,7 @@ class BackupSchedule:
     base_bytes: int = 32 * MIB
     base_pieces: int = 256
     base_pause_s: float = 30.0
-    tidy_s: float = 3600.0
+    prune_s: float = 3600.0
 
     def wants_base(self, log_bytes: int, pieces: int, last_round_bytes: int, since_s: float) -> bool:
         """Is a base backup due? It is after much log or many chunks, and earlier after a write burst."""
@@ -51,7 +51,7 @@ def note_archived(state: State, cluster: str, needs_from: VolumeId) -> State:
     )
 
 
-def check_place(state: State, cluster: str, url: str) -> None:
+def check_location(state: State, cluster: str, url: str) -> None:
     """Raise InvalidRequest if the location is inside the backup of another cluster."""
     for other in state.backups:
         if other.on and other.cluster != cluster and url.startswith(f"{other.url}/"):
@@ -88,7 +88,7 @@ def snapshots_to_archive(state: State, cluster: str, index: BackupIndex) -> list
         if is_snapshot and volume.origin and volume.origin.source in sources:
             sources.add(volume.id)  # a snapshot of a snapshot counts, too
             found.append(volume)
-    return [each for each in found if each.id not in index.snapshots_seen and not is_unmade_fork(each)]
+    return [each for each in found if each.id not in index.snapshots_seen and not is_incomplete_fork(each)]
 
 
 def needed_by_backups(state: State) -> set[VolumeId]:

@@ -31,7 +31,7 @@ PAUSE_S_MAX: Final = 60.0
 class Liveness(Enum):
     """The liveness of an instance, as the control plane observes it."""
 
-    WELL = auto()
+    HEALTHY = auto()
     LOST = auto()
     SILENT = auto()
     """The instance does not respond, but nothing proves that it is lost."""
@@ -44,7 +44,7 @@ class Candidate:
     """The properties of an instance that matter for choosing a writer."""
 
     id: str
-    sight: Liveness = Liveness.WELL
+    liveness: Liveness = Liveness.HEALTHY
     tier: int = TIER_USUAL
     cpus: int = 1
     lag_bytes: int = 0
@@ -83,7 +83,7 @@ class NoChange:
 
 def promotion_order(candidates: Iterable[Candidate]) -> list[Candidate]:
     """Return the healthy candidates, best first: by lowest tier, most CPUs, least replica lag, then name."""
-    able = [each for each in candidates if each.sight is Liveness.WELL]
+    able = [each for each in candidates if each.liveness is Liveness.HEALTHY]
     return sorted(able, key=lambda each: (each.tier, -each.cpus, each.lag_bytes, each.id))
 
 
@@ -103,7 +103,7 @@ def decide(
         # Without a writer no instance gets an assignment, so possibly none has responded.
         best = (promotion_order(instances) or sorted(instances, key=lambda each: (each.tier, each.id)))[0]
         return Promote(best.id, f"{newest.writer}: it was removed")
-    if writer.sight is not Liveness.LOST:
+    if writer.liveness is not Liveness.LOST:
         return NoChange()
     why = f"{writer.id}: {writer.why}"
     failures = failures_in_a_row(history, now_s - writer.lost_s)
@@ -114,7 +114,7 @@ def decide(
     others = [each for each in instances if each.id != writer.id]
     if able := promotion_order(others):
         return Promote(able[0].id, why, writer.lost_s)
-    if any(each.sight is Liveness.UNKNOWN for each in others):
+    if any(each.liveness is Liveness.UNKNOWN for each in others):
         return NoChange(f"{why}; the others have not answered yet")
     if not any(each.returns for each in instances):
         return AddInstance(why)
@@ -126,13 +126,13 @@ def decide(
 def failures_in_a_row(history: Sequence[WriterTerm], lost_at_s: float) -> int:
     """Count the consecutive writers that served for less than STEADY_S. The last was lost at `lost_at_s`."""
     count = 0
-    for appointment in history:
-        if appointment.served_at_s is not None and abs(lost_at_s - appointment.served_at_s) >= STEADY_S:
+    for writer_term in history:
+        if writer_term.served_at_s is not None and abs(lost_at_s - writer_term.served_at_s) >= STEADY_S:
             break
         count += 1
-        if appointment.planned:
+        if writer_term.planned:
             break
-        lost_at_s = appointment.lost_at_s
+        lost_at_s = writer_term.lost_at_s
     return count
 
 

@@ -9,7 +9,7 @@ sees the difference, and completes or reverts the change.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from control_plane.decisions.council_model import ETCD_PEER_PORT, SEATS, EtcdMemberRecord
+from control_plane.decisions.council_model import ETCD_MEMBERS, ETCD_PEER_PORT, EtcdMemberRecord
 from control_plane.decisions.machine_model import CONTROL_PORT, Machine
 from control_plane.decisions.state import State
 
@@ -51,14 +51,14 @@ def peer_url(machine: Machine) -> str:
 
 def is_due(state: State) -> bool:
     """Is it time to bootstrap etcd?"""
-    return not state.council.seats and sum(each.stays for each in state.machines) >= SEATS
+    return not state.council.seats and sum(each.stays for each in state.machines) >= ETCD_MEMBERS
 
 
-def founded(state: State, authority: str, key: str) -> State:
+def bootstrapped(state: State, authority: str, key: str) -> State:
     machine = next(each for each in state.machines if each.runs_control)
-    seat = EtcdMemberRecord(machine.name, peer_url(machine), votes=True)
+    etcd_member = EtcdMemberRecord(machine.name, peer_url(machine), votes=True)
     return replace(
-        state, council=replace(state.council, seats=(seat,), authority=authority, authority_key=key)
+        state, council=replace(state.council, seats=(etcd_member,), authority=authority, authority_key=key)
     )
 
 
@@ -68,8 +68,8 @@ def moved(state: State) -> State:
     return replace(state, council=replace(state.council, in_etcd=True, prolonged=prolonged))
 
 
-def with_seat(state: State, machine: Machine, number: int) -> State:
-    return _with_seats(
+def with_etcd_member(state: State, machine: Machine, number: int) -> State:
+    return _with_etcd_members(
         state, [*state.council.seats, EtcdMemberRecord(machine.name, peer_url(machine), number)]
     )
 
@@ -77,15 +77,15 @@ def with_seat(state: State, machine: Machine, number: int) -> State:
 def as_in_etcd(state: State, members: Sequence[EtcdMember]) -> State:
     """Update the stored member list from etcd's: drop removed members, and record promotions."""
     votes = {each.url: each.votes for each in members}
-    return _with_seats(
+    return _with_etcd_members(
         state, [replace(it, votes=votes[it.url]) for it in state.council.seats if it.url in votes]
     )
 
 
-def _with_seats(state: State, seats: Sequence[EtcdMemberRecord]) -> State:
-    voters = {each.machine for each in seats if each.votes}
+def _with_etcd_members(state: State, etcd_members: Sequence[EtcdMemberRecord]) -> State:
+    voters = {each.machine for each in etcd_members if each.votes}
     machines = tuple(replace(it, runs_control=it.name in voters and not it.removed) for it in state.machines)
-    changed = replace(state, machines=machines, council=replace(state.council, seats=tuple(seats)))
+    changed = replace(state, machines=machines, council=replace(state.council, seats=tuple(etcd_members)))
     return state if changed == state else changed
 
 
@@ -94,13 +94,19 @@ def chosen(state: State, answering: Collection[str]) -> list[Machine]:
 
     An unreachable member keeps its vote until an operator removes its machine.
     """
-    seated = {each.machine: each.votes for each in state.council.seats}
-    able = [it for it in state.machines if it.stays and (seated.get(it.name) or it.name in answering)]
+    members_with_volume = {each.machine: each.votes for each in state.council.seats}
+    able = [
+        it for it in state.machines if it.stays and (members_with_volume.get(it.name) or it.name in answering)
+    ]
     able.sort(
-        key=lambda each: (not seated.get(each.name), each.name not in seated, each.name not in answering)
+        key=lambda each: (
+            not members_with_volume.get(each.name),
+            each.name not in members_with_volume,
+            each.name not in answering,
+        )
     )
     first_of_zone = [it for at, it in enumerate(able) if all(other.az != it.az for other in able[:at])]
-    return [*first_of_zone, *(each for each in able if each not in first_of_zone)][:SEATS]
+    return [*first_of_zone, *(each for each in able if each not in first_of_zone)][:ETCD_MEMBERS]
 
 
 def is_complete(state: State, answering: Collection[str]) -> bool:
@@ -131,7 +137,9 @@ def next_step(
     return RemoveMember(surplus[0].id) if surplus and has_other_voters else None
 
 
-def heirs(state: State, members: Sequence[EtcdMember], answering: Collection[str], leader: str) -> list[int]:
+def raft_leader_candidates(
+    state: State, members: Sequence[EtcdMember], answering: Collection[str], leader: str
+) -> list[int]:
     """Return the members that could lead etcd, except the one beside the control plane at `leader`."""
     able = [
         it for it in state.machines if it.stays and it.name in answering and it.at(CONTROL_PORT) != leader
@@ -139,7 +147,7 @@ def heirs(state: State, members: Sequence[EtcdMember], answering: Collection[str
     return [each.id for each in members if each.votes and each.url in map(peer_url, able)]
 
 
-def with_prolonged(state: State, volumes: Collection[int]) -> State:
+def with_extended(state: State, volumes: Collection[int]) -> State:
     if set(volumes) == set(state.council.prolonged):
         return state
     return replace(state, council=replace(state.council, prolonged=tuple(sorted(volumes))))

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Final
 
-SEATS: Final = 3
+ETCD_MEMBERS: Final = 3
 ETCD_PORT: Final = 18
 ETCD_PEER_PORT: Final = 19
 """Offsets from the base port."""
@@ -37,5 +37,5 @@ class EtcdCluster:
     files: tuple[tuple[str, bytes], ...] = field(default=(), repr=False)
     """The names and contents of the files that the next leader needs in its directory."""
 
-    def seat_of(self, machine: str) -> EtcdMemberRecord | None:
+    def etcd_member_of(self, machine: str) -> EtcdMemberRecord | None:
         return next((each for each in self.seats if each.machine == machine), None)

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from control_plane.decisions.machine_places import free_ports, front_of
+from control_plane.decisions.machine_places import advertised_machine, free_ports
 from control_plane.decisions.rules import check_name, put_endpoints
 from control_plane.decisions.state import State
 from volume.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
@@ -23,29 +23,29 @@ def check_custom(name: str) -> None:
         raise InvalidRequest(f"the endpoint {name} is built in: choose another name")
 
 
-def put_custom(state: State, wish: Endpoint) -> State:
+def put_custom(state: State, spec: Endpoint) -> State:
     """Add or change a custom endpoint. An existing one keeps its address."""
-    check_custom(wish.name)
-    check_name(wish.name, "cannot add an endpoint")
-    addresses = {each.name: each.address for each in state.endpoints if each.cluster == wish.cluster}
-    known = {each.id for each in state.instances_of(wish.cluster)}
+    check_custom(spec.name)
+    check_name(spec.name, "cannot add an endpoint")
+    addresses = {each.name: each.address for each in state.endpoints if each.cluster == spec.cluster}
+    known = {each.id for each in state.instances_of(spec.cluster)}
     for each in state.endpoints:
-        if (each.cluster, each.name) == (wish.cluster, wish.name):
+        if (each.cluster, each.name) == (spec.cluster, spec.name):
             known |= {*each.only, *each.besides}  # they may have been removed since
-    if unknown := {*wish.only, *wish.besides} - known:
+    if unknown := {*spec.only, *spec.besides} - known:
         raise InvalidRequest(
-            f"endpoint {wish.name}: {wish.cluster} has no instance {', '.join(sorted(unknown))}"
+            f"endpoint {spec.name}: {spec.cluster} has no instance {', '.join(sorted(unknown))}"
         )
-    if not (address := addresses.get(wish.name)):
+    if not (address := addresses.get(spec.name)):
         address = _free_port(state, addresses) if state.machines else _free_address(addresses)
-    return put_endpoints(state, [replace(wish, address=address)])
+    return put_endpoints(state, [replace(spec, address=address)])
 
 
 def _free_port(state: State, names: Collection[str]) -> str:
     """On several machines, each endpoint gets its own port. `names` lists the cluster's endpoints."""
     if len(set(names) - set(BUILT_IN_ENDPOINTS)) >= CUSTOM_ENDPOINTS_MAX:
         raise InvalidRequest(_TOO_MANY)
-    return front_of(state).at_port(free_ports(state, 1))
+    return advertised_machine(state).at_port(free_ports(state, 1))
 
 
 def _free_address(addresses: dict[str, str]) -> str:

@@ -18,7 +18,7 @@ from volume.recovery import SegmentTail, recover
 from volume.redo_record import NO_COMMIT, Commit
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
-SOURCE_ROOM: Final = 1 << 40
+SOURCE_LSN_GAP: Final = 1 << 40
 """The LSNs that the source may still allocate while its layers are linked into the fork, which ignores them.
 
 A writer that logs 100,000 records a second needs four months to use them up.
@@ -186,7 +186,7 @@ def origin_of(source: PlacedVolume, point: ReadPoint, end: LogEnd) -> Origin:
         source.id,
         point.lsn,
         point.timeline_epoch,
-        timeline.annul(epoch, point.lsn, Lsn(allocated + SOURCE_ROOM)),
+        timeline.annul(epoch, point.lsn, Lsn(allocated + SOURCE_LSN_GAP)),
     )
 
 

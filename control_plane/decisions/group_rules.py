@@ -39,8 +39,10 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         replace(known.get(id) or GroupMember(id, f"{MAIN_VOLUME}@{id}"), address=address)
         for id, address in addresses.items()
     )
-    standing = RegionState(serial=state.standing.serial)  # the deployment may have had other regions before
-    return replace(state, standing=standing, writer_group=replace(group, members=tuple(members)))
+    region_state = RegionState(
+        serial=state.standing.serial
+    )  # the deployment may have had other regions before
+    return replace(state, standing=region_state, writer_group=replace(group, members=tuple(members)))
 
 
 def next_generation(state: State) -> State:
@@ -66,7 +68,7 @@ def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s
         state = rules.replace_volume(state, member.volume, fork, f"{member.volume}~{now_s:.0f}", now_s)
     else:
         state = rules.rename(state, fork, member.volume)
-    return note_absence(state, member, reason, now_s)
+    return begin_term(state, member, reason, now_s)
 
 
 def go_back(state: State, forks: Iterable[tuple[GroupMember, str]], reason: str, now_s: float) -> State:
@@ -76,14 +78,14 @@ def go_back(state: State, forks: Iterable[tuple[GroupMember, str]], reason: str,
     return next_generation(_changed(state, begun_s=now_s))
 
 
-def note_absence(state: State, member: GroupMember, reason: str, since_s: float) -> State:
+def begin_term(state: State, member: GroupMember, reason: str, since_s: float) -> State:
     term = 1 + max((each.term for each in appointments(state)), default=0)
-    return rules.add_appointment(state, member.volume, WriterTerm(term, member.id, reason, since_s))
+    return rules.add_writer_term(state, member.volume, WriterTerm(term, member.id, reason, since_s))
 
 
 def appointments(state: State) -> list[WriterTerm]:
     """Return the writer terms of all members, newest first."""
-    found = (each for member in state.seated() for each in state.appointments(member.volume))
+    found = (each for member in state.members_with_volume() for each in state.appointments(member.volume))
     return sorted(found, key=lambda each: -each.term)
 
 
@@ -98,7 +100,9 @@ def volume_in_use(state: State, time_s: float) -> str:
             until_s = min(until_s, each.lost_at_s)
         return 0.0
 
-    return max(state.seated(), key=lambda each: (served_until(each), each.volume == MAIN_VOLUME)).volume
+    return max(
+        state.members_with_volume(), key=lambda each: (served_until(each), each.volume == MAIN_VOLUME)
+    ).volume
 
 
 def group_in(state: State) -> WriterGroup:

@@ -17,7 +17,7 @@ from launcher.plan import DesiredState
 from volume.quorum import COPIES_PER_ZONE
 
 
-def tidy(state: State, gone: Collection[str] = ()) -> State:
+def rebalance(state: State, gone: Collection[str] = ()) -> State:
     """Take every step that needs only the metadata. `gone` lists the long-unreachable machines."""
     for az in ZONE_NAMES:
         while sum(it.az == az and not places.is_misplaced(state, it) for it in state.nodes) < COPIES_PER_ZONE:
@@ -61,7 +61,7 @@ def _without_idle_holds(state: State) -> State:
 
 
 def _with_front(state: State, gone: Collection[str]) -> State:
-    front = places.front_of(state, gone)
+    front = places.advertised_machine(state, gone)
     rows = [replace(each, address=front.at_port(places.port_of(each.address))) for each in state.endpoints]
     return put_endpoints(state, rows)
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from control_plane.decisions import machine_places as places
 from control_plane.decisions.deleted_volumes import skip_volume_ids
-from control_plane.decisions.growth import tidy
+from control_plane.decisions.growth import rebalance
 from control_plane.decisions.machine_model import ZONE_NAMES, JoinToken, Machine, SharedSettings, is_full_name
 from control_plane.decisions.model import Instance
 from control_plane.decisions.profiles import KEPT_NAMES
@@ -167,9 +167,9 @@ def arrive(state: State, name: str) -> State:
     one_comes = any(each.az == machine.az and places.is_misplaced(state, each) for each in instances)
     if 0 < len(instances) < INSTANCES_MAX and not one_comes:
         id = next_name(MAIN_VOLUME, {each.id for each in state.instances})
-        wish = Instance(id, machine.az, "", engine=state.engine_of(MAIN_VOLUME), is_new=True)
-        state = put_nodes(state, (), [places.instance_on(state, wish, machine)])
-    return tidy(state)
+        spec = Instance(id, machine.az, "", engine=state.engine_of(MAIN_VOLUME), is_new=True)
+        state = put_nodes(state, (), [places.instance_on(state, spec, machine)])
+    return rebalance(state)
 
 
 def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = False) -> State:
@@ -188,7 +188,7 @@ def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = Fals
         # Temporary storage nodes that were still being drained are needed again.
         nodes = (replace(each, draining=False) if each.az == machine.az else each for each in state.nodes)
         state = replace(state, nodes=tuple(nodes))
-    return tidy(state)
+    return rebalance(state)
 
 
 def _check_dispensable(state: State, machine: Machine, stand_ins: bool) -> None:

@@ -50,14 +50,14 @@ def window_from(
     return min([begins, *(fork.origin.lsn for fork in forks if is_pending(fork, volume))])  # type: ignore[union-attr]
 
 
-def is_unmade_fork(volume: PlacedVolume) -> bool:
+def is_incomplete_fork(volume: PlacedVolume) -> bool:
     """Is it a fork that cannot be opened yet, because too few nodes have linked the source's layers?"""
     return volume.origin is not None and any(group.created_count < WRITE_QUORUM for group in volume.groups)
 
 
 def is_pending(fork: PlacedVolume, source: PlacedVolume) -> bool:
     """Is `fork` still being created from `source`?"""
-    return is_unmade_fork(fork) and fork.origin is not None and fork.origin.source == source.id
+    return is_incomplete_fork(fork) and fork.origin is not None and fork.origin.source == source.id
 
 
 def forkable_from(volume: PlacedVolume, reports: Iterable[SegmentReport]) -> Lsn:

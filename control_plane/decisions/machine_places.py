@@ -58,7 +58,7 @@ def free_ports(state: State, count: int, machine: str = "") -> int:
     raise InvalidRequest(f"no port is left above the base port {state.shared.base_port}")
 
 
-def homes_of(state: State, az: str) -> list[Machine]:
+def eligible_machines(state: State, az: str) -> list[Machine]:
     """Return the machines for a zone's processes: the zone's own, or all others while it has none."""
     staying = [each for each in state.machines if each.stays]
     return [each for each in staying if each.az == az] or staying
@@ -66,7 +66,9 @@ def homes_of(state: State, az: str) -> list[Machine]:
 
 def is_misplaced(state: State, process: Node | Instance) -> bool:
     """Is the process on a leaving machine, or outside its zone although that zone has a machine now?"""
-    return bool(process.machine) and all(each.name != process.machine for each in homes_of(state, process.az))
+    return bool(process.machine) and all(
+        each.name != process.machine for each in eligible_machines(state, process.az)
+    )
 
 
 def check_zone(state: State, az: str) -> None:
@@ -90,7 +92,7 @@ def next_node(state: State, az: str = "", among: Sequence[Machine] = ()) -> Node
     az = az or min(in_zone, key=lambda each: (in_zone[each], each))
     check_zone(state, az)
     on = Counter(each.machine for each in state.nodes)
-    machine = min(among or homes_of(state, az), key=lambda each: on[each.name])
+    machine = min(among or eligible_machines(state, az), key=lambda each: on[each.name])
     numbers = (int(each.id[1:]) for each in state.nodes if each.id[0] == "s" and each.id[1:].isdecimal())
     return node_on(state, Node(NodeId(f"s{max(numbers, default=0) + 1}"), az, ""), machine)
 
@@ -108,14 +110,14 @@ def instance_on(state: State, instance: Instance, machine: Machine) -> Instance:
     return replace(instance, az=instance.az or machine.az, address=address, sql=sql, machine=machine.name)
 
 
-def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine:
+def machine_for(state: State, spec: Instance, heard: Collection[str]) -> Machine:
     """Choose the reachable machine with the fewest instances of the cluster, by zone and then by machine."""
-    if not (able := [each for each in homes_of(state, wish.az) if each.name in heard]):
-        raise VolumeBusy(f"no machine is reachable in {wish.az or 'any zone'}; `sixfold status` lists them")
+    if not (able := [each for each in eligible_machines(state, spec.az) if each.name in heard]):
+        raise VolumeBusy(f"no machine is reachable in {spec.az or 'any zone'}; `sixfold status` lists them")
     held = {each.process for each in state.holds}
     faulty = {each.machine for each in state.instances if each.id in held}
-    others = [each for each in state.instances if each.id != wish.id]
-    siblings = [each for each in others if each.cluster == wish.cluster]
+    others = [each for each in state.instances if each.id != spec.id]
+    siblings = [each for each in others if each.cluster == spec.cluster]
     return min(
         able,
         key=lambda machine: (
@@ -130,7 +132,7 @@ def machine_for(state: State, wish: Instance, heard: Collection[str]) -> Machine
 # Endpoints
 
 
-def front_of(state: State, gone: Collection[str] = ()) -> Machine:
+def advertised_machine(state: State, gone: Collection[str] = ()) -> Machine:
     """Return the machine that the endpoints advertise. It changes only if it leaves or is gone."""
     addresses = {each.address for each in state.endpoints}
     return min(
@@ -160,4 +162,4 @@ def endpoint_at(state: State, endpoint: Endpoint, port: int, replaced: Collectio
             f"port {port} is in use: on several machines each endpoint needs its own port. {free_ports(state, 2)}"
             " and the next port are free"
         )
-    return replace(endpoint, address=front_of(state).at_port(port))
+    return replace(endpoint, address=advertised_machine(state).at_port(port))

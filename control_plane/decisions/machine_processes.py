@@ -27,7 +27,7 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
     if machine.runs_control:
         address = machine.at(CONTROL_PORT)
         found.append(ProcessSpec("control", "control", "", address, metrics_of(machine, address)))
-    if state.council.seat_of(name):
+    if state.council.etcd_member_of(name):
         found.append(ProcessSpec("etcd", "etcd", "", machine.at(ETCD_PORT), ""))
     found += [
         ProcessSpec(each.id, "storage", each.az, each.address, metrics_of(machine, each.address))

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from control_plane.decisions.growth import instances_to_move
 from control_plane.decisions.health import answers
 from control_plane.decisions.machine_model import CONTROL_PORT, Machine
-from control_plane.decisions.machine_places import front_of, port_of
+from control_plane.decisions.machine_places import advertised_machine, port_of
 from control_plane.decisions.model import NodeId, NodeReport, segments_by_node
 from control_plane.decisions.state import State
 from control_plane.decisions.status import AgedReport
@@ -48,7 +48,7 @@ def add_machines(
             process.machine = name
     if status.endpoint:
         silent = {each.name for each in state.machines} - set(heard)
-        status.endpoint = front_of(state, silent).at_port(port_of(status.endpoint))
+        status.endpoint = advertised_machine(state, silent).at_port(port_of(status.endpoint))
 
 
 def add_metadata(status: pb.ClusterStatus, state: State, leader: str) -> None:

@@ -9,28 +9,30 @@ from control_plane.decisions.state import State
 from volume.errors import InvalidRequest, RecordChanged
 from volume.ids import MAIN_VOLUME
 
-MEMOS_MAX: Final = 10_000
+API_RECORDS_MAX: Final = 10_000
 KEY_LENGTH_MAX: Final = 1024
 JSON_LENGTH_MAX: Final = 256 * 1024
 TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
 """The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
 
 
-def put_memos(state: State, wishes: Iterable[ApiRecord]) -> State:
+def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:
     """Write records by compare-and-swap on their versions. Empty JSON deletes a record.
 
     Raises RecordChanged or InvalidRequest.
     """
     memos = dict(state.memos)
-    for wish in wishes:
-        found = memos.pop(wish.key).version if wish.key in memos else 0
-        if found != wish.version:
-            raise RecordChanged(f"change {wish.key} after version {wish.version}: it has version {found}")
-        if wish.json:
-            _check(state, wish)
-            memos[wish.key] = replace(wish, version=found + 1)
-    if len(memos) > MEMOS_MAX:
-        raise InvalidRequest(f"the limit of {MEMOS_MAX} API records is reached: delete a resource first")
+    for spec in desired:
+        found = memos.pop(spec.key).version if spec.key in memos else 0
+        if found != spec.version:
+            raise RecordChanged(f"change {spec.key} after version {spec.version}: it has version {found}")
+        if spec.json:
+            _check(state, spec)
+            memos[spec.key] = replace(spec, version=found + 1)
+    if len(memos) > API_RECORDS_MAX:
+        raise InvalidRequest(
+            f"the limit of {API_RECORDS_MAX} API records is reached: delete a resource first"
+        )
     if (length := _length(memos.values())) > TOTAL_LENGTH_MAX and length > _length(state.memos.values()):
         raise InvalidRequest(
             f"the limit of {TOTAL_LENGTH_MAX} characters for all API records is reached: delete a"
@@ -43,12 +45,14 @@ def _length(memos: Iterable[ApiRecord]) -> int:
     return sum(len(each.key) + len(each.json) for each in memos)
 
 
-def _check(state: State, memo: ApiRecord) -> None:
-    if not 0 < len(memo.key) <= KEY_LENGTH_MAX or len(memo.json) > JSON_LENGTH_MAX:
+def _check(state: State, api_record: ApiRecord) -> None:
+    if not 0 < len(api_record.key) <= KEY_LENGTH_MAX or len(api_record.json) > JSON_LENGTH_MAX:
         raise InvalidRequest(
             f"a record has a key of 1 to {KEY_LENGTH_MAX} characters, and at most {JSON_LENGTH_MAX} of JSON"
         )
-    if memo.cluster not in ("", MAIN_VOLUME) and not state.has_volume(memo.cluster):
-        raise InvalidRequest(f"cannot store {memo.key}: no cluster or snapshot is named {memo.cluster!r}")
-    if memo.instance:
-        state.instance(memo.instance)
+    if api_record.cluster not in ("", MAIN_VOLUME) and not state.has_volume(api_record.cluster):
+        raise InvalidRequest(
+            f"cannot store {api_record.key}: no cluster or snapshot is named {api_record.cluster!r}"
+        )
+    if api_record.instance:
+        state.instance(api_record.instance)

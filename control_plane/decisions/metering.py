@@ -73,7 +73,7 @@ class Metering:
         parts = self.usage, self.counted, self.stocks, self.snapshots
         return MeterState(self.at_s, *(tuple(each.values()) for each in parts))  # type: ignore[arg-type]
 
-    def has_news_for(self, saved: MeterState) -> bool:
+    def has_update_for(self, saved: MeterState) -> bool:
         """Has anything started or stopped since `saved`? A new leader could not tell from the counters."""
         return _members(self.counted.values(), self.stocks.values(), self.snapshots.values()) != _members(
             saved.counted, saved.stocks, saved.snapshots

@@ -75,7 +75,9 @@ def resume(state: State, name: str, who: str, now_s: float) -> State:
     return change_profile(state, name, paused=False, woken_s=now_s, woken_by=who)
 
 
-def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], gateways: GatewayCounts) -> str:
+def pause_blocker(
+    state: State, name: str, reports: Mapping[str, InstanceReport], gateways: GatewayCounts
+) -> str:
     """Return why the cluster cannot auto-pause now, or "". `reports` are those of the reachable instances."""
     if gateways.in_use:
         return "clients are using it"
@@ -95,7 +97,7 @@ def why_awake(state: State, name: str, reports: Mapping[str, InstanceReport], ga
     return ""
 
 
-def why_called_off(gateways: GatewayCounts, *, is_held: bool) -> str:
+def gateway_pause_blocker(gateways: GatewayCounts, *, is_held: bool) -> str:
     """Return why the gateways prevent an auto-pause after they were asked to hold clients, or ""."""
     if gateways.in_use:
         return "clients are using it"

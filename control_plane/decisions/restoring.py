@@ -23,7 +23,7 @@ from control_plane.decisions.model import (
     segments_by_node,
 )
 from control_plane.decisions.placement import place
-from control_plane.decisions.rules import HISTORIES_UNHEARD, delete_volume
+from control_plane.decisions.rules import HISTORIES_UNREPORTED, delete_volume
 from control_plane.decisions.state import State, VolumeRecord
 from volume.commit_stamps import wall_us
 from volume.errors import InvalidRequest
@@ -31,30 +31,35 @@ from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 
 
 def begin_restore(
-    state: State, wish: RestoreSpec, holder: str, recipe: RestorePlan, fit: Collection[NodeId], now_us: int
+    state: State,
+    spec: RestoreSpec,
+    holder: str,
+    restore_plan: RestorePlan,
+    fit: Collection[NodeId],
+    now_us: int,
 ) -> State:
     """Place the volume. An earlier attempt is deleted, so that the new one has an id that no node knows."""
-    if state.has_volume(wish.name):
-        raise InvalidRequest(f"cannot restore: {wish.name!r} is already the name of a cluster or snapshot")
-    name, facts = wish.name + RESTORING, recipe.facts
-    if any(each.cluster == wish.name and each.engine is not facts.engine for each in state.instances):
+    if state.has_volume(spec.name):
+        raise InvalidRequest(f"cannot restore: {spec.name!r} is already the name of a cluster or snapshot")
+    name, facts = spec.name + RESTORING, restore_plan.facts
+    if any(each.cluster == spec.name and each.engine is not facts.engine for each in state.instances):
         raise InvalidRequest(
-            f"cannot restore: the backup is of {facts.engine.label}, but the instances of {wish.name}"
-            f" run {state.engine_of(wish.name).label}; restore it under another name, or into an empty --dir"
+            f"cannot restore: the backup is of {facts.engine.label}, but the instances of {spec.name}"
+            f" run {state.engine_of(spec.name).label}; restore it under another name, or into an empty --dir"
         )
     if state.has_volume(name):
         state = delete_volume(state, name)
     load, groups = segments_by_node(state.volumes()), []
-    for group in recipe.groups:
+    for group in restore_plan.groups:
         groups.append(Group(group, Epoch(1), place(state.nodes, load, fit)))
         load.update(member.node for member in groups[-1].members)
     id = VolumeId(state.highest_volume_id + 1)
-    restored = RestoreState(wish, holder, recipe.mark.lsn, wall_us(recipe.mark.time_us))
+    restored = RestoreState(spec, holder, restore_plan.mark.lsn, wall_us(restore_plan.mark.time_us))
     volume = PlacedVolume(
         id,
         name,
         facts.segment_size,
-        recipe.timeline.epoch,
+        restore_plan.timeline.epoch,
         "",
         tuple(groups),
         window_s=facts.window_s,
@@ -63,28 +68,28 @@ def begin_restore(
     )
     # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
     # the old password again.
-    is_region = wish.name == MAIN_VOLUME and state.standing.follows
+    is_region = spec.name == MAIN_VOLUME and state.standing.follows
     profile = ClusterSpec() if is_region else ClusterSpec(options=facts.options)
     # The volume's id cannot serve as its owner, because the source may have had the same id.
     record = VolumeRecord(
-        volume, owner=now_us, histories_used=facts.history + HISTORIES_UNHEARD, profile=profile
+        volume, owner=now_us, histories_used=facts.history + HISTORIES_UNREPORTED, profile=profile
     )
     return replace(state, records={**state.records, id: record})
 
 
-def is_begun(state: State, wish: RestoreSpec) -> bool:
+def is_begun(state: State, spec: RestoreSpec) -> bool:
     """Is this restore already in progress? Raises InvalidRequest if another one is preparing that cluster."""
     for volume in state.volumes():
         if (
-            volume.name in (wish.name, wish.name + RESTORING)
+            volume.name in (spec.name, spec.name + RESTORING)
             and volume.restored
             and not volume.restored.complete
         ):
-            if volume.restored.wish == wish:
+            if volume.restored.wish == spec:
                 return True
             if volume.is_being_prepared:
                 raise InvalidRequest(
-                    f"another restore is creating {wish.name}; cancel it with `sixfold delete {wish.name}`"
+                    f"another restore is creating {spec.name}; cancel it with `sixfold delete {spec.name}`"
                 )
     return False
 

@@ -31,7 +31,7 @@ from volume.quorum import COPIES
 
 APPOINTMENTS_KEPT: Final = 1000
 
-HISTORIES_UNHEARD: Final = 4
+HISTORIES_UNREPORTED: Final = 4
 """How many history numbers may be unreported, because the engine crashed soon after it had started them."""
 
 # Storage nodes, instances and endpoints
@@ -188,7 +188,7 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
     state = rename(rename(state, name, old_name), fork, name)
     old, new = state.record(old_name), state.record(name)
     new = replace(new, appointments=old.appointments, owner=old.owner, before=old.volume.id)
-    new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNHEARD)
+    new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNREPORTED)
     new = replace(new, profile=replace(old.profile, number=old.number, created_s=old.created_s))
     left = replace(old, appointments=(), left=(name, until_s), profile=ClusterSpec(number=old.number))
     return _with(state, new, left)
@@ -259,21 +259,21 @@ def grant_epoch(state: State, name: str, writer: str, now_us: int = 0) -> State:
     return _with_volume(state, replace(volume, epoch=Epoch(volume.epoch + 1), writer=writer))
 
 
-def appoint(state: State, name: str, appointment: WriterTerm) -> State:
+def promote(state: State, name: str, writer_term: WriterTerm) -> State:
     """Promote an instance to writer. Raises StaleEpoch unless the term is the next one."""
-    record, term = state.record(name), appointment.term
+    record, term = state.record(name), writer_term.term
     newest = record.appointments[0].term if record.appointments else 0
     if term != newest + 1:
         raise StaleEpoch(
-            f"cannot promote {appointment.writer} to writer of {name} in term {term}: term {newest} has"
+            f"cannot promote {writer_term.writer} to writer of {name} in term {term}: term {newest} has"
             " already begun"
         )
-    return add_appointment(state, name, appointment)
+    return add_writer_term(state, name, writer_term)
 
 
-def add_appointment(state: State, name: str, appointment: WriterTerm) -> State:
+def add_writer_term(state: State, name: str, writer_term: WriterTerm) -> State:
     record = state.record(name)
-    return _with(state, replace(record, appointments=(appointment, *record.appointments)[:APPOINTMENTS_KEPT]))
+    return _with(state, replace(record, appointments=(writer_term, *record.appointments)[:APPOINTMENTS_KEPT]))
 
 
 def note_served(state: State, name: str, term: int, served_at_s: float) -> State:

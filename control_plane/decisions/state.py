@@ -36,7 +36,7 @@ from volume.database import Database, EngineName
 from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
-from volume.regions import NO_STANDING, RegionState
+from volume.regions import NO_REGION_STATE, RegionState
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 """A valid name of a cluster or snapshot. The names of all other volumes do not match."""
@@ -83,7 +83,7 @@ class State:
     records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
     backups: tuple[Backup, ...] = ()
     meter: MeterState = field(default_factory=MeterState)
-    standing: RegionState = NO_STANDING
+    standing: RegionState = NO_REGION_STATE
     """The region state of `main` in a global database."""
     writer_group: WriterGroup | None = None
     """Set if `main` is a multi-writer cluster."""
@@ -172,14 +172,14 @@ class State:
     def has_group(self, cluster: str) -> bool:
         return cluster == MAIN_VOLUME and self.writer_group is not None
 
-    def seated(self) -> tuple[GroupMember, ...]:
+    def members_with_volume(self) -> tuple[GroupMember, ...]:
         """Return the members of the multi-writer cluster that have a volume."""
         members = self.writer_group.members if self.writer_group else ()
         return tuple(each for each in members if self.has_volume(each.volume))
 
     def volume_names(self, cluster: str) -> list[str]:
         """The volumes that the cluster uses now."""
-        return [each.volume for each in self.seated()] if self.has_group(cluster) else [cluster]
+        return [each.volume for each in self.members_with_volume()] if self.has_group(cluster) else [cluster]
 
     def volumes(self) -> tuple[PlacedVolume, ...]:
         return tuple(each.volume for each in self.records.values() if not each.deleted)
@@ -214,8 +214,8 @@ class State:
         before: list[str] = []
         while earlier.before and (earlier := self.records[earlier.before]).volume.name not in before:
             before.append(earlier.volume.name)
-        standing = self.standing if name == MAIN_VOLUME else NO_STANDING
-        return Database(record.volume.id, record.owner, record.histories_used, tuple(before), standing)
+        region_state = self.standing if name == MAIN_VOLUME else NO_REGION_STATE
+        return Database(record.volume.id, record.owner, record.histories_used, tuple(before), region_state)
 
 
 Rule = Callable[[State], State]

@@ -33,13 +33,13 @@ _OPTIONS: Final = (
 class EtcdClient:
     """The gRPC client of etcd. Requests raise VolumeBusy, and a failed one may still have been applied."""
 
-    def __init__(self, seat: LocalEtcdMember) -> None:
+    def __init__(self, etcd_member: LocalEtcdMember) -> None:
         credentials = grpc.ssl_channel_credentials(
-            seat.authority.encode(), seat.key.encode(), seat.certificate.encode()
+            etcd_member.authority.encode(), etcd_member.key.encode(), etcd_member.certificate.encode()
         )
-        options = (*_OPTIONS, ("grpc.ssl_target_name_override", seat.name))
-        self._channel = grpc.aio.secure_channel(seat.address, credentials, options)
-        self._lease_channel = grpc.secure_channel(seat.address, credentials, options)
+        options = (*_OPTIONS, ("grpc.ssl_target_name_override", etcd_member.name))
+        self._channel = grpc.aio.secure_channel(etcd_member.address, credentials, options)
+        self._lease_channel = grpc.secure_channel(etcd_member.address, credentials, options)
 
     async def ask(
         self, method: str, request: Message, reply: type[Reply], timeout_s: float = _TIMEOUT_S

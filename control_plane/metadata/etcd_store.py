@@ -32,7 +32,7 @@ _END: Final = b"state0"
 _PAGE_KEYS: Final = 256
 
 _AGAIN_S: Final = 0.05
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 _WATCH_S: Final = 2.0
 _HISTORY_BYTES_MAX: Final = 16 * MIB
 """etcd keeps every old value until it is told to compact them, and refuses writes at 2 GiB."""
@@ -117,7 +117,7 @@ class EtcdStore:
 
     async def _insist(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Retry a request while etcd elects its own leader."""
-        give_up_s = self._clock.monotonic() + _PATIENCE_S
+        give_up_s = self._clock.monotonic() + _TIMEOUT_S
         while True:
             try:
                 return await ask()

@@ -61,7 +61,7 @@ class Metadata:
         """`annotate` gets the state before and after each change, and returns the state to store."""
         self.key = key
         """The key of an encrypted deployment."""
-        self._sealing = ValueEncryption(key)
+        self._encryption = ValueEncryption(key)
         self._annotate = annotate
         self._store = store
         self._state: State | None = None
@@ -93,7 +93,7 @@ class Metadata:
             state = self._annotate(self._state, rule(self._state))
             try:
                 if (changed := encode_changes(self._state, state)) or always_write:
-                    self._revision = await self._store.write(self._sealing.seal(changed), self._revision)
+                    self._revision = await self._store.write(self._encryption.seal(changed), self._revision)
             except BaseException as error:
                 self._state = None  # only the store knows what it holds now
                 if isinstance(error, Conflict):
@@ -111,7 +111,7 @@ class Metadata:
         for at in range(0, len(items), _PAGE_KEYS):
             if at:
                 await asyncio.sleep(0)
-            values |= decode_values(self._sealing.open(dict(items[at : at + _PAGE_KEYS])))
+            values |= decode_values(self._encryption.open(dict(items[at : at + _PAGE_KEYS])))
         return state_of(values)
 
     async def move_to(self, store: Store, rule: Callable[[State], State], commit: Callable[[], None]) -> None:
@@ -122,7 +122,7 @@ class Metadata:
         async with self._turn:
             (stored, _), (remains, revision) = await self._store.read(), await store.read()
             state = rule(before := await self._decode(stored))
-            changed = self._sealing.seal(encode_changes(before, state))
+            changed = self._encryption.seal(encode_changes(before, state))
             revision = await store.write({**dict.fromkeys(remains), **stored, **changed}, revision)
             commit()
             old, self._store, self._state, self._revision = self._store, store, state, revision
@@ -163,7 +163,7 @@ class Metadata:
     replace_volume = _changes(rules.replace_volume)
     delete_volume = _changes(rules.delete_volume)
     set_window = _changes(rules.set_window)
-    appoint = _changes(rules.appoint)
+    promote = _changes(rules.promote)
     note_served = _changes(rules.note_served)
     note_history = _changes(rules.note_history)
     mark_created = _changes(rules.mark_created)

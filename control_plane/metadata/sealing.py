@@ -14,13 +14,13 @@ class ValueEncryption:
     """Encrypts and decrypts stored values. Without a key, it passes them through."""
 
     def __init__(self, key: Key | None) -> None:
-        self._sealer = AeadCipher(key.derive(b"metadata")) if key else None
+        self._cipher = AeadCipher(key.derive(b"metadata")) if key else None
 
     def seal(self, changed: dict[str, bytes | None]) -> dict[str, bytes | None]:
-        if (sealer := self._sealer) is None:
+        if (cipher := self._cipher) is None:
             return changed
         return {
-            name: value and _SEALED + sealer.seal(value, name.encode()) for name, value in changed.items()
+            name: value and _SEALED + cipher.seal(value, name.encode()) for name, value in changed.items()
         }
 
     def open(self, stored: Mapping[str, bytes]) -> dict[str, bytes]:
@@ -28,15 +28,15 @@ class ValueEncryption:
 
     def _open(self, name: str, value: bytes) -> bytes:
         if not value.startswith(_SEALED):
-            if self._sealer is None:
+            if self._cipher is None:
                 return value
             raise InvalidRequest(
                 f"the deployment is encrypted, but the record {name[:80]!r} of its metadata is not. The metadata is"
                 " damaged, was changed without the key, or belongs to another deployment: put back a copy of it,"
                 " or restore a backup"
             )
-        if self._sealer is None:
+        if self._cipher is None:
             raise InvalidRequest("the metadata is encrypted: put the deployment's encryption.json back")
-        if (plain := self._sealer.open(value[1:], name.encode())) is None:
+        if (plain := self._cipher.open(value[1:], name.encode())) is None:
             raise InvalidRequest("the metadata is corrupt, or encryption.json belongs to another deployment")
         return plain

@@ -74,7 +74,7 @@ class CapacityController:
         finally:
             self._exemptions -= 1
 
-    async def govern(self, serves: Callable[[], bool], clock: Clock) -> None:
+    async def adjust_capacity(self, serves: Callable[[], bool], clock: Clock) -> None:
         """Limit one run of the engine, until cancelled."""
         while True:
             await self._has_range.wait()

@@ -87,8 +87,8 @@ def _is_delegated(folder: Path) -> bool:
 def _move_into_leaf(folder: Path) -> None:
     for _ in range(_ROUNDS):
         processes = _words(folder / "cgroup.procs")
-        if stranger := next((each for each in processes if not is_ours(each)), None):
-            raise NoCgroup(f"{name_of(stranger)} shares {folder}; Sixfold needs a cgroup of its own")
+        if unauthenticated := next((each for each in processes if not is_ours(each)), None):
+            raise NoCgroup(f"{name_of(unauthenticated)} shares {folder}; Sixfold needs a cgroup of its own")
         (folder / SERVICES).mkdir(exist_ok=True)
         if not processes:
             return

@@ -245,10 +245,10 @@ class Engine(Protocol):
     @property
     def shipping(self) -> LogShipping: ...
 
-    async def prepare(self, wishes: DesiredParameters) -> None:
+    async def prepare(self, desired: DesiredParameters) -> None:
         """First of all: the options that the server starts with. `EngineKind.check_settings` has passed their settings."""
 
-    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
+    async def apply(self, desired: DesiredParameters) -> AppliedParameters:
         """Once the server is ready. Raises NotYet or another EngineError: then call it again."""
 
     async def initialise(self) -> None:
@@ -270,7 +270,7 @@ class Engine(Protocol):
         `name`: the name of this reader at the writer. Raises NotYet if a reader cannot start on this view.
         """
 
-    async def start_follower(self, primary: Upstream, region: str) -> None:
+    async def start_secondary(self, primary: Upstream, region: str) -> None:
         """Start on the volume of this region, as a server that durably repeats the primary's log, answers reads, and lets
         readers follow. It gets ready even if the primary is away. A later `start` on this volume accepts writes."""
 

@@ -10,41 +10,41 @@ from collections.abc import Collection
 from pathlib import Path
 
 from clients.rights import AccessClient
-from runtime.aws_signature import AccessKey, BadSignature, check_token, read_key_pair
+from runtime.aws_signature import AccessKey, BadSignature, check_token, read_access_key
 from volume.errors import VolumeError
 from volume.rights import Action, Principal, key_id_in, may, why_not
 
 
 class TokenCheck:
-    def __init__(self, key_file: Path | None, people: AccessClient | None = None) -> None:
+    def __init__(self, key_file: Path | None, access_client: AccessClient | None = None) -> None:
         self.reached_at: Collection[str] = ()
         """A token must name one of these: the clusters of one machine share their key pair."""
         self._key_file = key_file
-        self._people = people
+        self._access_client = access_client
 
     async def refusal(self, user: str, token: str) -> str:
         """Empty if the user may log in."""
-        if self._people and (key_id := key_id_in(token)):
-            return await self._refusal_of_person(self._people, key_id, user, token)
+        if self._access_client and (key_id := key_id_in(token)):
+            return await self._refusal_of_user(self._access_client, key_id, user, token)
         if self._key_file is None:
             return "this instance has no --key-file"
         if "/?" not in token:
             return "the password is not an IAM token"
         try:
-            self._check(await asyncio.to_thread(read_key_pair, self._key_file), user, token)
+            self._check(await asyncio.to_thread(read_access_key, self._key_file), user, token)
         except (BadSignature, OSError, ValueError) as error:
             return str(error)
         return ""
 
-    async def _refusal_of_person(self, people: AccessClient, key_id: str, user: str, token: str) -> str:
+    async def _refusal_of_user(self, access_client: AccessClient, key_id: str, user: str, token: str) -> str:
         try:
-            who, keys = await people.key_of(key_id)
+            who, keys = await access_client.key_of(key_id)
             self._check(keys, user, token)
             reason = "" if may(who, Action.USE) else why_not(who, Action.USE, "a login")
         except (BadSignature, VolumeError) as error:
             who, reason = Principal("", key_id=key_id), str(error)
         if reason:
-            await people.note(who, "", "IAM token", f"login user={user}", reason)
+            await access_client.note(who, "", "IAM token", f"login user={user}", reason)
         return reason
 
     def _check(self, keys: AccessKey, user: str, token: str) -> None:

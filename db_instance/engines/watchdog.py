@@ -80,14 +80,14 @@ def main() -> NoReturn:
     if os.geteuid() != 0:
         linux.map_own_user()
     linux.unshare(linux.NEW_MOUNTS | linux.NEW_IPC | linux.NEW_PIDS)
-    linux.end_with_parent()
+    linux.exit_with_parent()
     if os.getppid() != launch.parent:
         os._exit(1)  # the instance ended before the kernel was told to watch it
     watched, held = os.pipe()
     init = os.fork()
     if init == 0:
         os.close(held)
-        linux.end_with_parent()
+        linux.exit_with_parent()
         if select.select([watched], [], [], 0)[0]:
             os._exit(1)  # the watchdog ended before the kernel was told to watch it
         _init(launch)

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from container.settings import INNER_PORT
-from endpoints.sockets import keep_alive
+from endpoints.sockets import enable_keepalive
 from runtime import lifecycle
 from runtime.pipe import PipeEnd
 
@@ -20,7 +20,7 @@ _UNTRUSTED: Final = "127.255.255.254"
 _IP_BIND_ADDRESS_NO_PORT: Final = 24
 """Without this option, each connection would block a local port for a minute after its end."""
 
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 """How long a new client waits for a writer: a failover takes a few seconds."""
 
 _AGAIN_S: Final = 0.1
@@ -34,12 +34,12 @@ class _Client(PipeEnd):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        keep_alive(transport)
+        enable_keepalive(transport)
         self._joining = asyncio.create_task(self._join_writer())
 
     async def _join_writer(self) -> None:
         loop = asyncio.get_running_loop()
-        give_up_s = loop.time() + _PATIENCE_S
+        give_up_s = loop.time() + _TIMEOUT_S
         while loop.time() < give_up_s and not self.closed.is_set():
             try:
                 self.join(await self._connect())

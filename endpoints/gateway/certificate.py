@@ -57,14 +57,14 @@ class GatewayTls:
         self._waits_s = _CERTIFY_S
         self._to_engines: dict[bool, ssl.SSLContext] = {}
 
-    async def keep_certified(self, transport: Transport, control: str) -> None:
+    async def renew_loop(self, transport: Transport, control: str) -> None:
         """Obtain and renew the certificate until cancelled, if the deployment has a CA."""
         if self._tls is not None:
             from runtime.certificates import hosts_in  # a large import
 
             hosts = hosts_in((self._tls.folder / CERTIFICATE_FILE).read_text())
             self._signed = SqlCertificate(self._tls, "gateway", hosts)
-            await self._signed.keep_certified(transport, control, RealClock())
+            await self._signed.renew_loop(transport, control, RealClock())
 
     async def for_clients(self, engine: EngineName, rules: LoginRules | None) -> ServerContext:
         """Return the server context. `rules` are those of the cluster's writer, if it has responded."""

@@ -18,7 +18,7 @@ from volume.errors import VolumeError
 
 events = get_logger("endpoints")
 
-PATIENCE_S: Final = 60.0
+WRITER_TIMEOUT_S: Final = 60.0
 """How long a client waits for a writer."""
 HOLD_S: Final = 30.0
 """A client hold expires after this time, because the control plane that requested it may have died."""
@@ -89,7 +89,7 @@ class ClusterProxy:
         may be something to report.
         """
         self.cluster: Final = cluster
-        self.outlook = Route()
+        self.route = Route()
         self.holds = False
         self.in_use = False
         """Whether auto-pause is enabled and a client was active within the last second."""
@@ -107,8 +107,8 @@ class ClusterProxy:
         self._hold_end: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def count(self, footing: PinState) -> int:
-        return len(self._sessions[footing])
+    def count(self, pin_state: PinState) -> int:
+        return len(self._sessions[pin_state])
 
     @property
     def completed_hold(self) -> int:
@@ -116,15 +116,15 @@ class ClusterProxy:
 
         Client activity cancels an auto-pause, so the hold then waits for nothing.
         """
-        is_complete = not self._sessions[PinState.ATTACHED] or (self.outlook.pausing and self.in_use)
-        return self.outlook.hold if self.holds and is_complete else 0
+        is_complete = not self._sessions[PinState.ATTACHED] or (self.route.pausing and self.in_use)
+        return self.route.hold if self.holds and is_complete else 0
 
-    def note_use(self) -> None:
+    def record_activity(self) -> None:
         """Record that a client that is not quiet is working or waiting.
 
         Its session calls this on each tick.
         """
-        if self.outlook.may_pause:
+        if self.route.may_pause:
             self._used_s = asyncio.get_running_loop().time()
             if not self.in_use:
                 self._check_use()
@@ -136,17 +136,17 @@ class ClusterProxy:
             loop.call_at(self._used_s + _USE_S + TICK_S, self._check_use)
         self._on_change()
 
-    def take(self, outlook: Route) -> None:
-        before, self.outlook = self.outlook, outlook
-        if outlook == before:
+    def take(self, route: Route) -> None:
+        before, self.route = self.route, route
+        if route == before:
             return
-        if outlook.writer != before.writer:
+        if route.writer != before.writer:
             self.changes += 1
-        if outlook.writer and not (before.writer and is_same_writer(before.writer, outlook.writer)):
+        if route.writer and not (before.writer and is_same_writer(before.writer, route.writer)):
             for session in self._with_server():
-                session.on_writer(outlook.writer)
-        if outlook.hold != before.hold:
-            self._set_hold(outlook.hold != 0)
+                session.on_writer(route.writer)
+        if route.hold != before.hold:
+            self._set_hold(route.hold != 0)
         self._tell()
 
     def _set_hold(self, holds: bool) -> None:
@@ -167,12 +167,12 @@ class ClusterProxy:
     def _with_server(self) -> list[GatewaySession]:
         return [*self._sessions[PinState.ATTACHED], *self._sessions[PinState.PINNED]]
 
-    def place(self, session: GatewaySession, footing: PinState) -> None:
-        if session in self._sessions[footing]:
+    def place(self, session: GatewaySession, pin_state: PinState) -> None:
+        if session in self._sessions[pin_state]:
             return
         self.forget(session)
-        self._sessions[footing].add(session)
-        if footing is not PinState.PARKED and not self._ticks:
+        self._sessions[pin_state].add(session)
+        if pin_state is not PinState.PARKED and not self._ticks:
             self._tick_later()
 
     def forget(self, session: GatewaySession) -> None:
@@ -193,7 +193,7 @@ class ClusterProxy:
 
     def has_left(self, volume: int) -> bool:
         """Return whether the cluster has replaced this volume. 0 means an unknown volume."""
-        return volume != 0 and self.outlook.volume not in (0, volume)
+        return volume != 0 and self.route.volume not in (0, volume)
 
     async def writer(self, who: str, volume: int = 0) -> Target:
         """Wait until a writer serves and no client hold is active. Resume a paused cluster on behalf of
@@ -206,13 +206,13 @@ class ClusterProxy:
         VolumeReplaced if the cluster now has another volume.
         """
         while True:
-            writer, paused = self.outlook.writer, self.outlook.paused
-            if self.outlook.stopped:
+            writer, paused = self.route.writer, self.route.paused
+            if self.route.stopped:
                 raise NoWriter("the cluster is stopped or deleted")
             if self.has_left(volume):
                 raise VolumeReplaced("the cluster was backtracked or replaced during this session: reconnect")
             if who:
-                self.note_use()
+                self.record_activity()
             elif paused:
                 raise NoWriter("the cluster is paused, and this client is configured not to resume it")
             if writer is not None and writer.serves and not paused and not self.holds:
@@ -222,7 +222,7 @@ class ClusterProxy:
                 self._woke_s = now_s
                 self.start(self._try_to_wake(who))
             await self.news(_WAKE_AGAIN_S)
-            if not self.outlook.paused:
+            if not self.route.paused:
                 self._woke_s = -_WAKE_AGAIN_S
 
     async def news(self, within_s: float) -> None:

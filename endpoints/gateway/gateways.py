@@ -19,7 +19,9 @@ from volume.database import EngineName
 from volume.endpoint import ClusterRoute, Endpoint
 from volume.errors import VolumeError
 
-FRONTS: Final[Mapping[EngineName, Callable[[ClusterProxy, GatewayTls, Transport], StartupHandler]]] = {
+STARTUP_HANDLERS: Final[
+    Mapping[EngineName, Callable[[ClusterProxy, GatewayTls, Transport], StartupHandler]]
+] = {
     EngineName.POSTGRES: PostgresStartupHandler,
     EngineName.MYSQL: MysqlStartupHandler,
 }
@@ -37,21 +39,23 @@ class Gateway:
         self._transport = transport
         self._control = control
         self._tls = GatewayTls(tls)
-        self._fronts: dict[tuple[str, EngineName], StartupHandler] = {}
+        self._startup_handlers: dict[tuple[str, EngineName], StartupHandler] = {}
         self._changed = asyncio.Event()
         self._reported: list[GatewayCounts] | None = None
 
     def listener(self, endpoint: Endpoint) -> GatewayListener:
-        gate, key = self.gates[endpoint.cluster], (endpoint.cluster, endpoint.engine)
-        if key not in self._fronts:
-            self._fronts[key] = FRONTS[endpoint.engine](gate, self._tls, self._transport)
-        return GatewayListener(endpoint.address, gate, self._fronts[key])
+        proxy, key = self.gates[endpoint.cluster], (endpoint.cluster, endpoint.engine)
+        if key not in self._startup_handlers:
+            self._startup_handlers[key] = STARTUP_HANDLERS[endpoint.engine](proxy, self._tls, self._transport)
+        return GatewayListener(endpoint.address, proxy, self._startup_handlers[key])
 
     def take(self, routes: Routes) -> None:
         names = {each.cluster for each in routes.endpoints if each.gateway}
         for gone in self.gates.keys() - names:
             self.gates.pop(gone).take(Route(stopped=True))
-        self._fronts = {key: front for key, front in self._fronts.items() if key[0] in names}
+        self._startup_handlers = {
+            key: startup_handler for key, startup_handler in self._startup_handlers.items() if key[0] in names
+        }
         told = {each.name: each for each in routes.clusters}
         writers = {each.cluster: each for each in routes.targets if each.writes}
         for name in names:
@@ -75,9 +79,9 @@ class Gateway:
             self._reported = None
             self._changed.set()
 
-    async def keep_reporting(self) -> None:
+    async def report_loop(self) -> None:
         """Report changed counts and renew the certificate, until cancelled."""
-        certifying = asyncio.create_task(self._tls.keep_certified(self._transport, self._control))
+        certifying = asyncio.create_task(self._tls.renew_loop(self._transport, self._control))
         try:
             while True:
                 await self._changed.wait()
@@ -86,8 +90,8 @@ class Gateway:
                     await self._report(counts)
         finally:
             certifying.cancel()
-            for gate in self.gates.values():
-                gate.close()
+            for proxy in self.gates.values():
+                proxy.close()
 
     async def _report(self, counts: list[GatewayCounts]) -> None:
         try:
@@ -97,7 +101,7 @@ class Gateway:
             self._changed.set()
             await asyncio.sleep(5 * _CALM_S)
         for _ in range(10):
-            if any(gate.holds for gate in self.gates.values()):
+            if any(proxy.holds for proxy in self.gates.values()):
                 return
             await asyncio.sleep(_CALM_S / 10)
 
@@ -105,13 +109,13 @@ class Gateway:
         return [
             GatewayCounts(
                 name,
-                gate.completed_hold,
-                sum(map(gate.count, PinState)),
-                gate.count(PinState.ATTACHED) + gate.count(PinState.PINNED),
-                gate.count(PinState.PINNED),
-                gate.counts["moved"],
-                gate.counts["ended"],
-                gate.in_use,
+                proxy.completed_hold,
+                sum(map(proxy.count, PinState)),
+                proxy.count(PinState.ATTACHED) + proxy.count(PinState.PINNED),
+                proxy.count(PinState.PINNED),
+                proxy.counts["moved"],
+                proxy.counts["ended"],
+                proxy.in_use,
             )
-            for name, gate in self.gates.items()
+            for name, proxy in self.gates.items()
         ]

@@ -5,7 +5,7 @@ from typing import Final
 
 from endpoints.gateway.gate import ClusterProxy, StartupHandler
 from endpoints.gateway.wire import Connection
-from endpoints.sockets import keep_alive
+from endpoints.sockets import enable_keepalive
 from runtime.addresses import host_and_port
 
 _BACKLOG: Final = 4096
@@ -14,10 +14,10 @@ _BACKLOG: Final = 4096
 class GatewayListener:
     """The listening socket of one gateway endpoint."""
 
-    def __init__(self, address: str, gate: ClusterProxy, front: StartupHandler) -> None:
+    def __init__(self, address: str, proxy: ClusterProxy, startup_handler: StartupHandler) -> None:
         self._address = address
-        self._gate = gate
-        self._front = front
+        self._gate = proxy
+        self._startup_handler = startup_handler
         self._server: asyncio.Server | None = None
 
     async def start(self) -> None:
@@ -37,8 +37,8 @@ class GatewayListener:
 
     async def _serve(self, client: Connection) -> None:
         try:
-            keep_alive(client.transport)  # as the engines do
-            await self._front.serve(client)
+            enable_keepalive(client.transport)  # as the engines do
+            await self._startup_handler.serve(client)
         except OSError:  # includes timeouts
             client.close()
         except BaseException:

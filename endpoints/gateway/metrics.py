@@ -25,12 +25,12 @@ class _GatewayCollector(Collector):
         ended = CounterMetricFamily(
             "sixfold_gateway_ended", "Sessions that were closed with their writer", labels=by
         )
-        for name, gate in self._gateways.gates.items():
-            for footing in PinState:
-                sessions.add_metric([name, footing.name.lower()], gate.count(footing))
-            holds.add_metric([name], gate.holds)
-            moved.add_metric([name], gate.counts["moved"])
-            ended.add_metric([name], gate.counts["ended"])
+        for name, proxy in self._gateways.gates.items():
+            for pin_state in PinState:
+                sessions.add_metric([name, pin_state.name.lower()], proxy.count(pin_state))
+            holds.add_metric([name], proxy.holds)
+            moved.add_metric([name], proxy.counts["moved"])
+            ended.add_metric([name], proxy.counts["ended"])
         yield from (sessions, holds, moved, ended, *memory_metrics())
 
 

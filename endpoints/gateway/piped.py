@@ -8,11 +8,11 @@ from volume.endpoint import Target
 class PassthroughSession:
     """A pass-through session. It is pinned, so it is lost with its writer."""
 
-    def __init__(self, gate: ClusterProxy, client: Connection, server: Connection, writer: Target) -> None:
-        self._gate = gate
+    def __init__(self, proxy: ClusterProxy, client: Connection, server: Connection, writer: Target) -> None:
+        self._gate = proxy
         self._wires = client, server
         self._writer = writer
-        gate.place(self, PinState.PINNED)
+        proxy.place(self, PinState.PINNED)
         server.follow(client.write, self._end)
         client.follow(server.write, self._end, server.write_eof)
         client.pair(server)

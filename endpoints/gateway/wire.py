@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final, cast
 
-from endpoints.sockets import host_of, keep_probing
+from endpoints.sockets import enable_fast_keepalive, host_of
 from runtime.addresses import host_and_port, is_loopback
 from runtime.tls_layer import TlsLayer
 
@@ -218,7 +218,7 @@ class _AboveTls(asyncio.BufferedProtocol):
         self._wire.connection_lost(error)
 
 
-async def wire_to(address: str, client_host: str) -> Connection:
+async def connect_to_engine(address: str, client_host: str) -> Connection:
     """Connect to an engine on behalf of a client at `client_host`. Raises OSError.
 
     Engines require no password on loopback, so a remote client is never connected to a loopback address.
@@ -229,5 +229,5 @@ async def wire_to(address: str, client_host: str) -> Connection:
     async with asyncio.timeout(_CONNECT_S):
         _, wire = await asyncio.get_running_loop().create_connection(Connection, host, port)
     if not is_loopback(host):
-        keep_probing(wire.transport)
+        enable_fast_keepalive(wire.transport)
     return wire

@@ -11,7 +11,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from runtime.aws_signature import KEY_FILE, REGION, read_key_pair
+from runtime.aws_signature import KEY_FILE, REGION, read_access_key
 from tests.cluster.real_cluster import Cluster
 
 QUICKLY: Final = {"Delay": 0.25, "MaxAttempts": 400}
@@ -28,7 +28,7 @@ def key_file_of(cluster: Cluster) -> Path:
 
 def client_of(cluster: Cluster, service: str, **options: Any) -> Any:
     """A client that does not repeat a failed call."""
-    keys = read_key_pair(key_file_of(cluster))
+    keys = read_access_key(key_file_of(cluster))
     usual = {
         "endpoint_url": url_of(cluster),
         "region_name": REGION,

@@ -11,7 +11,7 @@ from api.app import BODY_BYTES_MAX
 from api.arns import arn
 from api.rds.dispatch import OPERATIONS
 from runtime.addresses import host_and_port
-from runtime.aws_signature import read_key_pair
+from runtime.aws_signature import read_access_key
 from tests.aws.aws_tools import key_file_of, refused, url_of, wait
 
 PASSWORD = "it's a password"
@@ -251,4 +251,4 @@ def test_a_slow_client_holds_up_nobody(cluster, rds):
 def test_up_prints_the_lines_to_paste_but_not_the_secret(cluster):
     printed = cluster.must("up", "--detach")
     assert f"AWS_SHARED_CREDENTIALS_FILE={key_file_of(cluster)}" in printed and url_of(cluster) in printed
-    assert read_key_pair(key_file_of(cluster)).secret not in printed + "".join(cluster.logs().values())
+    assert read_access_key(key_file_of(cluster)).secret not in printed + "".join(cluster.logs().values())

@@ -22,7 +22,7 @@ from db_instance.engines.programs import POSTGRES
 from endpoints.gateway.postgres.messages import HEAD, SYNC, message, parse
 from endpoints.gateway.postgres.state import state_of
 from proto import clusters_pb2
-from runtime.aws_signature import KEY_FILE, read_key_pair
+from runtime.aws_signature import KEY_FILE, read_access_key
 from tests.capacity.gateway_tools import Bare, Gated, pid_of, value
 from tests.harness.ports import free_ports
 
@@ -374,7 +374,7 @@ def test_a_token_passes_through(cluster):
         )
     )
     cluster.direct("CREATE USER tom IN ROLE rds_iam")
-    keys = read_key_pair(cluster.folder.data_dir("api") / KEY_FILE)
+    keys = read_access_key(cluster.folder.data_dir("api") / KEY_FILE)
     signer = botocore.session.get_session().create_client(
         "rds",
         "us-west-2",

@@ -18,7 +18,7 @@ from pymysql.constants import CLIENT
 
 from db_instance.engines.programs import MYSQL
 from endpoints.gateway.mysql.packets import Command, packet
-from runtime.aws_signature import REGION, read_key_pair
+from runtime.aws_signature import REGION, read_access_key
 from tests.cluster.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
@@ -182,9 +182,9 @@ def test_kill_takes_the_id_of_the_greeting(cluster):
         cluster.until(
             lambda: ask(other, "SELECT 1 FROM performance_schema.processlist WHERE state = 'User sleep'")
         )
-        stranger = cluster.session("strict", database=None, ssl={"check_hostname": False})
-        with stranger, pytest.raises(pymysql.OperationalError, match="1095"):
-            ask(stranger, f"KILL QUERY {victim.thread_id()}")
+        unauthenticated = cluster.session("strict", database=None, ssl={"check_hostname": False})
+        with unauthenticated, pytest.raises(pymysql.OperationalError, match="1095"):
+            ask(unauthenticated, f"KILL QUERY {victim.thread_id()}")
         ask(other, f"KILL QUERY {victim.thread_id()}")
         assert sleeping.result() == [(1,)]
         with cluster.session() as fresh:
@@ -312,7 +312,7 @@ def test_a_frozen_writer_keeps_no_session_waiting(cluster):
 
 
 def test_a_token_opens_only_a_marked_account(cluster):
-    keys = read_key_pair(cluster.folder.path / "api/credentials")
+    keys = read_access_key(cluster.folder.path / "api/credentials")
     rds = botocore.session.get_session().create_client(
         "rds",
         REGION,

@@ -119,12 +119,12 @@ class Client(threading.Thread):
     workload = ""
 
     def __init__(
-        self, cluster: AnyCluster, history: History, gate: Gate, guard: Guard, dice: random.Random
+        self, cluster: AnyCluster, history: History, gate: Gate, guard: Guard, rng: random.Random
     ) -> None:
         super().__init__(daemon=True)
         self.cluster = cluster
         self.history = history
-        self.dice = dice
+        self.rng = rng
         self.unexpected: Exception | None = None
         self._gate = gate
         self._guard = guard
@@ -152,21 +152,21 @@ class Client(threading.Thread):
         try:
             connection = self.connect()
         except ERRORS:
-            self._stopping.wait(self.dice.uniform(*_RETRY_S))
+            self._stopping.wait(self.rng.uniform(*_RETRY_S))
             return
         failures = 0
         try:
             while not self._stopping.is_set() and not connection.closed and failures < _FAILURES_MAX:
                 with self._gate.passed():
                     failures = 0 if self._try(connection) else failures + 1
-                self._stopping.wait(self.dice.uniform(*(_RETRY_S if failures else _THINK_S)))
+                self._stopping.wait(self.rng.uniform(*(_RETRY_S if failures else _THINK_S)))
         finally:
             connection.close()
 
     def connect(self) -> Connection:
         """Mostly to whichever instance writes; now and then to a certain one, which may still believe to."""
-        certain = self.dice.random() < _CERTAIN_ONE
-        return self.cluster.connect(self.dice.choice(self.cluster.instances) if certain else "")
+        certain = self.rng.random() < _CERTAIN_ONE
+        return self.cluster.connect(self.rng.choice(self.cluster.instances) if certain else "")
 
     def _try(self, connection: Connection) -> bool:
         attempt, told = Attempt(), ""

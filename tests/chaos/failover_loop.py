@@ -74,17 +74,17 @@ class Round:
 
 
 class Loop:
-    def __init__(self, cluster: Cluster, dice: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
-        self._dice = dice
+        self._rng = rng
         self._ledger = start(cluster)
 
     def play(self, fault: str, *, with_files: bool) -> Round:
         """`with_files`: the engine's own checker looks at all tables and indexes, too."""
         cluster, history = self._cluster, History()
-        load = Load(cluster, history, Gate(), self._ledger, self._dice)
+        load = Load(cluster, history, Gate(), self._ledger, self._rng)
         self._until_committed(history)
-        time.sleep(self._dice.uniform(*_LOAD_S))
+        time.sleep(self._rng.uniform(*_LOAD_S))
         epoch, lost_at = cluster.epoch(), time.monotonic()
         undoes = self._lose(fault, cluster.writer())
         # Usually another instance. But a paused one is killed when its lease ends, and may begin anew before it is replaced.
@@ -92,7 +92,7 @@ class Loop:
         self._until_committed(history)
         for undo in undoes:
             undo()
-        time.sleep(self._dice.uniform(*_LOAD_S))
+        time.sleep(self._rng.uniform(*_LOAD_S))
         load.end()
         commits = [each for each in history.samples if each.workload == "bank"]
         silence_s = longest_silence_s(commits, lost_at, time.monotonic())

@@ -33,53 +33,53 @@ _BACK_S_MAX: Final = 100.0
 
 
 def node_dies(m: FaultInjector) -> bool:
-    return m.keep_down([m.some_node()], m.dice.choice((0.0, 0.5, 3.0)))
+    return m.keep_down([m.some_node()], m.rng.choice((0.0, 0.5, 3.0)))
 
 
 def zone_dies(m: FaultInjector) -> bool:
-    return m.keep_down(m.some_zone(), m.dice.choice((0.0, 1.0, 5.0)))
+    return m.keep_down(m.some_zone(), m.rng.choice((0.0, 1.0, 5.0)))
 
 
 def zone_and_one_more_die(m: FaultInjector) -> bool:
     zone = m.some_zone()
-    other = m.dice.choice([name for name in ZONES if name not in zone])
-    return m.keep_down([*zone, other], m.dice.choice((0.0, 1.0, 4.0)))
+    other = m.rng.choice([name for name in ZONES if name not in zone])
+    return m.keep_down([*zone, other], m.rng.choice((0.0, 1.0, 4.0)))
 
 
 def everything_dies(m: FaultInjector) -> bool:
-    return m.keep_down([*ZONES, CONTROL, *INSTANCES], m.dice.choice((0.0, 1.0)))
+    return m.keep_down([*ZONES, CONTROL, *INSTANCES], m.rng.choice((0.0, 1.0)))
 
 
 def writer_dies(m: FaultInjector) -> bool:
-    return m.keep_down([m.cluster.writer()], m.dice.choice((0.0, 0.5, 3.0)))
+    return m.keep_down([m.cluster.writer()], m.rng.choice((0.0, 0.5, 3.0)))
 
 
 def writer_dies_half_heard(m: FaultInjector) -> bool:
     """What it wrote last is on one node, or two, and they are down when the next one opens: it cannot know."""
     writer = m.cluster.writer()
-    heard = m.dice.sample(list(ZONES), m.dice.choice((1, 2)))
+    heard = m.rng.sample(list(ZONES), m.rng.choice((1, 2)))
     m.about(writer, "by", *heard)
     # Nobody tells the others either.
     undoes = [m.cluster.network.cut([writer, *heard], name) for name in ZONES if name not in heard]
-    m.wait(m.dice.uniform(0.5, 2.0))
+    m.wait(m.rng.uniform(0.5, 2.0))
     for name in (writer, *heard):
         m.machine(name).keep_down()
     for undo in undoes:
         undo()
     m.machine(writer).let_up()
-    m.wait(m.dice.uniform(2.0, 5.0))
+    m.wait(m.rng.uniform(2.0, 5.0))
     for name in heard:
         m.machine(name).let_up()
     return True
 
 
 def control_dies(m: FaultInjector) -> bool:
-    return m.keep_down([CONTROL], m.dice.choice((0.0, 2.0, 8.0)))
+    return m.keep_down([CONTROL], m.rng.choice((0.0, 2.0, 8.0)))
 
 
 def node_stays_away(m: FaultInjector) -> bool:
     """For longer than the control plane's patience: the spare node takes its place."""
-    return m.keep_down([m.some_node()], m.dice.uniform(*_AWAY_S))
+    return m.keep_down([m.some_node()], m.rng.uniform(*_AWAY_S))
 
 
 def node_is_drained(m: FaultInjector) -> bool:
@@ -88,14 +88,14 @@ def node_is_drained(m: FaultInjector) -> bool:
     m.about(name)
     if m.cluster.drain(name) is None:
         return False
-    m.wait(m.dice.uniform(*_DRAINED_S))
+    m.wait(m.rng.uniform(*_DRAINED_S))
     assert m.cluster.until(lambda: m.cluster.drain(name, undo=True) is not None, _UNDRAINED_S_MAX)
     return True
 
 
 def writer_is_replaced_while_it_lives(m: FaultInjector) -> bool:
     """The control plane lets another instance write. The writer may be paused then, or hear of nobody but its clients."""
-    writer, hindrance = m.cluster.writer(), m.dice.choice(("", "paused", "cut off"))
+    writer, hindrance = m.cluster.writer(), m.rng.choice(("", "paused", "cut off"))
     undoes = []
     if hindrance == "paused":
         m.machine(writer).send(signal.SIGSTOP)
@@ -111,19 +111,19 @@ def writer_is_replaced_while_it_lives(m: FaultInjector) -> bool:
 
 def reader_dies(m: FaultInjector) -> bool:
     writer = m.cluster.writer()
-    return m.keep_down([name for name in INSTANCES if name != writer], m.dice.choice((0.0, 0.5, 3.0)))
+    return m.keep_down([name for name in INSTANCES if name != writer], m.rng.choice((0.0, 0.5, 3.0)))
 
 
 def engine_dies(m: FaultInjector) -> bool:
     """Its first process or another one, and the instance lives on."""
-    name, kind = m.dice.choice(list(INSTANCES)), m.dice.choice(list(m.cluster.dialect.PROCESSES.values()))
+    name, kind = m.rng.choice(list(INSTANCES)), m.rng.choice(list(m.cluster.dialect.PROCESSES.values()))
     m.about(name, kind.__name__)
     instance = m.machine(name).pid
     victims = kind(instance) if instance is not None else []
     if not victims:
         return False
     try:
-        os.kill(m.dice.choice(victims), signal.SIGKILL)
+        os.kill(m.rng.choice(victims), signal.SIGKILL)
     except ProcessLookupError:
         return False
     return True
@@ -143,22 +143,22 @@ def control_is_paused(m: FaultInjector) -> bool:
 
 def host_hears_nothing(m: FaultInjector) -> bool:
     """Or is not heard."""
-    name = m.dice.choice([*ZONES, CONTROL, *INSTANCES])
-    direction = m.dice.choice((TO_HOST, FROM_HOST))
+    name = m.rng.choice([*ZONES, CONTROL, *INSTANCES])
+    direction = m.rng.choice((TO_HOST, FROM_HOST))
     m.about(name, direction)
     return m.for_a_while_then(m.cluster.network.lose(name, direction))
 
 
 def frames_are_lost(m: FaultInjector) -> bool:
-    names = m.dice.sample([*ZONES, CONTROL, *INSTANCES], m.dice.randint(1, 3))
-    loss = m.dice.choice(_LOSS)
+    names = m.rng.sample([*ZONES, CONTROL, *INSTANCES], m.rng.randint(1, 3))
+    loss = m.rng.choice(_LOSS)
     m.about(*names, f"{loss:.0%}")
     return m.for_a_while_then(*(m.cluster.network.lose(name, FROM_HOST, loss) for name in names))
 
 
 def frames_are_late(m: FaultInjector) -> bool:
-    names = m.dice.sample([*ZONES, CONTROL, *INSTANCES], m.dice.randint(1, 3))
-    delay_s = m.dice.choice(_DELAY_S)
+    names = m.rng.sample([*ZONES, CONTROL, *INSTANCES], m.rng.randint(1, 3))
+    delay_s = m.rng.choice(_DELAY_S)
     m.about(*names, f"{1000 * delay_s:.0f} ms")
     return m.for_a_while_then(*(m.cluster.network.delay(name, delay_s) for name in names))
 
@@ -167,7 +167,7 @@ def zone_is_cut_off(m: FaultInjector) -> bool:
     """From the other nodes, the control plane and the writers: in one direction or both."""
     zone = m.some_zone()
     others = [name for name in (*ZONES, CONTROL, *INSTANCES) if name not in zone]
-    directions = m.dice.choice(("in", "out", "both"))
+    directions = m.rng.choice(("in", "out", "both"))
     m.about(*zone, directions)
     undoes = []
     if directions != "out":
@@ -180,8 +180,8 @@ def zone_is_cut_off(m: FaultInjector) -> bool:
 def writer_is_cut_off_from_nodes(m: FaultInjector) -> bool:
     """From all or some, in one direction or both. Its clients still reach it."""
     writer, network = m.cluster.writer(), m.cluster.network
-    nodes = m.dice.sample(list(ZONES), m.dice.randint(3, len(ZONES)))
-    directions = m.dice.choice(("in", "out", "both"))
+    nodes = m.rng.sample(list(ZONES), m.rng.randint(3, len(ZONES)))
+    directions = m.rng.choice(("in", "out", "both"))
     m.about(writer, *nodes, directions)
     undoes = [network.cut(nodes, writer)] if directions != "out" else []
     if directions != "in":
@@ -201,7 +201,7 @@ def disk_is_full(m: FaultInjector) -> bool:
 
 def bytes_rot(m: FaultInjector) -> bool:
     """In one layer or hot log of a node that runs, or is down meanwhile. A scrub finds what nobody has read."""
-    name, is_down = m.some_node(), m.dice.random() < 0.5
+    name, is_down = m.some_node(), m.rng.random() < 0.5
     if not _is_well(m):
         return False
     with m.gate.closed():
@@ -214,15 +214,15 @@ def bytes_rot(m: FaultInjector) -> bool:
             if not kinds:
                 m.about(name, "has no data")
                 return False
-            file = m.dice.choice(m.dice.choice(kinds))
+            file = m.rng.choice(m.rng.choice(kinds))
             m.damaged = name
-            offset = m.dice.randrange(len(file.read_bytes().rstrip(b"\0")) or 1)  # not in the zeros ahead
+            offset = m.rng.randrange(len(file.read_bytes().rstrip(b"\0")) or 1)  # not in the zeros ahead
             m.about(name, file.name, f"at {offset} of {file.stat().st_size}", "down" if is_down else "")
-            _flip(m.dice, str(file), offset)
+            _flip(m.rng, str(file), offset)
         finally:
             if is_down:
                 m.machine(name).let_up()
-    threading.Thread(target=_see_to_damage, args=(m, name, m.dice.uniform(1.0, 5.0)), daemon=True).start()
+    threading.Thread(target=_see_to_damage, args=(m, name, m.rng.uniform(1.0, 5.0)), daemon=True).start()
     return True
 
 
@@ -316,12 +316,12 @@ def _is_whole(m: FaultInjector) -> bool:
     return False
 
 
-def _flip(dice: random.Random, file: str, offset: int) -> None:
+def _flip(rng: random.Random, file: str, offset: int) -> None:
     with open(file, "r+b", buffering=0) as opened:
         opened.seek(offset)
         found = opened.read(_FLIP_BYTES)
         opened.seek(offset)
-        opened.write(bytes(byte ^ dice.randint(1, 255) for byte in found))
+        opened.write(bytes(byte ^ rng.randint(1, 255) for byte in found))
 
 
 def _see_to_damage(m: FaultInjector, name: str, after_s: float) -> None:

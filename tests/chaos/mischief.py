@@ -30,7 +30,7 @@ _PAUSE_S: Final = 1.5
 _NEXT_S: Final = (0.5, 6.0)
 _WHILE_S: Final = (0.5, 2.0, 5.0, 10.0)
 _WHOLE_S_MAX: Final = 20.0
-_MEND_S_MAX: Final = 120.0
+_REPAIR_S_MAX: Final = 120.0
 
 
 @dataclass(slots=True)
@@ -43,13 +43,13 @@ class FaultRecord:
 
 
 class FaultInjector:
-    def __init__(self, cluster: Cluster, gate: Gate, ledger: Ledger, dice: random.Random) -> None:
+    def __init__(self, cluster: Cluster, gate: Gate, ledger: Ledger, rng: random.Random) -> None:
         self.cluster = cluster
         self.gate = gate
         self.ledger = ledger
         self.violations: list[str] = []
         """What a story has found that no checker could see at the end."""
-        self._dice = dice
+        self._rng = rng
         self.stories: list[FaultRecord] = []
         self.damaged = ""
         """The node that has a copy which is not known to be mended."""
@@ -57,7 +57,7 @@ class FaultInjector:
         """There is one copy of the cluster at a time."""
         self.needs_restart: set[str] = set()
         """Nodes whose disk was full. The fault that makes room starts them again; the end of the run does so at the latest."""
-        self._mending = threading.Event()
+        self._repairing = threading.Event()
         self._threads: list[threading.Thread] = []
         self._failures: list[BaseException] = []
         self._own = threading.local()
@@ -73,24 +73,24 @@ class FaultInjector:
         end = time.monotonic() + seconds
         kinds, weights = zip(*faults, strict=True)
         while time.monotonic() < end:
-            time.sleep(self._dice.expovariate(1 / _PAUSE_S))
-            fault = self._dice.choices(kinds, weights)[0]
-            dice, patience_s = random.Random(self._dice.random()), self._dice.uniform(*_NEXT_S)
+            time.sleep(self._rng.expovariate(1 / _PAUSE_S))
+            fault = self._rng.choices(kinds, weights)[0]
+            rng, timeout_s = random.Random(self._rng.random()), self._rng.uniform(*_NEXT_S)
             story = FaultRecord(fault.__name__, time.monotonic())
             self.stories.append(story)
             if fault in alone:
                 self._wait_for_stories(_WHOLE_S_MAX)
-            thread = threading.Thread(target=self._play, args=(fault, story, dice, tell), daemon=True)
+            thread = threading.Thread(target=self._play, args=(fault, story, rng, tell), daemon=True)
             self._threads.append(thread)
             thread.start()
-            thread.join(None if fault in alone else patience_s)
+            thread.join(None if fault in alone else timeout_s)
             if self._failures:
                 raise self._failures[0]
 
-    def mend_all(self) -> None:
+    def repair_all(self) -> None:
         """The end of all faults. Each story mends what it broke."""
-        self._mending.set()
-        self._wait_for_stories(_MEND_S_MAX)
+        self._repairing.set()
+        self._wait_for_stories(_REPAIR_S_MAX)
         for name in self.needs_restart:
             self.machine(name).keep_down()
             self.machine(name).let_up()
@@ -99,9 +99,9 @@ class FaultInjector:
         assert not any(thread.is_alive() for thread in self._threads), "a fault does not end"
 
     def _play(
-        self, fault: Fault, story: FaultRecord, dice: random.Random, tell: Callable[[FaultRecord], None]
+        self, fault: Fault, story: FaultRecord, rng: random.Random, tell: Callable[[FaultRecord], None]
     ) -> None:
-        self._own.story, self._own.dice = story, dice
+        self._own.story, self._own.rng = story, rng
         try:
             story.happened = fault(self)
         except BaseException as error:
@@ -119,13 +119,13 @@ class FaultInjector:
 
     @property
     def is_over(self) -> bool:
-        return self._mending.is_set()
+        return self._repairing.is_set()
 
     @property
-    def dice(self) -> random.Random:
+    def rng(self) -> random.Random:
         """This thread's story's own: what others throw makes no difference to it."""
-        dice: random.Random = self._own.dice
-        return dice
+        rng: random.Random = self._own.rng
+        return rng
 
     def machine(self, name: str) -> Machine:
         return self.cluster.machines[name]
@@ -135,18 +135,18 @@ class FaultInjector:
         self._own.story.about = " ".join(names)
 
     def some_node(self) -> str:
-        return self.dice.choice(list(ZONES))
+        return self.rng.choice(list(ZONES))
 
     def some_zone(self) -> list[str]:
-        zone = self.dice.choice(sorted(set(ZONES.values())))
+        zone = self.rng.choice(sorted(set(ZONES.values())))
         return [name for name, az in ZONES.items() if az == zone]
 
     def wait(self, seconds: float) -> None:
         """Less, if all is to be mended."""
-        self._mending.wait(seconds)
+        self._repairing.wait(seconds)
 
     def for_a_while(self) -> None:
-        self.wait(self.dice.choice(_WHILE_S))
+        self.wait(self.rng.choice(_WHILE_S))
 
     def keep_down(self, names: list[str], seconds: float) -> bool:
         self.about(*names, f"{seconds:.0f} s")

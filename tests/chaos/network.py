@@ -143,9 +143,9 @@ class Network:
         command("tc", "qdisc", "add", "dev", host, "clsact")
 
 
-def _free_subnet(dice: Random) -> IPv4Network:
+def _free_subnet(rng: Random) -> IPv4Network:
     routes = command("ip", "route", "show", "table", "all")
     while True:
-        prefix = f"10.{dice.randrange(100, 250)}.{dice.randrange(1, 250)}"
+        prefix = f"10.{rng.randrange(100, 250)}.{rng.randrange(1, 250)}"
         if f"{prefix}." not in routes:
             return IPv4Network(f"{prefix}.0/24")

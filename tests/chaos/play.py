@@ -62,20 +62,20 @@ def play(
 
 
 def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes: float, seed: int) -> Run:
-    history, gate, dice = History(), Gate(), random.Random(seed)
+    history, gate, rng = History(), Gate(), random.Random(seed)
     ledger = start(cluster)
-    load = Load(cluster, history, gate, ledger, dice)
+    load = Load(cluster, history, gate, ledger, rng)
     begin = time.monotonic()
-    mischief = FaultInjector(cluster, gate, ledger, dice)
-    mischief.run(faults, alone, 60 * minutes, lambda story: _tell(story, begin))
+    injector = FaultInjector(cluster, gate, ledger, rng)
+    injector.run(faults, alone, 60 * minutes, lambda story: _tell(story, begin))
     faults_end = time.monotonic()
-    mischief.mend_all()
+    injector.repair_all()
     print(f"{time.monotonic() - begin:6.1f}  all is mended", flush=True)
     serves = wait_until_served(cluster)
     time.sleep(_AFTERWARDS_S)
     load.end()
     end = time.monotonic()
-    findings = [serves, Finding("stories", mischief.violations), Finding("logs", cluster.bugs())]
+    findings = [serves, Finding("stories", injector.violations), Finding("logs", cluster.bugs())]
     if not serves.violations:
         findings += [wait_until_whole(cluster), scrub_all(cluster)]
         findings += judge(cluster, ledger, history, load.clients)
@@ -85,7 +85,7 @@ def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes
         faults_end,
         end,
         history.samples,
-        mischief.stories,
+        injector.stories,
         findings,
         cluster.exits(),
         gate.rests,

@@ -126,13 +126,13 @@ class Load:
     """Clients of all kinds, until `end`."""
 
     def __init__(
-        self, cluster: AnyCluster, history: History, gate: Gate, ledger: Ledger, dice: random.Random
+        self, cluster: AnyCluster, history: History, gate: Gate, ledger: Ledger, rng: random.Random
     ) -> None:
         BankClient.ledger = ledger
         self._guard = Guard()
         kinds = (BankClient, ListClient, RegisterClient, RegisterReader, LedgerReader)
         self.clients: Final = [
-            kind(cluster, history, gate, self._guard, random.Random(dice.random()))
+            kind(cluster, history, gate, self._guard, random.Random(rng.random()))
             for kind in (*(kind for kind in kinds for _ in range(CLIENTS_EACH)), ChurnClient, SchemaClient)
         ]
         for client in self.clients:

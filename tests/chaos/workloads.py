@@ -69,7 +69,7 @@ def ballast(row: int, version: int = 0) -> str:
 
 def some_key(client: Client) -> int:
     """One of those that are in use now."""
-    return int(time.monotonic() / _KEYS_LIVE_S) * _KEYS + client.dice.randrange(_KEYS)
+    return int(time.monotonic() / _KEYS_LIVE_S) * _KEYS + client.rng.randrange(_KEYS)
 
 
 def keys_are_new(since: float) -> bool:
@@ -84,15 +84,15 @@ class BankClient(Client):
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         self._number = self.ledger.begin()
-        source, target = self.dice.sample(range(ACCOUNTS), 2)
-        amount = self.dice.randint(1, 50)
+        source, target = self.rng.sample(range(ACCOUNTS), 2)
+        amount = self.rng.randint(1, 50)
         connection.execute("BEGIN")
         # In the order of their numbers: two transfers in opposite directions would wait for each other.
         for account, change in sorted([(source, -amount), (target, amount)]):
             connection.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (change, account))
         row = (self._number, source, target, amount)
         connection.execute("INSERT INTO ledger VALUES (%s, %s, %s, %s)", row)
-        if self.dice.random() < _ROLLED_BACK:
+        if self.rng.random() < _ROLLED_BACK:
             connection.execute("ROLLBACK")
             raise Declined("rolled back, as was wanted")
         self.ledger.move(self._number, self.ledger.refused, self.ledger.in_doubt)
@@ -110,7 +110,7 @@ class LedgerReader(Client):
     workload = "readers"
 
     def connect(self) -> Connection:
-        return self.cluster.connect(self.dice.choice(self.cluster.instances), reads=True)
+        return self.cluster.connect(self.rng.choice(self.cluster.instances), reads=True)
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         time.sleep(_LOOK_S)
@@ -129,9 +129,9 @@ class ListClient(Client):
         self._operations = ()
         for statement in self.cluster.dialect.BEGIN_SERIALIZABLE:
             connection.execute(statement)
-        for _ in range(self.dice.randint(1, _OPERATIONS_MAX)):
+        for _ in range(self.rng.randint(1, _OPERATIONS_MAX)):
             key = some_key(self)
-            if self.dice.random() < 0.5:
+            if self.rng.random() < 0.5:
                 self._operations += (Append(key, next(_numbers)),)
                 _append(connection, self._operations[-1])
             else:
@@ -169,7 +169,7 @@ class RegisterClient(Client):
     """The key that was read or written last, and what was there."""
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
-        key, kind = some_key(self), self.dice.choices(("read", "write", "cas"), (4, 3, 3))[0]
+        key, kind = some_key(self), self.rng.choices(("read", "write", "cas"), (4, 3, 3))[0]
         if kind == "cas" and self._last[1] is not None:
             self._compare_and_set(connection, attempt, *self._last)
         elif kind == "write":
@@ -212,7 +212,7 @@ class ChurnClient(Client):
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         time.sleep(_CHURN_PAUSE_S)
         attempt.begin = time.monotonic()
-        rows, version = self.dice.sample(range(CHURN_ROWS), _CHURN_BATCH), next(_numbers)
+        rows, version = self.rng.sample(range(CHURN_ROWS), _CHURN_BATCH), next(_numbers)
         connection.execute("BEGIN")
         connection.execute(
             f"INSERT INTO churn VALUES {', '.join(['(%s, %s, %s)'] * _CHURN_BATCH)}"
@@ -233,7 +233,7 @@ class SchemaClient(Client):
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         time.sleep(_BUILD_PAUSE_S)
         attempt.begin, attempt.committing = time.monotonic(), True
-        self.builder.build(connection, self.dice)
+        self.builder.build(connection, self.rng)
 
     def settle(self, attempt: Attempt) -> None:
         return  # the builder knows

@@ -18,26 +18,26 @@ class Builder:
         self._finished: set[str] = set()
         """Tables whose last statement was acknowledged."""
 
-    def build(self, connection: Connection, dice: random.Random) -> None:
+    def build(self, connection: Connection, rng: random.Random) -> None:
         """Replace the oldest table, give it an index, and perhaps write all of it anew."""
         table = f"built{self.built % _TABLES}"
         self._finished.discard(table)
         connection.execute(f"DROP TABLE IF EXISTS {table}")
-        kind = dice.choice(dialect_of(connection).TABLE_KINDS)
+        kind = rng.choice(dialect_of(connection).TABLE_KINDS)
         connection.execute(f"CREATE TABLE {table} (id bigint PRIMARY KEY, tag bigint) {kind}")
         connection.execute(f"INSERT INTO {table} VALUES {', '.join(map(str, _ROWS))}")
         connection.execute(f"CREATE INDEX {table}_tag ON {table} (tag)")
-        if dice.random() < 0.3:
+        if rng.random() < 0.3:
             connection.execute(dialect_of(connection).REWRITE.format(table))
         self._finished.add(table)
         self.built += 1
 
-    def until_cut_off(self, connect: Connect, dice: random.Random) -> None:
+    def until_cut_off(self, connect: Connect, rng: random.Random) -> None:
         """Build until the server is gone."""
         try:
             with connect() as connection:
                 while True:
-                    self.build(connection, dice)
+                    self.build(connection, rng)
                     time.sleep(_REST_S)
         except ERRORS as error:
             if not dialect_of(error).is_gone(error):

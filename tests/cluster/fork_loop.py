@@ -27,11 +27,11 @@ _COPY: Final = "copy"
 
 
 class Forks:
-    def __init__(self, cluster: Cluster, dice: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.compared = 0
         """Rows."""
         self._cluster = cluster
-        self._dice = dice
+        self._rng = rng
         self._positions: set[str] = set()
         self._ledger = TimedLedger(cluster)
         self._ledger.set_up()
@@ -45,9 +45,9 @@ class Forks:
         noted, noted_s = self._contents(MAIN_VOLUME), time.time()
         cluster.must("snapshot", "noted")
         self._mark(MAIN_VOLUME)
-        with under_load(self._ledger, self._dice):
+        with under_load(self._ledger, self._rng):
             self._change_tables()
-            busy_s = self._dice.uniform(noted_s, time.time())
+            busy_s = self._rng.uniform(noted_s, time.time())
             until_acknowledged(self._ledger, 10)
             cluster.must("clone", _COPY, "--at", as_typed(busy_s))
         self.compared += len(self._ledger.compare(cluster.writer_of(_COPY), busy_s))
@@ -64,11 +64,11 @@ class Forks:
         self._backtrack(latest_s, latest)
 
     def _change_tables(self) -> None:
-        dice = self._dice
+        rng = self._rng
         with self._cluster.connect() as connection:
             for _ in range(5):
-                first = dice.randrange(_WIDE_ROWS)
-                rows = [(first + at, dice.randrange(1000), self._text()) for at in range(_BATCH)]
+                first = rng.randrange(_WIDE_ROWS)
+                rows = [(first + at, rng.randrange(1000), self._text()) for at in range(_BATCH)]
                 with connection.transaction(), connection.cursor() as cursor:
                     cursor.execute("DELETE FROM wide WHERE id BETWEEN %s AND %s", (first, first + 2 * _BATCH))
                     cursor.executemany("INSERT INTO wide VALUES (%s, %s, %s)", rows)
@@ -78,7 +78,7 @@ class Forks:
             connection.execute("CREATE INDEX by_tag ON rebuilt (tag)")
 
     def _text(self) -> str:
-        return self._dice.randbytes(self._dice.choice(_WIDE_BYTES)).hex()
+        return self._rng.randbytes(self._rng.choice(_WIDE_BYTES)).hex()
 
     def _copy(self, expected: Contents, *command: str) -> None:
         self._cluster.must(*command)

@@ -63,22 +63,22 @@ _LARGE_NUMBERS: Final = (*_NUMBERS, 1 << 32, (1 << 63) - 1, (1 << 64) - 1)
 _FOREIGN_VOLUME: Final = (1 << 40) + 7
 
 
-def payloads(dice: random.Random) -> Iterator[bytes]:
+def payloads(rng: random.Random) -> Iterator[bytes]:
     """For any port: noise, beginnings that break off, lengths that cannot be, valid beginnings with noise."""
     for _ in range(4):
-        yield dice.randbytes(dice.choice([1, 7, 100, 5_000]))
+        yield rng.randbytes(rng.choice([1, 7, 100, 5_000]))
     for greeting in _GREETINGS:
-        yield greeting[: dice.randrange(1, len(greeting))]
-        yield greeting + dice.randbytes(dice.choice([3, 60, 3_000]))
+        yield greeting[: rng.randrange(1, len(greeting))]
+        yield greeting + rng.randbytes(rng.choice([3, 60, 3_000]))
     yield from _OVERSIZED
     for _ in range(3):
-        kind, body = dice.randrange(6), dice.randbytes(dice.randrange(200))
+        kind, body = rng.randrange(6), rng.randbytes(rng.randrange(200))
         yield _STREAM + struct.pack("<IB", len(body), kind) + body
-    yield _STREAM + b"".join(struct.pack("<IB", len(each), 0) + each for each in _append_requests(dice))
+    yield _STREAM + b"".join(struct.pack("<IB", len(each), 0) + each for each in _append_requests(rng))
 
 
-def _append_requests(dice: random.Random) -> list[bytes]:
-    return [_random_message(storage_pb2.AppendRequest(), dice).SerializeToString() for _ in range(5)]
+def _append_requests(rng: random.Random) -> list[bytes]:
+    return [_random_message(storage_pb2.AppendRequest(), rng).SerializeToString() for _ in range(5)]
 
 
 def connect(address: tuple[str, int]) -> socket.socket:
@@ -87,12 +87,12 @@ def connect(address: tuple[str, int]) -> socket.socket:
     return made
 
 
-def send(address: tuple[str, int], data: bytes, dice: random.Random) -> socket.socket | None:
+def send(address: tuple[str, int], data: bytes, rng: random.Random) -> socket.socket | None:
     """Send it, and then stop sending, break off, or hang: then the connection is returned."""
     connection = connect(address)
     with contextlib.suppress(OSError):  # a server may well be gone before the end
         connection.sendall(data)
-    match dice.randrange(3):
+    match rng.randrange(3):
         case 0:
             with contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_WR)
@@ -109,60 +109,60 @@ def send(address: tuple[str, int], data: bytes, dice: random.Random) -> socket.s
 # gRPC
 
 
-def call_every_method(address: str, dice: random.Random, messages: int) -> int:
+def call_every_method(address: str, rng: random.Random, messages: int) -> int:
     """Garbage for each method of proto/*.proto, served there or not. How many calls were answered."""
     with grpc.insecure_channel(address) as channel:
         calls = [
             channel.unary_unary(f"/{service.full_name}/{method.name}").future(data, timeout=5)
             for service in _SERVICES
             for method in service.methods
-            for data in _garbage(method, dice, messages)
+            for data in _garbage(method, rng, messages)
         ]
         codes = [call.code() for call in calls]
     return sum(code is not grpc.StatusCode.DEADLINE_EXCEEDED for code in codes)
 
 
-def _garbage(method: MethodDescriptor, dice: random.Random, messages: int) -> Iterator[bytes]:
+def _garbage(method: MethodDescriptor, rng: random.Random, messages: int) -> Iterator[bytes]:
     yield _UNDECODABLE
     if method.name not in _ONLY_UNDECODABLE:
         for _ in range(messages):
-            whole = _random_message(GetMessageClass(method.input_type)(), dice).SerializeToString()
+            whole = _random_message(GetMessageClass(method.input_type)(), rng).SerializeToString()
             yield whole
-            yield whole[: dice.randrange(len(whole) + 1)]
+            yield whole[: rng.randrange(len(whole) + 1)]
 
 
-def _random_message(message: Message, dice: random.Random) -> Message:
+def _random_message(message: Message, rng: random.Random) -> Message:
     """Decodable, and nonsense. Of volumes that are not there: what a valid epoch may do is not the question."""
     for field in message.DESCRIPTOR.fields:
         if field.name == "volume":
             foreign: Any = _FOREIGN_VOLUME if field.type != FieldDescriptor.TYPE_STRING else "no such volume"
             setattr(message, field.name, foreign)
         elif field.message_type is not None and field.message_type.GetOptions().map_entry:
-            key, value = (_random_value(each, dice) for each in field.message_type.fields)
+            key, value = (_random_value(each, rng) for each in field.message_type.fields)
             getattr(message, field.name)[key] = value
         elif field.is_repeated:
             values = getattr(message, field.name)
-            for _ in range(dice.choice([0, 1, 6, 50])):
+            for _ in range(rng.choice([0, 1, 6, 50])):
                 if field.type == FieldDescriptor.TYPE_MESSAGE:
-                    _random_message(values.add(), dice)
+                    _random_message(values.add(), rng)
                 else:
-                    values.append(_random_value(field, dice))
+                    values.append(_random_value(field, rng))
         elif field.type == FieldDescriptor.TYPE_MESSAGE:
-            _random_message(getattr(message, field.name), dice)
+            _random_message(getattr(message, field.name), rng)
         else:
-            setattr(message, field.name, _random_value(field, dice))
+            setattr(message, field.name, _random_value(field, rng))
     return message
 
 
-def _random_value(field: FieldDescriptor, dice: random.Random) -> Any:
+def _random_value(field: FieldDescriptor, rng: random.Random) -> Any:
     match field.type:
         case FieldDescriptor.TYPE_STRING:
-            return dice.choice(["", "x", "../../etc/passwd", "s1\0", "\u2603" * 300])
+            return rng.choice(["", "x", "../../etc/passwd", "s1\0", "\u2603" * 300])
         case FieldDescriptor.TYPE_BYTES:
-            return dice.randbytes(dice.choice([0, 1, 40, 3_000]))
+            return rng.randbytes(rng.choice([0, 1, 40, 3_000]))
         case FieldDescriptor.TYPE_BOOL:
-            return dice.random() < 0.5
+            return rng.random() < 0.5
         case FieldDescriptor.TYPE_UINT64 | FieldDescriptor.TYPE_FIXED64:
-            return dice.choice(_LARGE_NUMBERS)
+            return rng.choice(_LARGE_NUMBERS)
         case _:
-            return dice.choice(_NUMBERS)
+            return rng.choice(_NUMBERS)

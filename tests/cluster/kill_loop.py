@@ -29,20 +29,20 @@ _DEADLINE_S: Final = 240.0
 _ROUNDS_WITHOUT_CHECK: Final = 10
 
 
-def _victims(cluster: Cluster, kind: str, dice: random.Random) -> Callable[[], list[int]]:
+def _victims(cluster: Cluster, kind: str, rng: random.Random) -> Callable[[], list[int]]:
     """Asks the cluster now. The function that it returns chooses process ids, and takes no time."""
     running, writer = cluster.pids(), cluster.status()["writer"]
     if kind == "all":
         return lambda: list(running.values())
     if kind == "instance":
         return lambda: [running[writer]]
-    return lambda: [dice.choice(cluster.dialect.PROCESSES[kind](running[writer]))]
+    return lambda: [rng.choice(cluster.dialect.PROCESSES[kind](running[writer]))]
 
 
-def play_round(cluster: Cluster, ledger: Ledger, dice: random.Random, kind: str = "all") -> Verdict:
+def play_round(cluster: Cluster, ledger: Ledger, rng: random.Random, kind: str = "all") -> Verdict:
     """Load, death, resurrection, judgement."""
     before = len(ledger.acknowledged)
-    clients = run_clients(ledger, dice, _CLIENTS)
+    clients = run_clients(ledger, rng, _CLIENTS)
 
     def under_load() -> bool:
         for client in clients:
@@ -50,8 +50,8 @@ def play_round(cluster: Cluster, ledger: Ledger, dice: random.Random, kind: str 
         return len(ledger.acknowledged) >= before + _ACKNOWLEDGED_MIN
 
     cluster.until(under_load)
-    victims = _victims(cluster, kind, dice)
-    time.sleep(dice.uniform(*_LOAD_S))
+    victims = _victims(cluster, kind, rng)
+    time.sleep(rng.uniform(*_LOAD_S))
     cluster.kill_at_once(victims())
     for client in clients:
         client.wait_until_cut_off()
@@ -95,7 +95,7 @@ def main() -> int:
     return status
 
 
-def _play(cluster: Cluster, rounds: int, kinds: list[str], dice: random.Random) -> int:
+def _play(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Random) -> int:
     ledger = Ledger(cluster.connect)
     ledger.set_up()
     builder, pool = Builder(), ThreadPoolExecutor(1)
@@ -103,8 +103,8 @@ def _play(cluster: Cluster, rounds: int, kinds: list[str], dice: random.Random) 
     lost = half = ghosts = damaged = unequal = 0
     for number in range(1, rounds + 1):
         began, kind = time.monotonic(), kinds[number % len(kinds)]
-        building = pool.submit(builder.until_cut_off, cluster.connect, random.Random(dice.random()))
-        verdict = play_round(cluster, ledger, dice, kind)
+        building = pool.submit(builder.until_cut_off, cluster.connect, random.Random(rng.random()))
+        verdict = play_round(cluster, ledger, rng, kind)
         building.result(_DEADLINE_S)
         lost, half, ghosts = lost + len(verdict.lost), half + len(verdict.half), ghosts + len(verdict.ghosts)
         print(

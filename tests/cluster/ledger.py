@@ -120,11 +120,11 @@ def look(connection: Connection) -> tuple[set[int], list[str]]:
 class Client(threading.Thread):
     """One connection's transfers, until its connection breaks or `stop` is called."""
 
-    def __init__(self, ledger: Ledger, dice: random.Random, rest_s: float = 0.0) -> None:
+    def __init__(self, ledger: Ledger, rng: random.Random, rest_s: float = 0.0) -> None:
         """`rest_s`: between two transfers."""
         super().__init__(daemon=True)
         self._ledger = ledger
-        self._dice = dice
+        self._rng = rng
         self._rest_s = rest_s
         self._stopping = threading.Event()
         self._unexpected: Exception | None = None
@@ -167,15 +167,15 @@ class Client(threading.Thread):
             connection.rollback()
 
     def _transfer(self, connection: Connection, number: int) -> None:
-        ledger, dice = self._ledger, self._dice
-        source, target = dice.sample(range(ACCOUNTS), 2)
-        amount = dice.randint(1, 50)
+        ledger, rng = self._ledger, self._rng
+        source, target = rng.sample(range(ACCOUNTS), 2)
+        amount = rng.randint(1, 50)
         connection.execute("BEGIN")
         # In the order of their numbers: two transfers in opposite directions would wait for each other.
         for account, change in sorted([(source, -amount), (target, amount)]):
             connection.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (change, account))
         connection.execute("INSERT INTO ledger VALUES (%s, %s, %s, %s)", (number, source, target, amount))
-        if dice.random() < _ROLLED_BACK:
+        if rng.random() < _ROLLED_BACK:
             connection.rollback()
             return
         ledger.move(number, ledger.refused, ledger.in_doubt)
@@ -183,19 +183,19 @@ class Client(threading.Thread):
         ledger.move(number, ledger.in_doubt, ledger.acknowledged)
 
 
-def run_clients(ledger: Ledger, dice: random.Random, clients: int, rest_s: float = 0.0) -> list[Client]:
-    return [Client(ledger, random.Random(dice.random()), rest_s) for _ in range(clients)]
+def run_clients(ledger: Ledger, rng: random.Random, clients: int, rest_s: float = 0.0) -> list[Client]:
+    return [Client(ledger, random.Random(rng.random()), rest_s) for _ in range(clients)]
 
 
 class Load:
     """Clients that connect again when their server is lost."""
 
-    def __init__(self, ledger: Ledger, dice: random.Random, rest_s: float = 0.0) -> None:
+    def __init__(self, ledger: Ledger, rng: random.Random, rest_s: float = 0.0) -> None:
         self._ledger = ledger
         self._rest_s = rest_s
         self._stopping = threading.Event()
         self._threads = [
-            threading.Thread(target=self._run, args=(random.Random(dice.random()),), daemon=True)
+            threading.Thread(target=self._run, args=(random.Random(rng.random()),), daemon=True)
             for _ in range(_CLIENTS)
         ]
         self._failed: Exception | None = None
@@ -210,9 +210,9 @@ class Load:
         if self._failed is not None:
             raise self._failed
 
-    def _run(self, dice: random.Random) -> None:
+    def _run(self, rng: random.Random) -> None:
         while not self._stopping.is_set():
-            client = Client(self._ledger, dice, self._rest_s)
+            client = Client(self._ledger, rng, self._rest_s)
             while client.is_alive() and not self._stopping.wait(0.1):
                 pass
             try:

@@ -53,11 +53,11 @@ class Group(Cluster):
         return False
 
     @contextmanager
-    def loaded(self, dice, rest_s):
+    def loaded(self, rng, rest_s):
         """A client at each member, and one at the endpoint of all. A client that loses its server takes the next."""
         addresses = cycle([self.spec().endpoint, *(self.spec().process(id).sql for id in MEMBERS)])
         self.ledger.connect = lambda: self.connect(next(addresses))
-        load = Load(self.ledger, dice, rest_s)
+        load = Load(self.ledger, rng, rest_s)
         until_acknowledged(self.ledger, 30)
         yield
         load.stop()

@@ -71,19 +71,19 @@ class Rounds:
         region.must(command)
         self.seconds[command].append(time.monotonic() - began_s)
 
-    def measure_lag(self, primary: RealRegion, follower: RealRegion) -> None:
+    def measure_lag(self, primary: RealRegion, secondary: RealRegion) -> None:
         """From the primary's acknowledgement until the follower's reader endpoint shows the row."""
         seen, first = dict[int, float](), next(self._numbers)
 
         def read(ends: threading.Event) -> None:
-            with follower.reading() as rows:
+            with secondary.reading() as rows:
                 while not ends.wait(0.01):
                     seen.update(dict.fromkeys(rows.above(max(seen, default=first)), time.time()))
 
         with _repeating(read):
             with self._load(primary):
                 time.sleep(_LAG_S)
-            follower.until(lambda: max(self.acknowledged) in seen)
+            secondary.until(lambda: max(self.acknowledged) in seen)
         self.seconds["lag"] += [seen[n] - at_s for n, at_s in self.acknowledged.items() if n > first]
 
     def switch_over(self, old: RealRegion, new: RealRegion) -> None:
@@ -104,13 +104,15 @@ class Rounds:
                 old.kill_everything()
             new.until(lambda: any(each["state"] == "no answer" for each in new.regions()["members"]))
             self._timed(new, "promote")
-        lost, reign = self.acknowledged.keys() - self._all(new), new.regions()["reigns"][-1]
-        assert lost and min(map(self.acknowledged.pop, lost)) > reign["cut_s"], "more is lost than was said"
+        lost, primary_term = self.acknowledged.keys() - self._all(new), new.regions()["reigns"][-1]
+        assert lost and min(map(self.acknowledged.pop, lost)) > primary_term["cut_s"], (
+            "more is lost than was said"
+        )
         self.lost += len(lost)
         with self._load(new):
             self._come_back(old, new, lost, kills)
         self._until_equal(new, old)
-        snapshot = f"lost-{reign['term']}"
+        snapshot = f"lost-{primary_term['term']}"
         assert snapshot in old.regions()["lost"]
         if opens_snapshot:
             old.must("restore", snapshot, "abandoned")
@@ -134,9 +136,9 @@ class Rounds:
         with primary.writing() as rows:
             return rows.above(0)
 
-    def _until_equal(self, primary: RealRegion, follower: RealRegion) -> None:
-        follower.until(lambda: follower.follows(primary) and follower.numbers() == self._all(primary))
-        problems = primary.damage() + primary.unequal_readers() + follower.unequal_to(primary)
+    def _until_equal(self, primary: RealRegion, secondary: RealRegion) -> None:
+        secondary.until(lambda: secondary.follows(primary) and secondary.numbers() == self._all(primary))
+        problems = primary.damage() + primary.unequal_readers() + secondary.unequal_to(primary)
         assert not problems, problems
 
     def report(self) -> None:

@@ -48,8 +48,8 @@ class TimedLedger(Ledger):
 
 
 @contextmanager
-def under_load(ledger: Ledger, dice: random.Random) -> Iterator[None]:
-    load = Load(ledger, dice)
+def under_load(ledger: Ledger, rng: random.Random) -> Iterator[None]:
+    load = Load(ledger, rng)
     try:
         until_acknowledged(ledger, 10)
         yield
@@ -79,10 +79,10 @@ def check(cluster: Cluster) -> None:
 
 
 def lose_everything(
-    cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random, load_s: float
+    cluster: Cluster, ledger: TimedLedger, backup: Path, rng: random.Random, load_s: float
 ) -> str:
     """One round. Returns a line about it."""
-    with under_load(ledger, dice):
+    with under_load(ledger, rng):
         promised_s = time.time()
         cluster.must("backup", str(backup), "--wait")
         pids = cluster.pids()
@@ -101,7 +101,7 @@ def lose_everything(
 
 
 def make_history(
-    cluster: Cluster, ledger: TimedLedger, backup: Path, dice: random.Random
+    cluster: Cluster, ledger: TimedLedger, backup: Path, rng: random.Random
 ) -> list[tuple[float, float]]:
     """Returns times with load: before a failover, across it, after it (a backtrack undoes this), after the backtrack."""
     cluster.must("add-reader")
@@ -109,11 +109,11 @@ def make_history(
     periods = []
     for period in range(4):
         if period == 3:
-            back_s = dice.uniform(*periods[0])
+            back_s = rng.uniform(*periods[0])
             cluster.must("backtrack", as_typed(back_s))
             ledger.go_on_with(ledger.compare(cluster.connect, back_s))
             time.sleep(1.0)  # the second of a backtrack belongs to the old volume
-        with under_load(ledger, dice):
+        with under_load(ledger, rng):
             began_s = time.time()
             if period == 1:
                 cluster.kill(killed := cluster.status()["writer"])
@@ -125,18 +125,18 @@ def make_history(
     return periods
 
 
-def run(cluster: Cluster, folder: Path, rounds: int, times: int, dice: random.Random) -> None:
+def run(cluster: Cluster, folder: Path, rounds: int, times: int, rng: random.Random) -> None:
     cluster.up("--segment-size", "32MiB")
     ledger = TimedLedger(cluster)
     ledger.set_up()
     for number in range(1, rounds + 1):
-        line = lose_everything(cluster, ledger, folder / f"backup-{number}", dice, dice.uniform(0, 6))
+        line = lose_everything(cluster, ledger, folder / f"backup-{number}", rng, rng.uniform(0, 6))
         shutil.rmtree(folder / f"backup-{number - 1}", ignore_errors=True)
         check(cluster)
         print(f"loss {number}: {line}", flush=True)
-    periods = make_history(cluster, ledger, folder / "history", dice) if times else []
+    periods = make_history(cluster, ledger, folder / "history", rng) if times else []
     for number in range(times):
-        time_s = dice.uniform(*periods[number % len(periods)])
+        time_s = rng.uniform(*periods[number % len(periods)])
         remove(cluster)
         restore(cluster, folder / "history", "--at", as_typed(time_s))
         seen = ledger.compare(cluster.connect, time_s)

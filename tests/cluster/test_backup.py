@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from archive.recipes import recipe_at
+from archive.recipes import plan_restore
 from archive.store import BackupStore
 from runtime.object_access import access_from_environment
 from runtime.objects import open_objects
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 async def _archived_lsn(url: str) -> int:
     archive = BackupStore(open_objects(access_from_environment(url)))
-    return (await recipe_at(archive, await archive.index())).mark.lsn
+    return (await plan_restore(archive, await archive.index())).mark.lsn
 
 
 def _write(cluster: Cluster) -> None:

@@ -221,7 +221,7 @@ async def test_a_region_keeps_its_subscription_only_in_a_switchover(host_folder,
         await _subscribe(host)
         await host.kill()
         await host.new_engine().shipping.set_mark("db/1", parts=False)
-        await host.engine.start_follower(Upstream("127.0.0.12:" + str(host.port)), "second")
+        await host.engine.start_secondary(Upstream("127.0.0.12:" + str(host.port)), "second")
         await host.engine.ready()
         for _ in range(2):
             await host.kill()

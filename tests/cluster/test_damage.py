@@ -10,13 +10,13 @@ _ROW_BYTES = 1_000
 
 
 def test_a_damaged_layer_is_refetched_from_a_peer(cluster: Cluster) -> None:
-    dice = random.Random(1)
+    rng = random.Random(1)
     folder = cluster.folder.data_dir("s1") / "segments"
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
         with connection.cursor().copy("COPY t FROM STDIN") as copy:
             for number in range(_ROWS):
-                copy.write(f"{number}\t{dice.randbytes(_ROW_BYTES // 2).hex()}\n")
+                copy.write(f"{number}\t{rng.randbytes(_ROW_BYTES // 2).hex()}\n")
         cluster.until(lambda: any(folder.glob("*/*.layer")))
         cluster.kill("s1")
         for layer in folder.glob("*/*.layer"):

@@ -40,10 +40,10 @@ def test_commits_on_the_fast_path_survive_the_death_of_every_process(cluster: Cl
 def test_what_clients_were_told_is_there_after_everything_was_killed_in_mid_load(cluster: Cluster) -> None:
     """`make kill-loop` does the same fifty times."""
     seed = random.SystemRandom().randrange(1 << 32)
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     ledger = Ledger(cluster.connect)
     ledger.set_up()
     for _ in range(2):
-        verdict = play_round(cluster, ledger, dice)
+        verdict = play_round(cluster, ledger, rng)
         assert verdict, f"seed {seed}: {verdict}"
         assert verdict.rows >= len(ledger.acknowledged) > 0

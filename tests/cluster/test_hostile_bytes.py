@@ -20,7 +20,7 @@ _BUG: Final = re.compile(r"rpc\.bug|session\.bug|Traceback|never retrieved", re.
 
 def test_no_bytes_from_the_network_end_a_process_or_disturb_another_client(cluster: Cluster) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     before = cluster.pids()
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY)")
@@ -29,13 +29,13 @@ def test_no_bytes_from_the_network_end_a_process_or_disturb_another_client(clust
 
         hanging = []
         for address in sorted(addresses):
-            for data in hostile.payloads(dice):
-                hanging.append(hostile.send(address, data, dice))
+            for data in hostile.payloads(rng):
+                hanging.append(hostile.send(address, data, rng))
             for each in [hostile.connect(address) for _ in range(_AT_ONCE)]:
                 each.close()
         answered = 0
         for process in cluster.spec().without("api").processes:  # it speaks HTTP, not gRPC
-            answered += hostile.call_every_method(process.address, dice, _MESSAGES_A_METHOD)
+            answered += hostile.call_every_method(process.address, rng, _MESSAGES_A_METHOD)
         assert answered > 500, f"seed {seed}: only {answered} calls were answered"
 
         # The connection from before all this, and a new one; while the half-open ones still hang.

@@ -22,13 +22,13 @@ _ROW_BYTES = 1_000
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Its volume is large enough to have layers."""
-    dice = random.Random(1)
+    rng = random.Random(1)
     with running(tmp_path_factory.mktemp("nodes"), control=("--replace-after", "4")) as made:
         with made.connect() as connection:
             connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
             with connection.cursor().copy("COPY t FROM STDIN") as copy:
                 for number in range(_ROWS):
-                    copy.write(f"{number}\t{dice.randbytes(_ROW_BYTES // 2).hex()}\n")
+                    copy.write(f"{number}\t{rng.randbytes(_ROW_BYTES // 2).hex()}\n")
         yield made
 
 

@@ -24,9 +24,9 @@ from tests.cluster.real_group import MEMBERS, Group
 
 
 @contextmanager
-def killed(group, id, dice):
+def killed(group, id, rng):
     """Its engine, its instance, or for as long as the others need to do without it."""
-    how = dice.choice(["mysqld", "instance", "for long"])
+    how = rng.choice(["mysqld", "instance", "for long"])
     if how == "for long":
         group.kill(id)
         yield
@@ -37,15 +37,15 @@ def killed(group, id, dice):
 
 
 @contextmanager
-def cut_off(group, id, dice):
+def cut_off(group, id, rng):
     with group.cut_off(id):
         yield
         group.until(lambda: group.refuses_writes(id))
 
 
 @contextmanager
-def paused(group, id, dice):
-    if dice.random() < 0.5:
+def paused(group, id, rng):
+    if rng.random() < 0.5:
         with group.engine_paused(id):
             yield
     else:
@@ -54,16 +54,16 @@ def paused(group, id, dice):
         group.resume(id)
 
 
-def lose_one(fault, group, dice):
-    victim = dice.choice(MEMBERS)
-    with fault(group, victim, dice):
+def lose_one(fault, group, rng):
+    victim = rng.choice(MEMBERS)
+    with fault(group, victim, rng):
         group.until(lambda: victim not in group.writing())
         group.until_expelled(victim)
         until_acknowledged(group.ledger, 20)
     group.until_whole()
 
 
-def lose_all(group, dice):
+def lose_all(group, rng):
     group.kill_everything()
     group.up()
 
@@ -76,14 +76,14 @@ FAULTS = {
 }
 
 
-def play(group, rounds, faults, rest_s, dice):
+def play(group, rounds, faults, rest_s, rng):
     group.set_up()
     ledger, started = group.ledger, time.monotonic()
     for number, (name, fault) in product(range(1, rounds + 1), faults.items()):
         # At full speed some commits are at only one member when all die.
-        with group.loaded(dice, 0.0 if fault is lose_all else rest_s):
+        with group.loaded(rng, 0.0 if fault is lose_all else rest_s):
             began = time.monotonic()
-            fault(group, dice)
+            fault(group, rng)
             for id in MEMBERS:
                 group.write(id)
             took_s = time.monotonic() - began

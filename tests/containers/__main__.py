@@ -144,21 +144,21 @@ def until(condition: Callable[[], bool]) -> None:
         time.sleep(0.1)
 
 
-def play(ledger: Ledger, fault: Fault, dice: random.Random, *, whole_zone: bool) -> float:
+def play(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool) -> float:
     """Load, fault, failover, and all is well again. Returns the seconds from the fault to the next commit."""
     with connect() as connection:
         (row,) = connection.execute("SELECT host(inet_server_addr())").fetchall()
     running = containers()
     writer = next(each for each in running if each.address == row[0])
     hit = [each for each in running if each.zone == writer.zone] if whole_zone else [writer]
-    before = Load(ledger, dice)
+    before = Load(ledger, rng)
     until_acknowledged(ledger, 20)
     time.sleep(_STEADY_LOAD_S)
     began_s = time.monotonic()
     for each in hit:
         fault.begin(each)
     # The clients of a frozen server hear nothing until it goes on.
-    after = Load(ledger, dice)
+    after = Load(ledger, rng)
     until_acknowledged(ledger, 1)
     took_s = time.monotonic() - began_s
     time.sleep(_LOAD_S)
@@ -177,7 +177,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     found = parser.parse_args()
     print(f"seed {found.seed}", flush=True)
-    dice = random.Random(found.seed)
+    rng = random.Random(found.seed)
     until(all_serve)
     try_commands({**control_from_host(), "PGPASSWORD": (_DEPLOY / "password").read_text().strip()})
     until(all_serve)
@@ -189,7 +189,7 @@ def main() -> int:
     chosen = {found.fault: FAULTS[found.fault]} if found.fault else FAULTS
     for name, fault in [*chosen.items()] * found.rounds:
         for whole_zone in (True,) if has_machines() else (False, True):
-            took_s = play(ledger, fault, dice, whole_zone=whole_zone)
+            took_s = play(ledger, fault, rng, whole_zone=whole_zone)
             verdict = ledger.judge()
             wrong += not verdict
             hit = "the writer's zone" if whole_zone else "the writer"

@@ -27,22 +27,22 @@ def certified(authority, name):
 
 @asynccontextmanager
 async def one_etcd(machine, authority=None):
-    authority, port = authority or certificates.make_authority("etcd", time.time()), free_ports(2)
+    authority, port = authority or certificates.make_ca("etcd", time.time()), free_ports(2)
     certificate, key = certified(authority, "m1.etcd")
     addresses = f"127.0.0.1:{port}", f"https://127.0.0.1:{port + 1}"
-    seat = LocalEtcdMember(0, "m1.etcd", *addresses, (), True, certificate, authority.certificate, key)
-    (folder := EtcdFiles(machine)).save(seat)
-    etcd = await start_etcd((await find_etcd_programs())[0], folder, seat)
+    etcd_member = LocalEtcdMember(0, "m1.etcd", *addresses, (), True, certificate, authority.certificate, key)
+    (folder := EtcdFiles(machine)).save(etcd_member)
+    etcd = await start_etcd((await find_etcd_programs())[0], folder, etcd_member)
     try:
-        yield seat
+        yield etcd_member
     finally:
         etcd.kill()
         await etcd.wait()
 
 
-async def connect(seat, clock=None):
+async def connect(etcd_member, clock=None):
     """Returns once etcd answers."""
-    store = EtcdStore(EtcdClient(seat), clock or RealClock())
+    store = EtcdStore(EtcdClient(etcd_member), clock or RealClock())
     async with asyncio.timeout(30):
         while True:
             with suppress(VolumeBusy):

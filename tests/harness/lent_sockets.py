@@ -30,10 +30,10 @@ class Link(NamedTuple):
     """deaf: sends fail. short: the socket takes only a part. ends, raises, text: what TLS does from its second call on."""
 
     @classmethod
-    def any(cls, dice: random.Random, fault_rate: float) -> "Link":
-        if dice.random() >= fault_rate:
-            return cls(dice.random() < 0.5, dice.choice([socket.SOCK_SEQPACKET] * 5 + [socket.SOCK_STREAM]))
-        fault = dice.choice(["deaf", "short", "ends", "raises", "text"])
+    def any(cls, rng: random.Random, fault_rate: float) -> "Link":
+        if rng.random() >= fault_rate:
+            return cls(rng.random() < 0.5, rng.choice([socket.SOCK_SEQPACKET] * 5 + [socket.SOCK_STREAM]))
+        fault = rng.choice(["deaf", "short", "ends", "raises", "text"])
         return cls(True, socket.SOCK_STREAM if fault == "short" else socket.SOCK_SEQPACKET, fault)
 
 
@@ -150,27 +150,27 @@ def varint(value: int, padding: int = 0) -> bytes:
     return bytes(digit | 0x80 for digit in digits[:-1]) + bytes(digits[-1:])
 
 
-def any_number(dice: random.Random, bits: int) -> int:
-    return dice.choice([0, 1, 127, 128, 2**bits - 1, dice.getrandbits(dice.randint(1, bits))])
+def any_number(rng: random.Random, bits: int) -> int:
+    return rng.choice([0, 1, 127, 128, 2**bits - 1, rng.getrandbits(rng.randint(1, bits))])
 
 
-def damaged(dice: random.Random, data: bytes) -> bytes:
+def damaged(rng: random.Random, data: bytes) -> bytes:
     """With a flipped bit, cut, or with bytes added. The place is often near the beginning, where the headers are."""
-    at = dice.randrange(min(len(data), dice.choice([20, 120, len(data)])))
-    before, after, noise = data[:at], data[at:], dice.randbytes(dice.randint(1, 2))
-    flipped = before + bytes([after[0] ^ 1 << dice.randrange(8)]) + after[1:]
-    return dice.choice([flipped, flipped, before, before + noise + after, data + noise])
+    at = rng.randrange(min(len(data), rng.choice([20, 120, len(data)])))
+    before, after, noise = data[:at], data[at:], rng.randbytes(rng.randint(1, 2))
+    flipped = before + bytes([after[0] ^ 1 << rng.randrange(8)]) + after[1:]
+    return rng.choice([flipped, flipped, before, before + noise + after, data + noise])
 
 
-def odd_packet(dice: random.Random, message: bytes) -> bytes:
+def odd_packet(rng: random.Random, message: bytes) -> bytes:
     """A damaged packet with this message, or one of another kind."""
-    return dice.choice(
+    return rng.choice(
         [
-            damaged(dice, packet(message)),
-            packet(damaged(dice, message)),
-            packet(damaged(dice, message)),
+            damaged(rng, packet(message)),
+            packet(damaged(rng, message)),
+            packet(damaged(rng, message)),
             packet(b"", PING) + packet(message),
-            packet(message, dice.choice([END, ERROR, PING, 255])),
+            packet(message, rng.choice([END, ERROR, PING, 255])),
             HEAD.pack(2**32 - 1, MESSAGE) + message,
             packet(b""),
         ]

@@ -20,7 +20,7 @@ from tests.harness.small_storage import SmallStorage
 from volume.limits import MIB
 from volume_client.volume import Volume
 
-_PATIENCE_S = 60.0
+_TIMEOUT_S = 60.0
 
 _T = TypeVar("_T")
 
@@ -96,7 +96,7 @@ class MountedVolume:
 
     def run(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Run something on the server's event loop."""
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_PATIENCE_S)
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_TIMEOUT_S)
 
     def reopen(self) -> None:
         """Stop cleanly; then another writer mounts the volume, with nothing in memory."""

@@ -51,9 +51,9 @@ class PassingClock(RealClock):
 class SmallStorage:
     def __init__(self, *, group_bytes: int = 64 * MIB) -> None:
         self.clock = PassingClock()
-        self.dice = random.Random(1)
+        self.rng = random.Random(1)
         self._group_bytes = group_bytes
-        self._network = Network(self.dice)
+        self._network = Network(self.rng)
         self._network.faults.latency_s = (0.0, 0.0)
         self._nodes: dict[str, StorageNode] = {}
         self._writers = 0
@@ -81,7 +81,7 @@ class SmallStorage:
         control = VolumeControl(host, _CONTROL, name)
         self.clock.let_pass(LEASE_S)
         settings = VolumeSettings(az="az1", cache_bytes=cache_bytes)
-        return await Volume.open(control, self.clock, self.dice, settings)
+        return await Volume.open(control, self.clock, self.rng, settings)
 
     def lose_the_write_quorum(self) -> None:
         """The writer and three of the six no longer hear each other: no commit is acknowledged."""
@@ -94,10 +94,10 @@ class SmallStorage:
         self._network.heal()
 
     async def _start_node(self, name: str) -> None:
-        disk = SimDisk(self.dice)
+        disk = SimDisk(self.rng)
         disk.faults.sync_s = (0.0, 0.0)
         host = self._network.host(name, Process(name))
-        node = self._nodes[name] = StorageNode(name, ZONES[name], disk, host, self.clock, self.dice)
+        node = self._nodes[name] = StorageNode(name, ZONES[name], disk, host, self.clock, self.rng)
         await node.open()
         await host.serve(f"{name}:1", StorageService(node).handlers())
         node.start()
@@ -109,19 +109,19 @@ class SmallStorage:
         await self._metadata.put_nodes(
             [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()], []
         )
-        agents = RpcClients(host)
-        self._observer = NodePoller(agents, self._metadata, self.clock)
-        self._volumes = Volumes(self._metadata, agents, self._observer, self.clock)
+        rpc_clients = RpcClients(host)
+        self._observer = NodePoller(rpc_clients, self._metadata, self.clock)
+        self._volumes = Volumes(self._metadata, rpc_clients, self._observer, self.clock)
         own = own_facts("control", _CONTROL)
-        forks = Forks(self._metadata, agents, self._volumes)
-        clusters = Clusters(agents, self._metadata, self._observer, forks, no_machines(), self.clock)
+        forks = Forks(self._metadata, rpc_clients, self._volumes)
+        clusters = Clusters(rpc_clients, self._metadata, self._observer, forks, no_machines(), self.clock)
         edge = ControlServer(
             own,
             "small",
             self._metadata,
             self._volumes,
             self._observer,
-            agents,
+            rpc_clients,
             clusters,
             no_machines(),
             lambda: None,

@@ -48,18 +48,18 @@ def without_power(cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]
 
 @contextmanager
 def cut_off(_cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
-    with ExitStack() as mending:
+    with ExitStack() as repairing:
         for host in victims:
-            mending.callback(host.cut())
+            repairing.callback(host.cut())
         yield
 
 
 @contextmanager
 def cut_off_but_for_clients(cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
     """An old writer or leader there can still be asked, and must not answer."""
-    with ExitStack() as mending:
+    with ExitStack() as repairing:
         for host in victims:
-            mending.callback(host.cut_from([each for each in cluster.hosts if each is not host]))
+            repairing.callback(host.cut_from([each for each in cluster.hosts if each is not host]))
         yield
 
 
@@ -79,7 +79,7 @@ LOSSES: Final[list[Loss]] = [killed, without_power, cut_off, cut_off_but_for_cli
 
 
 def _lose(m: FaultInjector, victims: list[Host]) -> bool:
-    loss = m.dice.choice(LOSSES)
+    loss = m.rng.choice(LOSSES)
     m.about(*(host.name for host in victims), loss.__name__)
     with loss(m.cluster, victims):
         m.for_a_while()
@@ -87,7 +87,7 @@ def _lose(m: FaultInjector, victims: list[Host]) -> bool:
 
 
 def machine_is_lost(m: FaultInjector) -> bool:
-    return _lose(m, [m.dice.choice(m.cluster.hosts)])
+    return _lose(m, [m.rng.choice(m.cluster.hosts)])
 
 
 def leader_is_lost(m: FaultInjector) -> bool:
@@ -99,7 +99,7 @@ def writer_is_lost(m: FaultInjector) -> bool:
 
 
 def two_machines_are_lost(m: FaultInjector) -> bool:
-    return _lose(m, m.dice.sample(m.cluster.hosts, 2))
+    return _lose(m, m.rng.sample(m.cluster.hosts, 2))
 
 
 def all_machines_are_lost(m: FaultInjector) -> bool:
@@ -107,7 +107,7 @@ def all_machines_are_lost(m: FaultInjector) -> bool:
 
 
 def two_machines_do_not_hear_each_other(m: FaultInjector) -> bool:
-    one, other = m.dice.sample(m.cluster.hosts, 2)
+    one, other = m.rng.sample(m.cluster.hosts, 2)
     m.about(one.name, other.name)
     return m.for_a_while_then(one.cut_from([other]))
 
@@ -118,7 +118,7 @@ def failover_is_asked_for(m: FaultInjector) -> bool:
 
 def leader_and_writer_are_lost(m: FaultInjector) -> bool:
     """On one machine, which stays away until the other two commit and have a leader."""
-    cluster, loss = m.cluster, m.dice.choice(LOSSES)
+    cluster, loss = m.cluster, m.rng.choice(LOSSES)
     if not cluster.until(lambda: is_complete(cluster), _COMPLETE_S_MAX):
         m.violations.append(f"not complete after {_COMPLETE_S_MAX:.0f} s without a fault")
         return False

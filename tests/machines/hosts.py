@@ -155,7 +155,7 @@ def keep_logs(path: Path, logs: Path) -> None:
 
 
 def connect(
-    among: Sequence[Host], password: str, port: int = SQL_PORT, patience_s: float = 2.0
+    among: Sequence[Host], password: str, port: int = SQL_PORT, timeout_s: float = 2.0
 ) -> psycopg.Connection[Any]:
     """Connect to the writer from outside, whichever host has it."""
     return psycopg.connect(
@@ -166,7 +166,7 @@ def connect(
         password=password,
         target_session_attrs="read-write",
         connect_timeout=2,
-        tcp_user_timeout=int(1000 * patience_s),
+        tcp_user_timeout=int(1000 * timeout_s),
         keepalives_idle=1,
         keepalives_interval=1,
         autocommit=True,

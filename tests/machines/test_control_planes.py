@@ -64,10 +64,10 @@ def test_another_machine_leads_and_the_old_leader_stands_by(four, fault):
         four.logged("control.stands_by"),
         time.monotonic(),
     )
-    mend = getattr(host, fault)() or host.resume
+    repair = getattr(host, fault)() or host.resume
     until(lambda: four.logged("control.leads") > leaders, "another leader", again_s=0.05)
     print(f"{fault}: another leader after {time.monotonic() - began_s:.1f} s")
-    mend()
+    repair()
     four.pulse.gap_during(lambda: None)
     until(lambda: four.logged("control.stands_by") > standbys, "the old leader's next start")
     until(lambda: is_settled(host, 3), "all machines")

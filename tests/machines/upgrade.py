@@ -168,13 +168,13 @@ def _reads(cluster: OldCluster, name: str) -> bool:
 
 
 def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
-    history, dice, ledger = History(), random.Random(seed), start(cluster)
-    load, pulse = Load(cluster, history, Gate(), ledger, dice), Pulse(cluster.connect)
+    history, rng, ledger = History(), random.Random(seed), start(cluster)
+    load, pulse = Load(cluster, history, Gate(), ledger, rng), Pulse(cluster.connect)
     upgrade = Upgrade(cluster, pulse)
 
     def order() -> list[str]:
         names = [CONTROL, *_NODES, _ENDPOINTS, *sorted(INSTANCES, key=cluster.writer().__eq__)]
-        return names if seed is None else dice.sample(names, len(names))
+        return names if seed is None else rng.sample(names, len(names))
 
     upgrade.roll("this release", order(), lambda _: [])
     upgrade.roll("certificate", order(), lambda name: ["--tls", str(cluster.certificate(name))])
@@ -210,9 +210,9 @@ def _secure(cluster: OldCluster) -> None:
 def _lose_writer(cluster: OldCluster) -> None:
     """For comparison: the writer is cut off until another one writes."""
     writer, epoch = cluster.writer(), cluster.epoch()
-    with ExitStack() as mending:
+    with ExitStack() as repairing:
         for direction in (TO_HOST, FROM_HOST):
-            mending.callback(cluster.network.lose(writer, direction))
+            repairing.callback(cluster.network.lose(writer, direction))
         until(lambda: cluster.epoch() > epoch, "another writer", 90)
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from archive import recipes, retention, tidying
-from archive.pieces import decode_piece
+from archive.pieces import decode_chunk
 from archive.store import BackupStore
 from control_plane.backup import log_chain
 from tests.simulation.archives import simulate
@@ -25,8 +25,8 @@ def a_piece_is_missing() -> None:
             await write(self, span, end, vdl, timeline)
         except StoreUnavailable:
             if end.mark.lsn < vdl:
-                data = await log_chain.fetch_piece(self._parts.nodes, span.volume, end.mark, vdl, timeline, 1)
-                end.add(decode_piece(span.piece_name(end.mark.lsn), data))
+                data = await log_chain.fetch_chunk(self._parts.nodes, span.volume, end.mark, vdl, timeline, 1)
+                end.add(decode_chunk(span.chunk_name(end.mark.lsn), data))
 
     log_chain.LogChain._write = hopeful
 
@@ -39,8 +39,8 @@ def an_old_header_is_believed() -> None:
     """A restore takes the end of a group's log from the header of the piece before, so the last records are lost."""
     commit_within = recipes._commit_within
 
-    async def believing(archive: Any, before: Any, piece: Any, until_us: Any) -> Any:
-        mark = await commit_within(archive, before, piece, until_us)
+    async def believing(archive: Any, before: Any, chunk: Any, until_us: Any) -> Any:
+        mark = await commit_within(archive, before, chunk, until_us)
         if mark is None:
             return None
         ends = (end if end == mark.lsn else before.end_of(group) for group, end in enumerate(mark.ends))

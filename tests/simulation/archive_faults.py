@@ -9,7 +9,7 @@ from tests.simulation.sim_objects import StoreFaults
 
 
 async def store_misbehaves(m: FaultInjector) -> None:
-    faults = StoreFaults(*(m.dice.choice([0.0, 0.0, share]) for share in (0.2, 0.05, 0.1, 0.5, 0.3)))
+    faults = StoreFaults(*(m.rng.choice([0.0, 0.0, share]) for share in (0.2, 0.05, 0.1, 0.5, 0.3)))
     for store in m.world.stores.values():
         store.faults = faults
     try:
@@ -22,7 +22,7 @@ async def store_misbehaves(m: FaultInjector) -> None:
 async def store_is_full(m: FaultInjector) -> None:
     m.world.stores["main"].faults = StoreFaults(full=1.0)
     try:
-        await asyncio.sleep(m.dice.uniform(0.4, 1.0))
+        await asyncio.sleep(m.rng.uniform(0.4, 1.0))
     finally:
         m.world.stores["main"].faults = StoreFaults()
 
@@ -40,7 +40,7 @@ async def second_uploader_is_paused(m: FaultInjector) -> None:
     if (process := m.world.second) is not None and not process.paused:
         process.pause()
         try:
-            await asyncio.sleep(m.dice.uniform(0.5, 6.0))
+            await asyncio.sleep(m.rng.uniform(0.5, 6.0))
         finally:
             process.resume()
 

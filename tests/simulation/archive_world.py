@@ -33,7 +33,7 @@ from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
 PACE: Final = BackupSchedule(
-    0.35, piece_bytes=1_500, base_bytes=20_000, base_pieces=4, base_pause_s=0.5, tidy_s=1.0
+    0.35, piece_bytes=1_500, base_bytes=20_000, base_pieces=4, base_pause_s=0.5, prune_s=1.0
 )
 PAGES_PER_GROUP: Final = 128
 _PAGES: Final = [PageNumber(group * PAGES_PER_GROUP + page) for group in range(3) for page in (1, 2, 3, 4)]
@@ -70,7 +70,7 @@ class BackupWorld(UnwatchedWorld):
     def __init__(self, seed: int, trace: Trace) -> None:
         super().__init__(seed, trace)
         self.commits = CommitLedger()
-        self.stores = {cluster: SimObjects(self.dice) for cluster in ("main", "clone")}
+        self.stores = {cluster: SimObjects(self.rng) for cluster in ("main", "clone")}
         """The URL of each is "/" and the cluster's name."""
         self.second: Process | None = None
         self.found: dict[str, Entry] = {}
@@ -95,17 +95,21 @@ class BackupWorld(UnwatchedWorld):
         task.add_done_callback(self._on_ended)
         return task
 
-    def _start_backups(self, host: Host, agents: RpcClients, observer: NodePoller, volumes: Volumes) -> None:
+    def _start_backups(
+        self, host: Host, rpc_clients: RpcClients, observer: NodePoller, volumes: Volumes
+    ) -> None:
         async def make_cluster(name: str) -> None:
             await metadata.change(lambda state: give_name(state, name))
 
         metadata, clock = self.control.metadata, SimClock()
-        self.forks = Forks(metadata, agents, volumes)
-        self.backups = BackupController(metadata, agents, host, self._keyring(), clock, self.dice, PACE)
+        self.forks = Forks(metadata, rpc_clients, volumes)
+        self.backups = BackupController(metadata, rpc_clients, host, self._keyring(), clock, self.rng, PACE)
         volumes.windows.archived_up_to = self.backups.floor
         # Only the nodes of a restore meet faults of the store: a restore that cannot write its hold may fail.
-        calm = Keyring(None, lambda access: SimObjects(self.dice, self.stores[access.url[1:]].stored))
-        self.restores = RestoreController(metadata, agents, observer, calm, clock, self.dice, make_cluster)
+        calm = Keyring(None, lambda access: SimObjects(self.rng, self.stores[access.url[1:]].stored))
+        self.restores = RestoreController(
+            metadata, rpc_clients, observer, calm, clock, self.rng, make_cluster
+        )
         for work in (self.backups.run, self.restores.run):
             self.run_in(self.control.process, work)
 
@@ -118,7 +122,7 @@ class BackupWorld(UnwatchedWorld):
             host,
             self._keyring(),
             SimClock(),
-            self.dice,
+            self.rng,
             replace(PACE, round_s=1.05),
         )
         self.run_in(self.second, backups.run)
@@ -159,7 +163,7 @@ class BackupWorld(UnwatchedWorld):
             while not volume.fenced.done():
                 await volume.grow(min(3, 2 + last.number // _COMMITS_PER_GROUP) * PAGES_PER_GROUP)
                 last = self._commit(volume, id, last)
-                await asyncio.sleep(self.dice.expovariate(12.0))
+                await asyncio.sleep(self.rng.expovariate(12.0))
                 await volume.room()
         writer.instance.state = "fenced"
 
@@ -170,7 +174,7 @@ class BackupWorld(UnwatchedWorld):
         while volume is None or not volume.fenced.done():
             try:
                 volume = volume or await Volume.open(
-                    client, writer.clock, self.dice, VolumeSettings("az1", 1 << 20)
+                    client, writer.clock, self.rng, VolumeSettings("az1", 1 << 20)
                 )
                 writer.instance.volume = volume
                 await volume.alone()
@@ -188,8 +192,8 @@ class BackupWorld(UnwatchedWorld):
     def _commit(self, volume: Volume, id: VolumeId, last: Entry) -> Entry:
         number = len(self.commits.entries)
         pages = [page for page in _PAGES if page <= volume.size_pages]
-        chosen = self.dice.choices(
-            pages, [1 / (page % 8) ** 3 for page in pages], k=self.dice.choice([1, 2, 5])
+        chosen = self.rng.choices(
+            pages, [1 / (page % 8) ** 3 for page in pages], k=self.rng.choice([1, 2, 5])
         )
         changed = dict.fromkeys(chosen[3:], 0) | dict.fromkeys(chosen[:3], number)
         lsn = volume.commit({page: _page_of(each) for page, each in changed.items()})

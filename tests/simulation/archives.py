@@ -25,7 +25,7 @@ import storage_node.fetching
 import storage_node.node
 from archive.checking import BackupVerifier
 from archive.contents import BackupIndex
-from archive.recipes import earliest_us, pieces_from, recipe_at
+from archive.recipes import chunks_from, earliest_us, plan_restore
 from archive.snapshots import without_snapshot
 from archive.store import BackupStore
 from control_plane.decisions.backups import snapshots_to_archive
@@ -72,8 +72,8 @@ class Users:
     """What people do with the clusters."""
 
     def __init__(self, world: BackupWorld) -> None:
-        self.world, self.dice, self.ledger = world, world.dice, world.commits
-        self.keep_s = self.dice.choice([2, 5, 12])
+        self.world, self.rng, self.ledger = world, world.rng, world.commits
+        self.keep_s = self.rng.choice([2, 5, 12])
         self.counts = Counter[str]()
         self.snapshots: dict[str, Entry] = {}
         """Those that the archive must get, and keep."""
@@ -111,11 +111,11 @@ class Users:
 
     async def repeat(self, pause_s: float, *deeds: Callable[[], Awaitable[None]]) -> None:
         while not self.closed:
-            await self.dice.choice(deeds)()
-            await asyncio.sleep(self.dice.uniform(0, 2 * pause_s))
+            await self.rng.choice(deeds)()
+            await asyncio.sleep(self.rng.uniform(0, 2 * pause_s))
 
     async def _fork(self, name: str) -> VolumeId | None:
-        bound = self.dice.choice([None, Bound(ANY_LSN, _now_us() - self.dice.randrange(1_500_000))])
+        bound = self.rng.choice([None, Bound(ANY_LSN, _now_us() - self.rng.randrange(1_500_000))])
         if not await self.ask(lambda: self.world.forks.fork("main", name, bound)):
             await self.delete(name)
             return None
@@ -157,7 +157,7 @@ class Users:
         with suppress(VolumeError):
             index = await archive.index()
             for each in [each for each in index.snapshots if each.name in self.snapshots][:1]:
-                if self.dice.random() < 0.5:
+                if self.rng.random() < 0.5:
                     await self.delete(each.name)
                 else:
                     del self.snapshots[each.name]
@@ -168,17 +168,17 @@ class Auditor:
     """Restores, and compares with the ledger."""
 
     def __init__(self, users: Users) -> None:
-        self.users, self.world, self.dice, self.ledger = users, users.world, users.dice, users.ledger
+        self.users, self.world, self.rng, self.ledger = users, users.world, users.rng, users.ledger
         self._first_us: dict[str, int] = {}
         """By cluster: the first time that its archive has ever offered."""
 
     def _frozen(self, cluster: str) -> BackupStore:
         """What would be left if all machines were lost now."""
-        return BackupStore(SimObjects(self.dice, dict(self.world.stores[cluster].stored), way_s=0.0))
+        return BackupStore(SimObjects(self.rng, dict(self.world.stores[cluster].stored), way_s=0.0))
 
     async def _times(self, cluster: str, archive: BackupStore, index: BackupIndex) -> range:
         """The times that the archive owes. Raises NotRestorable."""
-        end_us = (await recipe_at(archive, index)).mark.time_us
+        end_us = (await plan_restore(archive, index)).mark.time_us
         first_us = self._first_us.setdefault(cluster, min(earliest_us(it) for it in index.spans if it.bases))
         archived = [span for span in index.spans if span.bases][-1].volume
         left_us = [since_us for since_us, volume in self.ledger.used[cluster] if volume > archived]
@@ -197,16 +197,16 @@ class Auditor:
             assert not problems, problems[0]
             volume = [span for span in index.spans if span.bases][-1].volume
             self.ledger.note_durable(
-                volume, self.ledger.at_lsn(volume, (await recipe_at(archive, index)).mark.lsn)
+                volume, self.ledger.at_lsn(volume, (await plan_restore(archive, index)).mark.lsn)
             )
-            for time_us in (times[0], *self.dice.choices(times, k=6)) if times else ():
-                await self._compare_recipe(cluster, archive, index, time_us, at_rest)
+            for time_us in (times[0], *self.rng.choices(times, k=6)) if times else ():
+                await self._compare_restore_plan(cluster, archive, index, time_us, at_rest)
 
-    async def _compare_recipe(
+    async def _compare_restore_plan(
         self, cluster: str, archive: BackupStore, index: BackupIndex, time_us: int, at_rest: bool
     ) -> None:
         try:
-            mark = (await recipe_at(archive, index, time_us)).mark
+            mark = (await plan_restore(archive, index, time_us)).mark
         except NotRestorable:
             waits = not at_rest and not all(span.bases for span in index.spans)
             if not waits and not self.world.trace.logged["warning:backup.gap"]:
@@ -222,19 +222,19 @@ class Auditor:
             self.users.counts["times"] += 1
 
     async def restore_some_time(self) -> None:
-        cluster = self.dice.choice(list(self.ledger.used))
+        cluster = self.rng.choice(list(self.ledger.used))
         archive = self._frozen(cluster)
         with suppress(NotRestorable):
             if times := await self._times(cluster, archive, await archive.index()):
-                time_us = self.dice.choice(times)
+                time_us = self.rng.choice(times)
                 if found := await self._restore(cluster, time_us):
                     self.ledger.judge(cluster, time_us, found)
 
     async def _restore(self, cluster: str, time_us: int | None = None, snapshot: str = "") -> Entry | None:
         """The restored volume is read and written at once, and read again when all is fetched. None: it was refused."""
         world, name = self.world, self.users.name("restored")
-        wish = RestoreSpec(name, f"/{cluster}", time_us, snapshot)
-        await self.users.ask(lambda: world.restores.begin(ObjectStoreAccess(wish.url), wish))
+        spec = RestoreSpec(name, f"/{cluster}", time_us, snapshot)
+        await self.users.ask(lambda: world.restores.begin(ObjectStoreAccess(spec.url), spec))
         await _until(lambda: not world.state.has_volume(name + RESTORING))
         if not world.state.has_volume(name):
             return None
@@ -274,19 +274,19 @@ class Auditor:
 
     async def _check_nothing_is_left(self, archive: BackupStore) -> None:
         index = await archive.index()
-        too_old_us = _now_us() - 1e6 * (self.users.keep_s + 2 * PACE.tidy_s)
+        too_old_us = _now_us() - 1e6 * (self.users.keep_s + 2 * PACE.prune_s)
         needed = {entry.name for entry in index.bases}
         for entry in index.bases:
             layers = (await archive.base(entry)).layers
             needed |= {part for group in layers for layer in group for part in layer.parts}
         for span in index.spans:
             start = span.bases[0].lsn if span.bases else span.start.lsn
-            needed |= {piece.name async for piece in pieces_from(archive, span, start)}
+            needed |= {chunk.name async for chunk in chunks_from(archive, span, start)}
             assert all(base.time_us > too_old_us for base in span.bases[1:]), f"an old base stays: {span}"
         young = ("index/", f"layers/{index.generation}/", f"bases/{index.generation}/")
         left = {name for name in await archive.objects.sizes() if not name.startswith(young)} - needed
         if left and not index.holds:
-            await asyncio.sleep(2 * PACE.tidy_s)
+            await asyncio.sleep(2 * PACE.prune_s)
             left &= self.world.stores[index.cluster].stored.keys()
             assert not left, f"nobody needs {sorted(left)[:3]}"
 
@@ -337,15 +337,15 @@ def _is_archived(world: BackupWorld, time_s: float) -> bool:
 
 
 async def _story(world: BackupWorld, users: Users) -> None:
-    auditor, mischief = Auditor(users), BackupFaultInjector(world)
+    auditor, injector = Auditor(users), BackupFaultInjector(world)
     await world.start()
     await (await world.start_writer()).opened.wait()
     await asyncio.sleep(0.3)
     await users.back_up("main")
     await asyncio.sleep(0.5)
-    await store_is_full(mischief)  # these two seldom meet a working uploader by chance
-    await writer_dies_half_heard(mischief)
-    if world.dice.random() < 0.6:
+    await store_is_full(injector)  # these two seldom meet a working uploader by chance
+    await writer_dies_half_heard(injector)
+    if world.rng.random() < 0.6:
         world.start_second()
     using = asyncio.gather(
         users.repeat(2.0, users.backtrack, users.clone, users.snapshot, users.delete_snapshot),
@@ -353,9 +353,9 @@ async def _story(world: BackupWorld, users: Users) -> None:
         users.repeat(1.5, auditor.inspect),
     )
     using.add_done_callback(world._on_ended)
-    await mischief.run(SECONDS)
+    await injector.run(SECONDS)
     users.closed = True
-    await mischief.mend_all()
+    await injector.repair_all()
     await using
     await asyncio.sleep(0.5)
     for writer in (*world.writers, *users.clone_writers):
@@ -363,7 +363,7 @@ async def _story(world: BackupWorld, users: Users) -> None:
     await world.stop_second()
     await _until(partial(_is_archived, world, SimClock().now()))
     await users.ask(world.backups.write_last_log)
-    await asyncio.sleep(1.5 * PACE.tidy_s)
+    await asyncio.sleep(1.5 * PACE.prune_s)
     await auditor.judge_at_rest()
 
 

@@ -74,11 +74,11 @@ class Ledger:
 
 
 class Bank:
-    def __init__(self, dice: random.Random, ledger: Ledger, padding_max: int) -> None:
-        self._dice = dice
+    def __init__(self, rng: random.Random, ledger: Ledger, padding_max: int) -> None:
+        self._rng = rng
         self._ledger = ledger
         self._padding_max = padding_max
-        self._rate = dice.choice([3.0, 10.0])
+        self._rate = rng.choice([3.0, 10.0])
         """Transactions a second that each client asks for."""
         self.large_next = False
         """The next transaction is to change many pages, as a bulk load does."""
@@ -99,32 +99,32 @@ class Bank:
     async def client(self, instance: Instance) -> None:
         """One client: a transaction after the other, whatever comes."""
         while not self.closed:
-            await asyncio.sleep(self._dice.expovariate(self._rate))
+            await asyncio.sleep(self._rng.expovariate(self._rate))
             try:
                 await self._transaction(instance)
             except EXPECTED:
                 continue
 
     async def _transaction(self, instance: Instance) -> None:
-        ledger, dice = self._ledger, self._dice
+        ledger, rng = self._ledger, self._rng
         ledger.asked += 1
         number = ledger.asked
         ledger.refused.add(number)
         async with instance.session(DATABASE) as session:
             await session.run("BEGIN IMMEDIATE")
             await self._write(session, number)
-            large = dice.random() < 0.1
+            large = rng.random() < 0.1
             if self.large_next:
                 self.large_next = False
-                await session.run(_UPDATE_MANY, (dice.randbytes(dice.choice([400, 3_000])),))
+                await session.run(_UPDATE_MANY, (rng.randbytes(rng.choice([400, 3_000])),))
             elif large:  # so that pages leave SQLite's cache before the commit, or before it is rolled back
                 change = "UPDATE ledger SET padding = ? WHERE id % 3 = ?"
-                await session.run(change, (dice.randbytes(dice.choice([1, 400])), number % 3))
-                if dice.random() < 0.5:
+                await session.run(change, (rng.randbytes(rng.choice([1, 400])), number % 3))
+                if rng.random() < 0.5:
                     await self._take_back(session)
-            if dice.random() < 0.1:
+            if rng.random() < 0.1:
                 await self._cancel(session)
-            if dice.random() < (0.4 if large else 0.1):
+            if rng.random() < (0.4 if large else 0.1):
                 await session.run("ROLLBACK")
                 return
             ledger.refused.discard(number)
@@ -140,14 +140,14 @@ class Bank:
         self.on_acknowledged(instance)
 
     async def _write(self, session: Session, number: int) -> None:
-        dice = self._dice
-        source, target = dice.sample(range(1, ACCOUNTS + 1), 2)
-        amount = dice.randint(1, 20)
-        padding = dice.randbytes(dice.randint(0, self._padding_max)) if dice.random() < 0.3 else b""
+        rng = self._rng
+        source, target = rng.sample(range(1, ACCOUNTS + 1), 2)
+        amount = rng.randint(1, 20)
+        padding = rng.randbytes(rng.randint(0, self._padding_max)) if rng.random() < 0.3 else b""
         change = "UPDATE account SET balance = balance + ? WHERE id = ?"
         await session.run(change, (-amount, source))
-        if dice.random() < 0.3:
-            await asyncio.sleep(dice.uniform(0, 0.01))
+        if rng.random() < 0.3:
+            await asyncio.sleep(rng.uniform(0, 0.01))
         await session.run(change, (amount, target))
         row = (number, source, target, amount, padding)
         await session.run("INSERT INTO ledger VALUES (?, ?, ?, ?, ?)", row)
@@ -155,17 +155,17 @@ class Bank:
     async def _take_back(self, session: Session) -> None:
         """Rows that nobody ever sees, though pages of them have left SQLite's cache, and the file has grown."""
         await session.run("SAVEPOINT before")
-        await session.run(_INSERT_MANY, (self._dice.randbytes(400),))
+        await session.run(_INSERT_MANY, (self._rng.randbytes(400),))
         await session.run("ROLLBACK TO before")
 
     async def _cancel(self, session: Session) -> None:
         """A statement is cancelled somewhere in its middle, and the transaction goes on from before it. If SQLite has
         undone all of it, that raises on."""
         await session.run("SAVEPOINT cancelled")
-        interrupt = session.interrupt_after(self._dice.choice([0.0, 0.0005, 0.005, 0.05]))
+        interrupt = session.interrupt_after(self._rng.choice([0.0, 0.0005, 0.005, 0.05]))
         try:
-            change = self._dice.choice([_INSERT_MANY, _UPDATE_MANY])
-            await session.run(change, (self._dice.randbytes(400),))
+            change = self._rng.choice([_INSERT_MANY, _UPDATE_MANY])
+            await session.run(change, (self._rng.randbytes(400),))
         except apsw.InterruptError:
             self.cancelled += 1
             if not session.connection.in_transaction:
@@ -177,7 +177,7 @@ class Bank:
     async def reader(self, instance: Instance, rate: float = 4.0) -> None:
         """Snapshots: whole transactions only, and the same at each look."""
         while not self.closed:
-            await asyncio.sleep(self._dice.expovariate(rate))
+            await asyncio.sleep(self._rng.expovariate(rate))
             try:
                 await self._snapshot(instance)
                 self.reads += 1
@@ -189,7 +189,7 @@ class Bank:
         async with instance.session(DATABASE) as session:
             await session.run("BEGIN")
             seen = await self.look(session)
-            await asyncio.sleep(self._dice.uniform(0, 0.1))
+            await asyncio.sleep(self._rng.uniform(0, 0.1))
             assert await self.look(session) == seen, "a snapshot changed"
             await session.run("ROLLBACK")
         self._ledger.judge(seen, owed)

@@ -30,7 +30,7 @@ from tests.simulation.sim_transport import Host, Network
 from volume.ids import GroupId
 
 ADDRESS: Final = "control:1"
-_PATIENCE: Final = RepairTimeouts(unreachable_s=3.0, failed_s=1.0)
+_TIMEOUTS: Final = RepairTimeouts(unreachable_s=3.0, failed_s=1.0)
 _IN_MEMORY: Final = Path("/dev/shm")
 
 
@@ -46,7 +46,7 @@ class _Metadata(Metadata):
 
 
 class Control:
-    def __init__(self, network: Network, dice, nodes: Sequence[tuple[str, str]], segment_size: int) -> None:  # type: ignore[no-untyped-def]
+    def __init__(self, network: Network, rng, nodes: Sequence[tuple[str, str]], segment_size: int) -> None:  # type: ignore[no-untyped-def]
         self.process: Process | None = None
         self.epoch = 0
         """The newest one granted."""
@@ -56,7 +56,7 @@ class Control:
         """Starts the parts that only one simulation needs."""
         self.serves = False
         self._network = network
-        self._dice = dice
+        self._rng = rng
         self._nodes = [Node(NodeId(name), az, f"{name}:1") for name, az in nodes]
         self._segment_size = segment_size
         self._folder = tempfile.TemporaryDirectory(
@@ -77,26 +77,26 @@ class Control:
         metadata = self._metadata = _Metadata(SqliteStore(Path(self._folder.name) / "metadata.db"))
         metadata.newest_epoch = self.epoch
         await metadata.put_nodes(self._nodes, self.instances)
-        agents = RpcClients(host)
-        observer = NodePoller(agents, metadata, clock)
-        volumes = Volumes(metadata, agents, observer, clock)
-        repairs = RepairController(metadata, agents, observer, clock, _PATIENCE, volumes.is_asking)
+        rpc_clients = RpcClients(host)
+        observer = NodePoller(rpc_clients, metadata, clock)
+        volumes = Volumes(metadata, rpc_clients, observer, clock)
+        repairs = RepairController(metadata, rpc_clients, observer, clock, _TIMEOUTS, volumes.is_asking)
         gauges = Gauges(CollectorRegistry(), metadata)
         supervisor = StorageController(
-            observer, volumes, repairs, no_machines(), gauges, self._segment_size, clock, self._dice
+            observer, volumes, repairs, no_machines(), gauges, self._segment_size, clock, self._rng
         )
         clusters = Clusters(
-            agents, metadata, observer, Forks(metadata, agents, volumes), no_machines(), clock
+            rpc_clients, metadata, observer, Forks(metadata, rpc_clients, volumes), no_machines(), clock
         )
         if self.instances:
             self.process.spawn(clusters.run)
         own = own_facts("control", ADDRESS)
         server = ControlServer(
-            own, "simulated", metadata, volumes, observer, agents, clusters, no_machines(), lambda: None
+            own, "simulated", metadata, volumes, observer, rpc_clients, clusters, no_machines(), lambda: None
         )
         await host.serve(ADDRESS, server.handlers())
         self.process.spawn(supervisor.run)
-        self.start_more(host, agents, observer, volumes)
+        self.start_more(host, rpc_clients, observer, volumes)
         self.serves = True
 
     async def stop(self) -> None:

@@ -50,8 +50,8 @@ def a_writer_stays_on_the_volume_that_was_left() -> None:
     """After a backtrack it goes on as if nothing had happened."""
     from db_instance.writer import Writer
 
-    def accept(self: Any, orders: Any) -> bool:
-        return bool(orders.writer == self.around.config.id)
+    def accept(self: Any, assignment: Any) -> bool:
+        return bool(assignment.writer == self.context.config.id)
 
     Writer.accept = accept  # type: ignore[method-assign]
 

@@ -83,14 +83,14 @@ class FailoverWorld(UnwatchedWorld):
         super().__init__(seed, trace)
         folder = Path(self.control._folder.name)
         self.machines = [
-            Machine(name, az, 5432 + number, folder / name, SimCacheFiles(self.caches.dice))
+            Machine(name, az, 5432 + number, folder / name, SimCacheFiles(self.caches.rng))
             for number, (name, az) in enumerate(_INSTANCES.items())
         ]
         self.control.instances = [
             model.Instance(each.name, each.az, f"{each.name}:1", f"{each.name}:{each.port}", tier)
             for tier, each in enumerate(self.machines)
         ]
-        self.site = Site(self.dice, self._reaches, self._on_ended)
+        self.site = Site(self.rng, self._reaches, self._on_ended)
         self.lineage = Lineage()
         self.closed = False
         self.acknowledged = self.reads = self.backtracked = 0
@@ -105,7 +105,7 @@ class FailoverWorld(UnwatchedWorld):
         for machine in self.writers:
             instance = machine.instance
             if instance is not None:
-                yield f"{machine.name}: {instance.role} {instance.state}; {instance.orders}"
+                yield f"{machine.name}: {instance.role} {instance.state}; {instance.assignment}"
 
     # Instances
 
@@ -140,7 +140,7 @@ class FailoverWorld(UnwatchedWorld):
         )
         host = self.network.host(machine.name, machine.process)
         machine.instance = DbInstance(
-            config, host, machine.clock, self.dice, self.site.kind, self.site.mount, machine.cache_files
+            config, host, machine.clock, self.rng, self.site.kind, self.site.mount, machine.cache_files
         )
         await host.serve(config.listen, InstanceService(machine.instance).handlers())
         watching = asyncio.create_task(self._watch_cache(machine, machine.instance.local_cache))
@@ -175,8 +175,8 @@ class FailoverWorld(UnwatchedWorld):
     async def use(self) -> None:
         """Append and read, at any instance that lets clients in."""
         while not self.closed:
-            await asyncio.sleep(self.dice.expovariate(8.0))
-            server = self.site.servers.get(self.dice.choice(self.machines).port)
+            await asyncio.sleep(self.rng.expovariate(8.0))
+            server = self.site.servers.get(self.rng.choice(self.machines).port)
             if server is not None:
                 with suppress(ServerGone):
                     await self.ask(server)
@@ -187,7 +187,7 @@ class FailoverWorld(UnwatchedWorld):
         was_left = past.is_left
         if not server.writes:
             self.lineage.judge(server.read())
-        elif self.dice.random() < 0.5:
+        elif self.rng.random() < 0.5:
             await self._append(server, past)
         else:
             self.lineage.judge_writer(server.volume, server.read())
@@ -271,8 +271,8 @@ class FailoverWorld(UnwatchedWorld):
 
 async def instance_dies(m: "FailoverFaultInjector") -> None:
     if m.world.writers:
-        await m.world.stop_writer(m.dice.choice(m.world.writers))
-        await asyncio.sleep(m.dice.choice([0.0, 0.3, 2.0, 5.0]))
+        await m.world.stop_writer(m.rng.choice(m.world.writers))
+        await asyncio.sleep(m.rng.choice([0.0, 0.3, 2.0, 5.0]))
         if len(m.world.writers) < len(m.world.machines):
             await m.world.start_writer()
 
@@ -280,7 +280,7 @@ async def instance_dies(m: "FailoverFaultInjector") -> None:
 async def server_dies(m: "FailoverFaultInjector") -> None:
     """And not its instance."""
     if servers := list(m.world.site.servers.values()):
-        m.dice.choice(servers).kill()
+        m.rng.choice(servers).kill()
 
 
 async def instance_is_cut_off(m: "FailoverFaultInjector") -> None:
@@ -288,7 +288,7 @@ async def instance_is_cut_off(m: "FailoverFaultInjector") -> None:
     one takes its place while it lives."""
     name = m.some_instance()
     others = [other for other in m.hosts() if other != name]
-    m.cut_off(name, m.dice.choice([others, ["control"], list(m.world.zones)]))
+    m.cut_off(name, m.rng.choice([others, ["control"], list(m.world.zones)]))
     await m.for_a_while()
     m.world.network.heal(name)
 
@@ -309,7 +309,7 @@ async def operator_fails_over(m: "FailoverFaultInjector") -> None:
 
 async def operator_backtracks(m: "FailoverFaultInjector") -> None:
     """By a moment, back or forward to where the cluster was before."""
-    time_s = SimClock().now() - m.dice.choice([0.0, m.dice.uniform(0.0, 0.5), m.dice.uniform(0.0, 4.0)])
+    time_s = SimClock().now() - m.rng.choice([0.0, m.rng.uniform(0.0, 0.5), m.rng.uniform(0.0, 4.0)])
     request = control_pb2.BacktrackRequest(time_us=int(1e6 * time_s))
     m.world.backtracked += await m.world.ask_control("Backtrack", request, 25.0)
 
@@ -333,7 +333,7 @@ class FailoverFaultInjector(FaultInjector):
         """The writer as often as not."""
         writers = [server.process.name for server in self.world.site.servers.values() if server.writes]
         names = [machine.name for machine in self.world.machines]
-        return self.dice.choice(writers if writers and self.dice.random() < 0.5 else names)
+        return self.rng.choice(writers if writers and self.rng.random() < 0.5 else names)
 
     def cut_off(self, name: str, others: Iterable[str]) -> None:
         for other in others:
@@ -401,8 +401,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},
     volume_client.writing.lease_keeper: {
         "LEASE_S": _LEASE_S,
-        "BEAT_S": 0.4,
-        "BUSY_BEAT_S": 0.1,
+        "HEARTBEAT_S": 0.4,
+        "BUSY_HEARTBEAT_S": 0.1,
         "STANDSTILL_S": 1.5,
     },
     storage_node.flusher: {"_SEGMENT_FLUSH_BYTES": 4_000},
@@ -411,15 +411,15 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 
 async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = FailoverWorld(seed, trace)
-    mischief = FailoverFaultInjector(world)
+    injector = FailoverFaultInjector(world)
     await world.start()
     for _ in world.machines:
         await world.start_writer()
     clients = [asyncio.create_task(work()) for work in (world.watch_volumes, *[world.use] * 4)]
     for task in clients:
         task.add_done_callback(world._on_ended)
-    await world.unless_broken(mischief.run(seconds))
-    await mischief.mend_all()
+    await world.unless_broken(injector.run(seconds))
+    await injector.repair_all()
     try:
         async with asyncio.timeout(_QUIET_S):
             await world.unless_broken(world.judge_at_rest())
@@ -436,7 +436,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     await world.control.stop()
     world.control.close()
     return Outcome(
-        seed, trace.digest, mischief.count, terms, world.backtracked, world.acknowledged, world.reads
+        seed, trace.digest, injector.count, terms, world.backtracked, world.acknowledged, world.reads
     )
 
 

@@ -1,6 +1,6 @@
 """What goes wrong, by dice: machines, processes, disks, the network, and writers that replace each other.
 
-Each fault is a short story with an end: what it breaks it mends after a while, unless `mend_all` is
+Each fault is a short story with an end: what it breaks it mends after a while, unless `repair_all` is
 quicker. Nothing here asks whether the cluster can stand it: without a quorum nothing is acknowledged, and
 that is all right; what was acknowledged must still be there.
 """
@@ -28,9 +28,9 @@ _MANY_RECORDS: Final = 8
 class FaultInjector:
     def __init__(self, world: World) -> None:
         self.world = world
-        self.dice = world.dice
+        self.rng = world.rng
         self.count = 0
-        self._pause_s = self.dice.choice(_PAUSES_S)
+        self._pause_s = self.rng.choice(_PAUSES_S)
         self._needs_restart: set[str] = set()
         self._stories: dict[asyncio.Task[None], None] = {}
 
@@ -39,25 +39,25 @@ class FaultInjector:
         end = asyncio.get_running_loop().time() + seconds
         faults, weights = zip(*self.faults(), strict=True)
         while asyncio.get_running_loop().time() < end:
-            await asyncio.sleep(self.dice.expovariate(1 / self._pause_s))
+            await asyncio.sleep(self.rng.expovariate(1 / self._pause_s))
             await self.before_fault()
-            fault = self.dice.choices(faults, weights)[0]
+            fault = self.rng.choices(faults, weights)[0]
             self.count += 1
             self.world.trace.note("fault", kind=fault.__name__)
             story = asyncio.create_task(fault(self))
             self._stories[story] = None
-            await asyncio.wait([story], timeout=self.dice.uniform(0.1, 4 * self._pause_s))
+            await asyncio.wait([story], timeout=self.rng.uniform(0.1, 4 * self._pause_s))
 
     async def before_fault(self) -> None:
         """Many faults come during a burst of commits, when the fast paths are open."""
-        if self.dice.random() < 0.6 and self.world.begin_bursts():
-            await asyncio.sleep(self.dice.uniform(0.0, 0.03))
+        if self.rng.random() < 0.6 and self.world.begin_bursts():
+            await asyncio.sleep(self.rng.uniform(0.0, 0.03))
 
     def faults(self) -> "Sequence[tuple[Fault, float]]":
         """Those there are, with how often each is tried."""
         return FAULTS
 
-    async def mend_all(self) -> None:
+    async def repair_all(self) -> None:
         """The end of all faults: everything runs, and nothing stands in its way."""
         for story in self._stories:
             story.cancel()
@@ -91,19 +91,19 @@ class FaultInjector:
         return [*self.world.zones, "control", *(writer.name for writer in self.world.writers)]
 
     def some_node(self) -> str:
-        return self.dice.choice(sorted(self.world.nodes))
+        return self.rng.choice(sorted(self.world.nodes))
 
     async def restart(self, names: list[str], *, power_cut: bool) -> None:
         stopped = [name for name in names if self.world.nodes[name].process is not None]
         for name in stopped:
             await self.world.stop_node(name, power_cut=power_cut)
-        await asyncio.sleep(self.dice.choice([0.0, 0.3, 2.0, 5.0]))
+        await asyncio.sleep(self.rng.choice([0.0, 0.3, 2.0, 5.0]))
         for name in stopped:
             if self.world.nodes[name].process is None:
                 await self.world.start_node(name)
 
     async def for_a_while(self) -> None:
-        await asyncio.sleep(self.dice.choice([0.05, 0.5, 2.0, 8.0]))
+        await asyncio.sleep(self.rng.choice([0.05, 0.5, 2.0, 8.0]))
 
     def needs_restart(self, name: str) -> None:
         self._needs_restart.add(name)
@@ -122,21 +122,21 @@ async def bulk_file_is_torn(m: FaultInjector) -> None:
     for _ in range(1000):
         for name, node in m.world.nodes.items():
             if node.process is not None and any(".bulk." in path for path in node.disk.unsynced()):
-                node.disk.faults.loses = m.dice.choice(["beginning", "end"])
+                node.disk.faults.loses = m.rng.choice(["beginning", "end"])
                 await m.restart([name], power_cut=True)
                 return
         await asyncio.sleep(0.003)
 
 
 async def zone_loses_power(m: FaultInjector) -> None:
-    zone = m.dice.choice(["az1", "az2", "az3"])
+    zone = m.rng.choice(["az1", "az2", "az3"])
     await m.restart([name for name, az in m.world.zones.items() if az == zone], power_cut=True)
 
 
 async def zone_and_one_more_lose_power(m: FaultInjector) -> None:
-    zone = m.dice.choice(["az1", "az2", "az3"])
+    zone = m.rng.choice(["az1", "az2", "az3"])
     inside = [name for name, az in m.world.zones.items() if az == zone]
-    other = m.dice.choice([name for name in m.world.zones if name not in inside])
+    other = m.rng.choice([name for name in m.world.zones if name not in inside])
     await m.restart([*inside, other], power_cut=True)
 
 
@@ -151,7 +151,7 @@ async def everything_loses_power(m: FaultInjector) -> None:
 async def writer_dies(m: FaultInjector) -> None:
     for writer in list(m.world.writers):
         await m.world.stop_writer(writer)
-    await asyncio.sleep(m.dice.choice([0.0, 0.2]))
+    await asyncio.sleep(m.rng.choice([0.0, 0.2]))
     await m.world.start_writer()
 
 
@@ -173,7 +173,7 @@ async def writer_stops_cleanly(m: FaultInjector) -> None:
 
 async def writer_is_replaced_while_it_lives(m: FaultInjector) -> None:
     """Perhaps it hears nothing of that, and its clients go on to ask for what it has in memory."""
-    if len(m.world.writers) == 1 and m.dice.random() < 0.7:
+    if len(m.world.writers) == 1 and m.rng.random() < 0.7:
         _cut_off(m, m.world.writers[0].name)
         m.world.read_often(m.world.writers[0])
     if len(m.world.writers) < 2:
@@ -189,11 +189,11 @@ async def writer_dies_half_heard(m: FaultInjector) -> None:
     if not m.world.writers:
         return
     writer = m.world.writers[-1]
-    names = m.dice.sample(sorted(m.world.nodes), m.dice.choice([1, 2]))
+    names = m.rng.sample(sorted(m.world.nodes), m.rng.choice([1, 2]))
     for name in m.world.nodes:
         if name not in names:
             m.world.network.cut(writer.name, name)
-    await asyncio.sleep(m.dice.uniform(0.2, 1.5))
+    await asyncio.sleep(m.rng.uniform(0.2, 1.5))
     if writer in m.world.writers:
         await m.world.stop_writer(writer)
     stopped = [name for name in names if m.world.nodes[name].process is not None]
@@ -202,7 +202,7 @@ async def writer_dies_half_heard(m: FaultInjector) -> None:
     m.world.network.heal()
     if not m.world.writers:
         await m.world.start_writer()
-    await asyncio.sleep(m.dice.choice([0.1, 0.5, 2.0]))
+    await asyncio.sleep(m.rng.choice([0.1, 0.5, 2.0]))
     for name in stopped:
         if m.world.nodes[name].process is None:
             await m.world.start_node(name)
@@ -213,7 +213,7 @@ async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
     if len(m.world.writers) != 1:
         return
     (writer,) = m.world.writers
-    deaf = m.dice.sample(sorted(m.world.nodes), m.dice.choice([0, 2, 3, 3]))
+    deaf = m.rng.sample(sorted(m.world.nodes), m.rng.choice([0, 2, 3, 3]))
     for name in deaf:
         m.world.network.cut(writer.name, name)
     m.world.bank.large_next = True
@@ -221,7 +221,7 @@ async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
         if _is_amid_a_large_commit(writer):
             break
         await asyncio.sleep(0.001)
-    await asyncio.sleep(m.dice.choice([0.0, 0.02, 0.2, 0.5]))
+    await asyncio.sleep(m.rng.choice([0.0, 0.02, 0.2, 0.5]))
     if writer in m.world.writers:
         m.world.writers_died_halfway += _is_amid_a_large_commit(writer)
         await m.world.stop_writer(writer)
@@ -229,8 +229,8 @@ async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
         m.world.network.heal(name)
     if not m.world.writers:
         await m.world.start_writer()
-    if m.dice.random() < 0.5:
-        await m.restart(m.dice.sample(sorted(m.world.nodes), 2), power_cut=m.dice.random() < 0.5)
+    if m.rng.random() < 0.5:
+        await m.restart(m.rng.sample(sorted(m.world.nodes), 2), power_cut=m.rng.random() < 0.5)
 
 
 async def last_log_is_torn(m: FaultInjector) -> None:
@@ -250,9 +250,9 @@ async def last_log_is_torn(m: FaultInjector) -> None:
         if _is_amid_a_large_commit(writer):
             break
         await asyncio.sleep(0.001)
-    await asyncio.sleep(m.dice.choice([0.005, 0.02, 0.1]))
+    await asyncio.sleep(m.rng.choice([0.005, 0.02, 0.1]))
     if m.world.nodes[name].disk is disk and m.world.nodes[name].process is not None:
-        disk.faults.loses = m.dice.choice(["beginning", "end"])
+        disk.faults.loses = m.rng.choice(["beginning", "end"])
         await m.world.stop_writer(writer)
         await m.world.stop_node(name, power_cut=True)
         await m.world.start_node(name)
@@ -283,12 +283,12 @@ async def nodes_die_amid_an_opening(m: FaultInjector) -> None:
         if m.world.control.newest_epoch > epoch:
             break
         await asyncio.sleep(0.001)
-    await asyncio.sleep(m.dice.uniform(0.0, 0.02))
-    names = m.dice.sample(sorted(m.world.nodes), m.dice.randint(1, 4))
+    await asyncio.sleep(m.rng.uniform(0.0, 0.02))
+    names = m.rng.sample(sorted(m.world.nodes), m.rng.randint(1, 4))
     for name in [name for name in names if m.world.nodes[name].process is not None]:
-        await m.world.stop_node(name, power_cut=m.dice.random() < 0.7)
+        await m.world.stop_node(name, power_cut=m.rng.random() < 0.7)
         await m.world.start_node(name)
-    if m.dice.random() < 0.5 and m.world.writers:
+    if m.rng.random() < 0.5 and m.world.writers:
         await m.world.stop_writer(m.world.writers[-1])  # so that nobody but the first one is left
     await m.for_a_while()
     if len(m.world.writers) < 2:
@@ -302,23 +302,23 @@ async def nodes_die_between_promise_and_timeline(m: FaultInjector) -> None:
     epoch, (old,) = m.world.control.newest_epoch, m.world.writers
     old.process.pause()
     try:
-        await asyncio.sleep(m.dice.choice([0.0, 0.02]))  # what it has sent may arrive, or meet the promise
+        await asyncio.sleep(m.rng.choice([0.0, 0.02]))  # what it has sent may arrive, or meet the promise
         new = await m.world.start_writer()
-        waits = m.dice.random() < 0.7
+        waits = m.rng.random() < 0.7
         if waits:  # for nodes that do not hear it, before it tells anybody the timeline
-            for name in m.dice.sample(sorted(m.world.nodes), m.dice.randint(1, COPIES - READ_QUORUM)):
+            for name in m.rng.sample(sorted(m.world.nodes), m.rng.randint(1, COPIES - READ_QUORUM)):
                 m.world.network.cut(new.name, name)
         for _ in range(500):
             promised = [name for name in sorted(m.world.nodes) if _has_promised_after(m.world, name, epoch)]
-            if len(promised) >= COPIES or (len(promised) >= READ_QUORUM and m.dice.random() < 0.02):
+            if len(promised) >= COPIES or (len(promised) >= READ_QUORUM and m.rng.random() < 0.02):
                 break
             await asyncio.sleep(0.001)
-        await asyncio.sleep(m.dice.uniform(0.002, 0.1) if waits else m.dice.uniform(0.0, 0.003))
+        await asyncio.sleep(m.rng.uniform(0.002, 0.1) if waits else m.rng.uniform(0.0, 0.003))
         if not new.process.paused:
             new.process.pause()
         m.world.network.heal(new.name)
-        for name in m.dice.sample(promised, m.dice.choice([len(promised), m.dice.randint(0, len(promised))])):
-            await m.world.stop_node(name, power_cut=m.dice.random() < 0.5)
+        for name in m.rng.sample(promised, m.rng.choice([len(promised), m.rng.randint(0, len(promised))])):
+            await m.world.stop_node(name, power_cut=m.rng.random() < 0.5)
             if m.world.nodes[name].process is None:
                 await m.world.start_node(name)
     finally:
@@ -360,8 +360,8 @@ def _has_promised_after(world: World, name: str, epoch: int) -> bool:
 async def hosts_are_cut_off(m: FaultInjector) -> None:
     """Some hosts from the others: in one direction or both."""
     hosts = m.hosts()
-    apart = set(m.dice.sample(hosts, m.dice.randint(1, 3)))
-    directions = m.dice.choice([(True, True), (True, False), (False, True)])
+    apart = set(m.rng.sample(hosts, m.rng.randint(1, 3)))
+    directions = m.rng.choice([(True, True), (True, False), (False, True)])
     for source, target in permutations(hosts, 2):
         if (source in apart) != (target in apart) and directions[source in apart]:
             m.world.network.cut(source, target)
@@ -372,13 +372,13 @@ async def hosts_are_cut_off(m: FaultInjector) -> None:
 async def partitions_are_swizzled(m: FaultInjector) -> None:
     """A random subset is cut off one by one, and comes back in another order."""
     hosts = m.hosts()
-    apart = m.dice.sample(hosts, m.dice.randint(2, 4))
+    apart = m.rng.sample(hosts, m.rng.randint(2, 4))
     for name in apart:
         _cut_off(m, name)
-        await asyncio.sleep(m.dice.uniform(0.0, 0.5))
-    for name in m.dice.sample(apart, len(apart)):
+        await asyncio.sleep(m.rng.uniform(0.0, 0.5))
+    for name in m.rng.sample(apart, len(apart)):
         m.world.network.heal(name)
-        await asyncio.sleep(m.dice.uniform(0.0, 0.5))
+        await asyncio.sleep(m.rng.uniform(0.0, 0.5))
 
 
 def _cut_off(m: FaultInjector, name: str) -> None:
@@ -390,10 +390,10 @@ def _cut_off(m: FaultInjector, name: str) -> None:
 
 async def network_is_bad(m: FaultInjector) -> None:
     m.world.network.faults = NetworkFaults(
-        late=m.dice.choice([0.0, 0.02, 0.2]),
-        late_s=m.dice.choice([0.05, 0.5, 3.0]),
-        lost=m.dice.choice([0.0, 0.005, 0.05]),
-        repeated=m.dice.choice([0.0, 0.05]),
+        late=m.rng.choice([0.0, 0.02, 0.2]),
+        late_s=m.rng.choice([0.05, 0.5, 3.0]),
+        lost=m.rng.choice([0.0, 0.005, 0.05]),
+        repeated=m.rng.choice([0.0, 0.05]),
     )
     await m.for_a_while()
     m.world.network.faults = NetworkFaults()
@@ -401,7 +401,7 @@ async def network_is_bad(m: FaultInjector) -> None:
 
 async def disk_is_slow(m: FaultInjector) -> None:
     name = m.some_node()
-    m.world.nodes[name].disk.faults.slow_factor = m.dice.choice([10.0, 100.0, 1000.0])
+    m.world.nodes[name].disk.faults.slow_factor = m.rng.choice([10.0, 100.0, 1000.0])
     await m.for_a_while()
     m.world.nodes[name].disk.faults.slow_factor = 1.0
 
@@ -420,7 +420,7 @@ async def disk_breaks(m: FaultInjector) -> None:
     m.world.nodes[name].disk.faults.broken = True
     await m.for_a_while()
     m.world.nodes[name].disk.faults.broken = False
-    await m.restart([name], power_cut=m.dice.random() < 0.5)
+    await m.restart([name], power_cut=m.rng.random() < 0.5)
 
 
 async def node_stays_away(m: FaultInjector) -> None:
@@ -428,8 +428,8 @@ async def node_stays_away(m: FaultInjector) -> None:
     name = m.some_node()
     if m.world.nodes[name].process is None:
         return
-    await m.world.stop_node(name, power_cut=m.dice.random() < 0.5)
-    await asyncio.sleep(m.dice.uniform(3.0, 9.0))
+    await m.world.stop_node(name, power_cut=m.rng.random() < 0.5)
+    await asyncio.sleep(m.rng.uniform(3.0, 9.0))
     if m.world.nodes[name].process is None:
         await m.world.start_node(name)
 
@@ -439,16 +439,16 @@ async def node_stays_away_while_two_hear_nothing(m: FaultInjector) -> None:
     groups = m.world.control.groups()
     if not groups or not m.world.writers:
         return
-    voters = [str(member.node) for member in m.dice.choice(groups).voters]
-    *deaf, away = m.dice.sample(voters, 3)
+    voters = [str(member.node) for member in m.rng.choice(groups).voters]
+    *deaf, away = m.rng.sample(voters, 3)
     for name in deaf:
         for other in m.hosts():
             if other not in (name, "control"):
                 m.world.network.cut(other, name)
-    await asyncio.sleep(m.dice.uniform(0.1, 1.5))
+    await asyncio.sleep(m.rng.uniform(0.1, 1.5))
     if m.world.nodes[away].process is not None:
-        await m.world.stop_node(away, power_cut=m.dice.random() < 0.5)
-    await asyncio.sleep(m.dice.uniform(3.0, 9.0))
+        await m.world.stop_node(away, power_cut=m.rng.random() < 0.5)
+    await asyncio.sleep(m.rng.uniform(3.0, 9.0))
     m.world.network.heal()
     await m.for_a_while()
     if m.world.nodes[away].process is None:
@@ -460,7 +460,7 @@ async def disk_is_lost(m: FaultInjector) -> None:
     name = m.some_node()
     if _all_others_hold_what_is_on(m.world, name):
         await m.world.stop_node(name, power_cut=True, disk_lost=True)
-        await asyncio.sleep(m.dice.choice([0.0, 1.0, 5.0]))
+        await asyncio.sleep(m.rng.choice([0.0, 1.0, 5.0]))
         if m.world.nodes[name].process is None:
             await m.world.start_node(name)
 
@@ -480,16 +480,16 @@ async def trouble_amid_a_copy(m: FaultInjector) -> None:
     else:
         return
     m.world.copies_troubled += 1
-    trouble = m.dice.choice(["full", "dies", "source", "writer", "control"])
+    trouble = m.rng.choice(["full", "dies", "source", "writer", "control"])
     m.world.trace.note("trouble", node=name, kind=trouble)
     if trouble == "full":
         m.world.nodes[name].disk.faults.full = True
         await m.for_a_while()
         m.world.nodes[name].disk.faults.full = False
     elif trouble == "dies":
-        await m.restart([name], power_cut=m.dice.random() < 0.5)
+        await m.restart([name], power_cut=m.rng.random() < 0.5)
     elif trouble == "source":
-        await m.restart(sources[:1], power_cut=m.dice.random() < 0.5)
+        await m.restart(sources[:1], power_cut=m.rng.random() < 0.5)
     elif trouble == "writer":
         await writer_dies(m)
     else:
@@ -533,7 +533,7 @@ async def control_dies(m: FaultInjector) -> None:
     if m.world.control.process is None:
         return
     await m.world.control.stop()
-    await asyncio.sleep(m.dice.choice([0.0, 0.5, 3.0]))
+    await asyncio.sleep(m.rng.choice([0.0, 0.5, 3.0]))
     if m.world.control.process is None:
         await m.world.control.start()
 
@@ -546,7 +546,7 @@ async def process_is_paused(m: FaultInjector) -> None:
     running = [each for each in processes if not each.paused]
     if not running:
         return
-    process = m.dice.choice(running)
+    process = m.rng.choice(running)
     process.pause()
     try:
         await m.for_a_while()
@@ -557,7 +557,7 @@ async def process_is_paused(m: FaultInjector) -> None:
 async def clock_jumps(m: FaultInjector) -> None:
     """Some machine's wall clock is set, by a second or by a year; it stays so."""
     clocks = [node.clock for node in m.world.nodes.values()] + [writer.clock for writer in m.world.writers]
-    m.dice.choice(clocks).jump(m.dice.choice([-1, 1]) * m.dice.choice([1.0, 3_600.0, 3e7]))
+    m.rng.choice(clocks).jump(m.rng.choice([-1, 1]) * m.rng.choice([1.0, 3_600.0, 3e7]))
 
 
 async def bit_rots(m: FaultInjector) -> None:
@@ -569,19 +569,19 @@ async def bit_rots(m: FaultInjector) -> None:
     name = m.some_node()
     if not _all_others_hold_what_is_on(m.world, name):
         return
-    stopped, power_cut = m.dice.random() < 0.5, m.dice.random() < 0.5
+    stopped, power_cut = m.rng.random() < 0.5, m.rng.random() < 0.5
     if stopped:
         await m.world.stop_node(name, power_cut=power_cut)
     disk = m.world.nodes[name].disk
     files = [path for path in disk.paths() if path.endswith((".layer", ".log", "manifest"))]
-    for path in m.dice.sample(files, min(len(files), m.dice.choice([1, 1, 3]))):
+    for path in m.rng.sample(files, min(len(files), m.rng.choice([1, 1, 3]))):
         disk.flip_bit(path)
         m.world.nodes[name].damaged = True
         m.world.bits_flipped += 1
         m.world.trace.note("bit_flipped", node=name, path=path)
     if stopped and m.world.nodes[name].process is None:
         await m.world.start_node(name)
-    if m.dice.random() < 0.5:
+    if m.rng.random() < 0.5:
         m.world.nodes[name].start_scrub()
 
 
@@ -593,14 +593,14 @@ async def disk_cannot_be_read(m: FaultInjector) -> None:
         return
     node = m.world.nodes[name]
     faults = node.disk.faults
-    faults.unreadable = m.dice.choice([".layer", ".layer", ".log", "manifest"])
+    faults.unreadable = m.rng.choice([".layer", ".layer", ".log", "manifest"])
     node.damaged = True
     m.world.disks_unreadable += 1
     m.world.trace.note("unreadable", node=name, what=faults.unreadable)
-    if m.dice.random() < 0.5:
+    if m.rng.random() < 0.5:
         await m.world.stop_node(name, power_cut=False)
         await m.world.start_node(name)
-    elif m.dice.random() < 0.5:
+    elif m.rng.random() < 0.5:
         node.start_scrub()
     await m.for_a_while()
     faults.unreadable = node.disk.faults.unreadable = ""

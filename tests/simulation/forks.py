@@ -195,7 +195,7 @@ class ForkWorld(UnwatchedWorld):
             await volume.grow(2 * _PAGES_PER_GROUP)
             while not volume.fenced.done():
                 self.commit(writer, volume)
-                await asyncio.sleep(self.dice.expovariate(30.0))
+                await asyncio.sleep(self.rng.expovariate(30.0))
                 await volume.room()
         writer.instance.state = "fenced"
 
@@ -205,7 +205,7 @@ class ForkWorld(UnwatchedWorld):
         client = VolumeControl(host, control.ADDRESS, writer.name, past.name)
         while True:
             try:
-                volume = await Volume.open(client, writer.clock, self.dice, VolumeSettings("az1", 1 << 20))
+                volume = await Volume.open(client, writer.clock, self.rng, VolumeSettings("az1", 1 << 20))
                 writer.instance.volume = volume
                 await self.caches.give_to(volume)
                 await volume.alone()
@@ -228,7 +228,7 @@ class ForkWorld(UnwatchedWorld):
     def commit(self, writer: PageWriter, volume: Volume) -> Lsn:
         past = writer.past
         pages = {}
-        for page in self.dice.sample(_PAGES, self.dice.choice([1, 1, 2, 5])):
+        for page in self.rng.sample(_PAGES, self.rng.choice([1, 1, 2, 5])):
             self._count += 1
             text = f"{past.name} {self._count} ".encode()
             pages[page] = (text * (PAGE_SIZE_BYTES // len(text) + 1))[:PAGE_SIZE_BYTES]
@@ -262,8 +262,8 @@ class ForkWorld(UnwatchedWorld):
             self.delete_one,
         ]
         while True:
-            await asyncio.sleep(self.dice.expovariate(2.0))
-            await self.dice.choice(deeds)()
+            await asyncio.sleep(self.rng.expovariate(2.0))
+            await self.rng.choice(deeds)()
 
     def _user(self) -> str:
         self._names += 1
@@ -272,10 +272,10 @@ class ForkWorld(UnwatchedWorld):
     async def fork(self) -> None:
         if len(self.pasts) > _FORKS_MAX or self.control.process is None:
             return
-        source = self.dice.choice(sorted(self.pasts))
+        source = self.rng.choice(sorted(self.pasts))
         past, name = self.pasts[source], self._user()
         acknowledged = max(past.acknowledged, default=Lsn(0))
-        bound = self._some_moment(past) if self.dice.random() < 0.6 else None
+        bound = self._some_moment(past) if self.rng.random() < 0.6 else None
         request = control_pb2.ForkVolumeRequest(volume=source, name=name)
         if bound is not None:
             request.at.lsn = bound
@@ -290,7 +290,7 @@ class ForkWorld(UnwatchedWorld):
 
     def _some_moment(self, past: Past) -> Lsn | None:
         """One of the last commits, which may have come to nothing."""
-        return self.dice.choice(sorted(past.commits)[-60:]) if past.commits else None
+        return self.rng.choice(sorted(past.commits)[-60:]) if past.commits else None
 
     async def _take_in(self, name: str, source: str, at_least: Lsn, bound: Lsn | None) -> None:
         """What the fork must hold, if there is one: a request that failed may have been carried out."""
@@ -330,10 +330,10 @@ class ForkWorld(UnwatchedWorld):
     async def look_at_a_snapshot(self) -> None:
         """Some node tells, amid whatever happens, what a fork that nobody writes to holds."""
         if self.snapshots:
-            name = self.dice.choice(sorted(self.snapshots))
-            await self._compare_snapshot(name, patience_s=0.0)
+            name = self.rng.choice(sorted(self.snapshots))
+            await self._compare_snapshot(name, timeout_s=0.0)
 
-    async def _compare_snapshot(self, name: str, patience_s: float) -> None:
+    async def _compare_snapshot(self, name: str, timeout_s: float) -> None:
         found = await self._metadata_of(name)
         if found is None or found.origin is None:
             return
@@ -341,10 +341,10 @@ class ForkWorld(UnwatchedWorld):
         ends = {group.id: group.inherited_end or Lsn(0) for group in found.groups}
         point = ReadPoint(origin.lsn, origin.timeline.epoch, ends)
         wanted = self.pasts[name].at(origin.lsn, origin.timeline)
-        await self._compare_view(f"snapshot {name}", found.id, point, wanted, patience_s)
+        await self._compare_view(f"snapshot {name}", found.id, point, wanted, timeout_s)
 
     async def _compare_view(
-        self, what: str, volume: VolumeId, point: ReadPoint, wanted: Pages, patience_s: float
+        self, what: str, volume: VolumeId, point: ReadPoint, wanted: Pages, timeout_s: float
     ) -> bool:
         """Each group's pages as some node has them. False if none answered in time."""
         name = self._user()
@@ -354,7 +354,7 @@ class ForkWorld(UnwatchedWorld):
         try:
             for group, end in point.group_ends.items():
                 pages = [page for page in _PAGES if (page - 1) // _PAGES_PER_GROUP == group]
-                found = await self._read(reads, group, point.lsn, end, pages, patience_s)
+                found = await self._read(reads, group, point.lsn, end, pages, timeout_s)
                 if found is None:
                     return False
                 _compare(what, point.lsn, found, {page: wanted[page] for page in pages})
@@ -370,12 +370,12 @@ class ForkWorld(UnwatchedWorld):
         lsn: Lsn,
         end: Lsn,
         pages: list[PageNumber],
-        patience_s: float,
+        timeout_s: float,
     ) -> Pages | None:
-        deadline = SimClock().monotonic() + patience_s
+        deadline = SimClock().monotonic() + timeout_s
         while True:
             reason: VolumeError | None = None
-            for node in self.dice.sample(sorted(self.nodes), len(self.nodes)):
+            for node in self.rng.sample(sorted(self.nodes), len(self.nodes)):
                 try:
                     answer = await reads.read_pages(f"{node}:1", group, lsn, end, pages)
                 except VolumeError as error:
@@ -392,7 +392,7 @@ class ForkWorld(UnwatchedWorld):
         held = await self._hold()
         if held is None:
             return
-        for _ in range(self.dice.choice([1, 5, 20])):
+        for _ in range(self.rng.choice([1, 5, 20])):
             await asyncio.sleep(PIN_S / 2)
             await self._compare_moment(held.moment, 0.0)
             if held.pin.lost.done():
@@ -426,10 +426,10 @@ class ForkWorld(UnwatchedWorld):
     async def look_at_the_past(self) -> None:
         """At a moment that perhaps nobody has pinned any more: a node says what was, or that it has not kept it."""
         if self.moments:
-            await self._compare_moment(self.dice.choice(self.moments), 0.0)
+            await self._compare_moment(self.rng.choice(self.moments), 0.0)
 
-    async def _compare_moment(self, moment: "Moment", patience_s: float) -> bool:
-        return await self._compare_view(moment.name, VolumeId(1), moment.point, moment.pages, patience_s)
+    async def _compare_moment(self, moment: "Moment", timeout_s: float) -> bool:
+        return await self._compare_view(moment.name, VolumeId(1), moment.point, moment.pages, timeout_s)
 
     def check_kept(self, point: ReadPoint, pin: Pin) -> None:
         """Nobody answered: are there at least the layers?"""
@@ -458,18 +458,18 @@ class ForkWorld(UnwatchedWorld):
         names = sorted(self.pasts.keys() - {"main"})
         if not names:
             return
-        name = self.dice.choice(names)
+        name = self.rng.choice(names)
         self.snapshots.pop(name, None)
         writer = self._start(name)
         self.fork_writers.append(writer)
-        await asyncio.sleep(self.dice.uniform(0.5, 4.0))
+        await asyncio.sleep(self.rng.uniform(0.5, 4.0))
         await self.stop_writer(writer)
 
     async def delete_one(self) -> None:
         names = sorted(self.pasts.keys() - {"main"})
         if len(names) < 3 or self.control.process is None:
             return
-        name = self.dice.choice(names)
+        name = self.rng.choice(names)
         user = self._user()
         host = self.network.host(user, Process(user))
         request = control_pb2.DeleteClusterRequest(name=name).SerializeToString()
@@ -486,7 +486,7 @@ class ForkWorld(UnwatchedWorld):
     async def hold_pins(self) -> None:
         """Without faults no pin may be lost: not when the window has passed it, not by a new writer or by restarts."""
         held: list[Held] = []
-        for disturb in self.dice.sample([self._replace_the_writer, self._restart_all_nodes, self._wait], 3):
+        for disturb in self.rng.sample([self._replace_the_writer, self._restart_all_nodes, self._wait], 3):
             while (new := await self._hold()) is None:
                 await asyncio.sleep(0.1)
                 if all(writer.task.done() for writer in self.writers):
@@ -665,15 +665,15 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
 
 async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = ForkWorld(seed, trace)
-    mischief = ForkFaultInjector(world)
+    injector = ForkFaultInjector(world)
     await world.start()
     await world.start_writer()
     await asyncio.sleep(2.0)
     using = [asyncio.create_task(world.use()) for _ in range(2)]
     for task in using:
         task.add_done_callback(world._on_ended)
-    await world.unless_broken(mischief.run(seconds))
-    await mischief.mend_all()
+    await world.unless_broken(injector.run(seconds))
+    await injector.repair_all()
     try:
         async with asyncio.timeout(_QUIET_S):
             await world.unless_broken(_end(world, using))
@@ -685,7 +685,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     outcome = Outcome(
         seed,
         trace.digest,
-        mischief.count,
+        injector.count,
         world.openings,
         world.forked,
         world.forked_from_the_past,

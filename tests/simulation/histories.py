@@ -30,12 +30,12 @@ _CREATE: Final = (
 
 
 class Histories:
-    def __init__(self, dice: random.Random) -> None:
+    def __init__(self, rng: random.Random) -> None:
         self.transactions: list[Transaction] = []
         self.operations: list[Operation] = []
         self.closed = False
         """Nobody begins anything more."""
-        self._dice = dice
+        self._rng = rng
         self._ids = count(1)
         self._values = count(1)
 
@@ -54,8 +54,8 @@ class Histories:
 
     async def client(self, instance: Instance) -> None:
         while not self.closed:
-            await asyncio.sleep(self._dice.expovariate(4.0))
-            work = self._dice.choice([self._append, self._look, self._register])
+            await asyncio.sleep(self._rng.expovariate(4.0))
+            work = self._rng.choice([self._append, self._look, self._register])
             await work(instance)
 
     # Lists
@@ -66,12 +66,12 @@ class Histories:
         done: list[Append | Read] = []
         try:
             async with instance.session(DATABASE) as session:
-                if self._dice.random() < 0.3:  # it writes on the snapshot that it has read
+                if self._rng.random() < 0.3:  # it writes on the snapshot that it has read
                     await session.run("BEGIN")
-                    done.append(await _read_list(session, self._dice.randrange(LISTS)))
+                    done.append(await _read_list(session, self._rng.randrange(LISTS)))
                 else:
                     await session.run("BEGIN IMMEDIATE")
-                for _ in range(self._dice.randint(1, 3)):
+                for _ in range(self._rng.randint(1, 3)):
                     await self._operate(session, done)
                 outcome = Outcome.UNKNOWN
                 await session.run("COMMIT")
@@ -82,8 +82,8 @@ class Histories:
             self._note(begin, outcome, done)
 
     async def _operate(self, session: Session, done: list[Append | Read]) -> None:
-        key = self._dice.randrange(LISTS)
-        if self._dice.random() < 0.3:
+        key = self._rng.randrange(LISTS)
+        if self._rng.random() < 0.3:
             done.append(await _read_list(session, key))
             return
         append = Append(key, next(self._values))
@@ -112,7 +112,7 @@ class Histories:
     # Registers
 
     async def _register(self, instance: Instance) -> None:
-        key, kind = self._dice.randrange(REGISTERS), self._dice.choice(["read", "write", "cas"])
+        key, kind = self._rng.randrange(REGISTERS), self._rng.choice(["read", "write", "cas"])
         if kind == "read":
             await self._read_register(instance, key)
         else:

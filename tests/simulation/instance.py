@@ -41,7 +41,7 @@ class Instance:
         control: str,
         transport: Transport,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         settings: VolumeSettings,
     ) -> None:
         self.volume: Volume | None = None
@@ -52,7 +52,7 @@ class Instance:
         self._name = name
         self._control = VolumeControl(transport, control, name)
         self._clock = clock
-        self._dice = dice
+        self._rng = rng
         self._settings = settings
         self._volume_files: VolumeFiles | None = None
         self._dead: list[SqliteEngine] = []
@@ -77,7 +77,7 @@ class Instance:
         assert volume is not None
         self._volume_files = volume_files(volume, self._clock, file_names)
         await self._volume_files.open(0, 0)
-        self.files = OpenFiles(self._volume_files, self._dice, self._dice.choice([3, 20, 1 << 30]))
+        self.files = OpenFiles(self._volume_files, self._rng, self._rng.choice([3, 20, 1 << 30]))
 
     async def serve(self) -> VolumeError | None:
         """Keep an engine running, until told to stop (None) or until another writer opens the volume."""
@@ -131,9 +131,9 @@ class Instance:
     async def _open_until_it_works(self) -> Volume:
         while True:
             try:
-                return await Volume.open(self._control, self._clock, self._dice, self._settings)
+                return await Volume.open(self._control, self._clock, self._rng, self._settings)
             except VolumeError:
-                await asyncio.sleep(_OPEN_RETRY_S * self._dice.uniform(0.5, 1.5))
+                await asyncio.sleep(_OPEN_RETRY_S * self._rng.uniform(0.5, 1.5))
 
     async def _keep_an_engine(self) -> None:
         """As a watchdog and a supervisor do: an engine whose lease is over is killed, and another one started."""
@@ -151,7 +151,7 @@ class Instance:
             self._dead.append(self.engine)
         self.engines += 1
         name = f"{self._name}-{self.engines}"
-        self.engine = SqliteEngine(name, self.files, self._holds_lease, self._dice)
+        self.engine = SqliteEngine(name, self.files, self._holds_lease, self._rng)
 
     def _holds_lease(self) -> bool:
         return self.volume is not None and self._clock.monotonic() < self.volume.answers_until_s

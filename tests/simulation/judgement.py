@@ -49,7 +49,7 @@ async def judge_damaged_layers(world: World, volume: Volume) -> None:
     page still unpacks, and only a checksum can tell.
     """
     group = GroupId(0)
-    _, name = world.dice.choice(list(world.control.members(group)))
+    _, name = world.rng.choice(list(world.control.members(group)))
     node, required = world.nodes[name], volume.read_point().group_ends[group]
     pages = [
         PageNumber(each) for each in range(1, min(volume._opened.layout.pages_per_group, _PAGES_A_READ) + 1)

@@ -110,10 +110,10 @@ class LogModel:
 class LogPrograms:
     """The programs of one writer."""
 
-    def __init__(self, mount: SimMount, model: LogModel, dice: random.Random) -> None:
+    def __init__(self, mount: SimMount, model: LogModel, rng: random.Random) -> None:
         self.model = model
         self._mount = mount
-        self._dice = dice
+        self._rng = rng
         self._closed = False
         self._wake = asyncio.Event()
         self._files: dict[int, tuple[int, int]] = {}
@@ -133,30 +133,30 @@ class LogPrograms:
         with suppress(VolumeError):
             while not self._closed:
                 self._wake.clear()
-                for _ in range(self._dice.randint(3, 12)):
+                for _ in range(self._rng.randint(3, 12)):
                     await transaction()
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._wake.wait(), self._dice.expovariate(1 / _IDLE_S))
+                    await asyncio.wait_for(self._wake.wait(), self._rng.expovariate(1 / _IDLE_S))
 
     async def _postgres(self) -> None:
         await self._append(0)
-        if self._dice.random() < 0.8:
+        if self._rng.random() < 0.8:
             await self._sync(0)
 
     async def _mysql(self) -> None:
         table, redo, binlog = range(3)
-        if self._dice.random() < 0.1:
+        if self._rng.random() < 0.1:
             await self._append(table)
         await self._append(redo)
         await self._append(binlog)
-        beside = self._dice.randrange(4)
+        beside = self._rng.randrange(4)
         work = [self._sync(binlog)]
         if beside < 2:
             work.append(self._append(redo) if beside else self._read(binlog))
         for error in await asyncio.gather(*work, return_exceptions=True):
             if error is not None:
                 raise error
-        if self._dice.random() < 0.1:
+        if self._rng.random() < 0.1:
             await self._sync(redo)
 
     async def _append(self, index: int) -> None:
@@ -167,9 +167,9 @@ class LogPrograms:
                 await self._sync(index)
             size = layout.file_bytes if layout.is_sparse else 0
             self._files[index] = number, await self._mount.open(layout.path.format(number), size)
-        size = min(self._dice.randint(1, self._dice.choice(_RECORD_BYTES)), layout.file_bytes - start)
+        size = min(self._rng.randint(1, self._rng.choice(_RECORD_BYTES)), layout.file_bytes - start)
         log.writes[log.done] = [earlier.done for earlier in self.model.logs[:index]]
-        log.written += (b"%d " % self._dice.getrandbits(32) * size)[:size]
+        log.written += (b"%d " % self._rng.getrandbits(32) * size)[:size]
         data = log.written[log.done - start % layout.block_bytes :]
         data += bytes(-len(data) % layout.block_bytes)
         await self._mount.write(self._files[index][1], start - start % layout.block_bytes, data)
@@ -178,7 +178,7 @@ class LogPrograms:
     async def _sync(self, index: int) -> None:
         log = self.model.logs[index]
         position = log.done
-        await self._mount.sync(self._files[index][1], data_only=self._dice.random() < 0.97)
+        await self._mount.sync(self._files[index][1], data_only=self._rng.random() < 0.97)
         self.model.synced(log, position)
 
     async def _read(self, index: int) -> None:
@@ -186,7 +186,7 @@ class LogPrograms:
         layout, log = self.model.engine.layouts[index], self.model.logs[index]
         number, ino = self._files[index]
         content = log.written[number * layout.file_bytes :]
-        offset = max(0, len(content) // PAGE - self._dice.randrange(2)) * PAGE
+        offset = max(0, len(content) // PAGE - self._rng.randrange(2)) * PAGE
         found = await self._mount.read(ino, offset, 2 * PAGE)
         assert found == content[offset:], f"{layout.path.format(number)} reads other bytes at {offset}"
 

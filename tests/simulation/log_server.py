@@ -71,7 +71,7 @@ class SimulatedMount:
 class Site:
     """What simulated instances find installed: it stands in the place of PostgreSQL's programs and of the kernel."""
 
-    dice: random.Random
+    rng: random.Random
     reaches: Callable[[Process, Process], bool]
     """Is there a network between two processes?"""
     on_ended: Callable[[asyncio.Task[Any]], None]
@@ -122,12 +122,12 @@ class LogServer:
 
     # For its instance
 
-    async def prepare(self, wishes: DesiredParameters) -> None: ...
+    async def prepare(self, desired: DesiredParameters) -> None: ...
 
     async def announce(self) -> None: ...
 
-    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
-        return AppliedParameters(wishes.options.version)
+    async def apply(self, desired: DesiredParameters) -> AppliedParameters:
+        return AppliedParameters(desired.options.version)
 
     async def initialise(self) -> None:
         await self._load()
@@ -145,7 +145,7 @@ class LogServer:
         await self._load()
         await self._place.make_durable()
         await alone()
-        if self._site.dice.random() < 0.7:
+        if self._site.rng.random() < 0.7:
             await self._add(Row(self.rows[-1].timeline + 1, 0))
         self.writes = True
         self._let_clients_in()
@@ -254,7 +254,7 @@ class LogServer:
     # The log
 
     async def _load(self) -> None:
-        await self._clock.sleep(self._site.dice.uniform(0.02, 0.2))
+        await self._clock.sleep(self._site.rng.uniform(0.02, 0.2))
         tree, call = self._files.tree, self._files.call
         try:
             self._inode = await call(tree.names.lookup, _ROOT, _NAME)
@@ -281,10 +281,10 @@ class LogServer:
         """Repeat what the writer has, in files of which a part is still the view's."""
         try:
             while not self._killed:
-                await self._clock.sleep(self._site.dice.choice([0.01, 0.05, 0.3]))
+                await self._clock.sleep(self._site.rng.choice([0.01, 0.05, 0.3]))
                 for row in self._rows_of_the_writer():
                     await self._add(row)
-                if self._site.dice.random() < 0.2:
+                if self._site.rng.random() < 0.2:
                     assert await self._read_rows() == self.rows, "the files of a reader have changed"
         except VolumeError:
             return  # storage has let go of the view, and the instance hears of it

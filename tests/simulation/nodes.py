@@ -162,7 +162,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume_client.page_cache: {"_SCAN_PAGES": 3},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_TRY_AGAIN_S": PIN_S / 20},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
-    volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S, "BEAT_S": 0.5, "STANDSTILL_S": 0.25},
+    volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S, "HEARTBEAT_S": 0.5, "STANDSTILL_S": 0.25},
     volume_client.writing.commit_framing: {"frame_pages": None},
     volume_client.writing.frames: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
     volume_client.writing.log_writer: {
@@ -209,16 +209,16 @@ async def start_node(
     host: Host,
     process: Process,
     clock: SimClock,
-    dice: random.Random,
+    rng: random.Random,
     keyring: Keyring | None = None,
     key: Key | None = None,
     run_append: SimAppend | None = None,
 ) -> StorageNode:
     """As storage_node/__main__.py does it."""
-    disk.faults.quick = dice.choice((0.0, 0.0, 0.5))
+    disk.faults.quick = rng.choice((0.0, 0.0, 0.5))
 
     async def serve() -> StorageNode:
-        node = StorageNode(name, az, disk_for(disk, key), host, clock, dice, keyring, run_append)
+        node = StorageNode(name, az, disk_for(disk, key), host, clock, rng, keyring, run_append)
         if run_append is not None:
             run_append.node = node
         await node.open()

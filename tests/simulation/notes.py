@@ -37,16 +37,16 @@ class Notes:
             assert self.written.startswith(found), f"notes end with {found[-40:]!r}, which was never written"
             assert len(found) >= self.durable, f"notes have {len(found)} bytes instead of {self.durable}"
 
-    async def run(self, files: OpenFiles, dice: random.Random) -> None:
+    async def run(self, files: OpenFiles, rng: random.Random) -> None:
         """The program that writes them. It ends with its writer."""
         try:
             inode = await files.open(_PATH, create=True)
             while not self.closed:
-                await asyncio.sleep(dice.expovariate(5.0))
-                line = b"%d " % dice.getrandbits(64) * dice.choice([1, 20, 300])
+                await asyncio.sleep(rng.expovariate(5.0))
+                line = b"%d " % rng.getrandbits(64) * rng.choice([1, 20, 300])
                 offset, self.written = len(self.written), self.written + line
                 await files.write(inode, offset, line)
-                if dice.random() < 0.1:
+                if rng.random() < 0.1:
                     await files.sync(inode)
                     self.synced(offset + len(line))
         except VolumeError:

@@ -21,10 +21,10 @@ _PIECE_BYTES: Final = 512
 
 
 class OpenFiles:
-    def __init__(self, volume_files: VolumeFiles, dice: random.Random, split_one_in: int) -> None:
+    def __init__(self, volume_files: VolumeFiles, rng: random.Random, split_one_in: int) -> None:
         self.volume_files = volume_files
         self._tree = volume_files.tree
-        self._dice = dice
+        self._rng = rng
         self._split_one_in = split_one_in
         self._holders: Counter[int] = Counter()
         """How often each inode is open."""
@@ -116,11 +116,11 @@ class OpenFiles:
             await self.volume_files.until_not_full()
         async with self._locked(inode):
             cut = 0
-            if len(data) > _PIECE_BYTES and self._dice.randrange(self._split_one_in) == 0:
-                cut = self._dice.randrange(_PIECE_BYTES, len(data), _PIECE_BYTES)
+            if len(data) > _PIECE_BYTES and self._rng.randrange(self._split_one_in) == 0:
+                cut = self._rng.randrange(_PIECE_BYTES, len(data), _PIECE_BYTES)
                 self.splits += 1
                 await self.volume_files.call(self._tree.write, inode, offset, data[:cut])
-                await asyncio.sleep(self._dice.choice([0.0, 0.01, 0.2, 1.5]))
+                await asyncio.sleep(self._rng.choice([0.0, 0.01, 0.2, 1.5]))
             await self.volume_files.call(self._tree.write, inode, offset + cut, data[cut:])
 
     async def truncate(self, inode: int, size: int) -> None:

@@ -146,13 +146,13 @@ class Model:
 class Programs:
     """The programs of one writer."""
 
-    def __init__(self, files: OpenFiles, model: Model, dice: random.Random) -> None:
+    def __init__(self, files: OpenFiles, model: Model, rng: random.Random) -> None:
         self.closed = False
         """Nobody begins anything more."""
         self.steps = 0
         self._files = files
         self._model = model
-        self._dice = dice
+        self._rng = rng
         self._names = asyncio.Lock()
         """As the kernel locks a folder."""
 
@@ -171,28 +171,28 @@ class Programs:
         if f"{name}.new" in names:
             await self._remove(f"{name}.new")
         while not self.closed:
-            await asyncio.sleep(self._dice.expovariate(5.0))
+            await asyncio.sleep(self._rng.expovariate(5.0))
             self.steps += 1
             if name not in self._model.states[-1]:
                 await self._replace(name)
             else:
-                step = self._dice.choice([self._write, self._write, self._write, self._replace, self._remove])
+                step = self._rng.choice([self._write, self._write, self._write, self._replace, self._remove])
                 await step(name)
 
     async def _write(self, name: str) -> None:
         """Some blocks, new ones or over old ones, perhaps with a cut before, and perhaps with a sync after."""
         file = self._model.files[self._model.states[-1][name]]
         inode = await self._files.open(f"{FOLDER}/{name}")
-        if self._dice.random() < 0.4:
-            size = self._dice.randint(0, file.size)
+        if self._rng.random() < 0.4:
+            size = self._rng.randint(0, file.size)
             self._model.cut(file, size)
             await self._files.truncate(inode, size * BLOCK)
         reading = asyncio.create_task(self._read_along(inode))
         await asyncio.sleep(0)
-        for _ in range(self._dice.randint(1, 4)):
-            place = min(self._dice.randint(0, file.size), _FILE_BLOCKS_MAX - 1)
+        for _ in range(self._rng.randint(1, 4)):
+            place = min(self._rng.randint(0, file.size), _FILE_BLOCKS_MAX - 1)
             await self._write_block(inode, file, place)
-        if self._dice.random() < 0.6:
+        if self._rng.random() < 0.6:
             await self._sync(inode, file)
         await reading
         await self._look(name, inode, file)
@@ -208,22 +208,22 @@ class Programs:
 
     async def _replace(self, name: str) -> None:
         """As programs change a configuration: a new file, synced, then given the name of the old one."""
-        file = File(self._dice.getrandbits(63))
+        file = File(self._rng.getrandbits(63))
         self._model.files[file.id] = file
         async with self._names:
             file.named_in = self._begin({f"{name}.new": file.id})
             inode = await self._files.open(f"{FOLDER}/{name}.new", create=True)
             self._model.done = file.named_in
-        for place in range(self._dice.randint(1, 4)):
+        for place in range(self._rng.randint(1, 4)):
             await self._write_block(inode, file, place)
         await self._sync(inode, file)
         async with self._names:
             state = self._begin({name: file.id}, without=f"{name}.new")
             await self._files.rename(f"{FOLDER}/{name}.new", f"{FOLDER}/{name}")
             self._model.done = file.named_in = state
-        if self._dice.random() < 0.5:
+        if self._rng.random() < 0.5:
             await self._sync(inode, file)
-        elif self._dice.random() < 0.5:
+        elif self._rng.random() < 0.5:
             await self._sync_names()
         await self._files.close(inode)
 
@@ -235,7 +235,7 @@ class Programs:
             state = self._begin({}, without=name)
             await self._files.unlink(f"{FOLDER}/{name}")
             self._model.done = state
-        if self._dice.random() < 0.5:
+        if self._rng.random() < 0.5:
             await self._sync_names()
         await self._look(name, inode, file)
         await self._files.close(inode)
@@ -247,14 +247,14 @@ class Programs:
         return len(self._model.states) - 1
 
     async def _write_block(self, inode: int, file: File, place: int) -> None:
-        version = self._dice.getrandbits(32)
+        version = self._rng.getrandbits(32)
         self._model.written(file, place, version)
         await self._files.write(inode, place * BLOCK, Block(file.id, place, version).encode())
 
     async def _sync(self, inode: int, file: File) -> None:
         versions = {place: list(each) for place, each in file.versions.items()}
         before = File(file.id, versions, list(file.sizes))
-        await self._files.sync(inode, data_only=self._dice.random() < 0.5)
+        await self._files.sync(inode, data_only=self._rng.random() < 0.5)
         self._model.synced(file, before)
 
     async def _sync_names(self) -> None:

@@ -27,10 +27,10 @@ _ENDS: Final = 0.1
 class SimAppend:
     """A storage_node.fast_append.RunAppend."""
 
-    def __init__(self, process: Process, disk: SimDisk, dice: random.Random, counts: Counter[str]) -> None:
+    def __init__(self, process: Process, disk: SimDisk, rng: random.Random, counts: Counter[str]) -> None:
         self.process = process
         self.disk = disk
-        self.dice = dice
+        self.rng = rng
         self.counts = counts
         self.node: StorageNode
 
@@ -85,7 +85,7 @@ class _Run:
             return
         self._twin.on_synced(took_s)
         self._check_promises()
-        if not self._twin.goes_on or self._process.held or self._owner.dice.random() < _ENDS:
+        if not self._twin.goes_on or self._process.held or self._owner.rng.random() < _ENDS:
             self._process.end_run()
         else:
             self._step()

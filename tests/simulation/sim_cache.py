@@ -16,28 +16,28 @@ from volume_client.volume import Volume
 
 
 class SimCacheFiles:
-    def __init__(self, dice: random.Random, fault_rate: float = 0.02) -> None:
+    def __init__(self, rng: random.Random, fault_rate: float = 0.02) -> None:
         self.pages: dict[int, bytes] = {}
         """By offset."""
         self.index = b""
         self.free = 100 * GIB
         self.fails = False
         self.writes = 0
-        self._dice = dice
+        self._rng = rng
         self._fault_rate = fault_rate
 
     def copy(self) -> "SimCacheFiles":
         """The files as another process would find them, if the power failed now."""
-        found = SimCacheFiles(self._dice, self._fault_rate)
-        found.pages = {at: page for at, page in self.pages.items() if self._dice.random() < 0.9}
+        found = SimCacheFiles(self._rng, self._fault_rate)
+        found.pages = {at: page for at, page in self.pages.items() if self._rng.random() < 0.9}
         found.index = self.index
         return found
 
     def _is_unlucky(self) -> bool:
-        return self._dice.random() < self._fault_rate
+        return self._rng.random() < self._fault_rate
 
     async def _wait(self) -> None:
-        await asyncio.sleep(self._dice.expovariate(500.0))
+        await asyncio.sleep(self._rng.expovariate(500.0))
         if self.fails or (self._is_unlucky() and self._is_unlucky()):
             raise OSError(errno.EIO, "Input/output error")
 
@@ -52,7 +52,7 @@ class SimCacheFiles:
             done(OSError(errno.EAGAIN, "try a thread"))
         else:
             asyncio.get_running_loop().call_later(
-                self._dice.expovariate(500.0), done, self._read(offset, size)
+                self._rng.expovariate(500.0), done, self._read(offset, size)
             )
 
     async def read(self, offset: int, size: int) -> bytes:
@@ -109,17 +109,17 @@ class LeftCaches:
     """Each new writer finds the cache that one of the last writers has left, whichever volume that one wrote."""
 
     def __init__(self, seed: int) -> None:
-        self.dice = random.Random(seed)
-        self.limit_bytes = self.dice.choice([50, 4096, 4096]) * PAGE_SIZE_BYTES
-        self._left = [SimCacheFiles(self.dice)]
+        self.rng = random.Random(seed)
+        self.limit_bytes = self.rng.choice([50, 4096, 4096]) * PAGE_SIZE_BYTES
+        self._left = [SimCacheFiles(self.rng)]
 
     async def give_to(self, volume: Volume) -> None:
         """Most writers wait a moment for the check, so that their first reads meet the cache."""
-        self._left = [*self._left[-2:], self.dice.choice(self._left).copy()]
+        self._left = [*self._left[-2:], self.rng.choice(self._left).copy()]
         cache = LocalCache(self._left[-1], self.limit_bytes)
         volume.use(cache)
         try:
-            async with asyncio.timeout(self.dice.choice([0.0, 0.1, 0.1, 0.1])):
+            async with asyncio.timeout(self.rng.choice([0.0, 0.1, 0.1, 0.1])):
                 await until_checked(cache)
         except TimeoutError:
             return

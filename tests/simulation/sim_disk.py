@@ -136,7 +136,7 @@ class SimFile:
 
 
 class SimDisk:
-    def __init__(self, dice: random.Random, capacity_bytes: int = 1 << 32) -> None:
+    def __init__(self, rng: random.Random, capacity_bytes: int = 1 << 32) -> None:
         self.faults = DiskFaults()
         self.on_durable: Callable[[str, bytes], None] = lambda _path, _data: None
         """Told of bytes that a sync has just made durable."""
@@ -147,7 +147,7 @@ class SimDisk:
         self._written = 0
         """Since the files were last counted: while that fits there is room, and nobody has to count them."""
         self._free = 0
-        self._dice = dice
+        self._rng = rng
         self._capacity = capacity_bytes
         self._names: dict[str, _Inode] = {}
         self._durable_names: dict[str, _Inode] = {}
@@ -234,7 +234,7 @@ class SimDisk:
         if self.faults.full or self._written + len(data) > self._free:
             self._free, self._written = self.free_bytes(), 0
             if len(data) > self._free:
-                return data[: self._dice.randint(0, min(self._free, len(data)))]
+                return data[: self._rng.randint(0, min(self._free, len(data)))]
         self._written += len(data)
         return data
 
@@ -249,11 +249,11 @@ class SimDisk:
 
     def syncs_at_once(self) -> bool:
         faults = self.faults
-        return bool(faults.quick) and faults.slow_factor <= 1 and self._dice.random() < faults.quick
+        return bool(faults.quick) and faults.slow_factor <= 1 and self._rng.random() < faults.quick
 
     def sync_time_s(self) -> float:
         """How long the next sync takes."""
-        self.last_sync_s = self._dice.uniform(*self.faults.sync_s) * self.faults.slow_factor
+        self.last_sync_s = self._rng.uniform(*self.faults.sync_s) * self.faults.slow_factor
         return self.last_sync_s
 
     def sync_now(self, path: str, inode: _Inode) -> None:
@@ -288,7 +288,7 @@ class SimDisk:
         self._gone = True
         for inode in self._names.values():
             inode.data += bytes(max(0, inode.zeros_end - len(inode.data)))
-        successor = SimDisk(self._dice, self._capacity)
+        successor = SimDisk(self._rng, self._capacity)
         successor.faults = self.faults
         successor._names, successor._durable_names = self._names, self._durable_names
         return successor
@@ -296,12 +296,12 @@ class SimDisk:
     def crash(self) -> "SimDisk":
         """The disk after a power cut. This one is dead: every later operation on it raises EIO."""
         self._gone = True
-        survivor = SimDisk(self._dice, self._capacity)
+        survivor = SimDisk(self._rng, self._capacity)
         left: dict[int, _Inode] = {}
         for path in sorted({*self._names, *self._durable_names}):
             now, promised = self._names.get(path), self._durable_names.get(path)
             if now is not promised:
-                now = self._dice.choice([now, promised])
+                now = self._rng.choice([now, promised])
             if now is not None:
                 if id(now) not in left:  # a file with two names is still one
                     content = self._leftover(now).ljust(now.zeros_end, b"\0")
@@ -311,7 +311,7 @@ class SimDisk:
 
     def durable_copy(self) -> "SimDisk":
         """A disk of its own that holds just what this one has promised."""
-        copy = SimDisk(self._dice, self._capacity)
+        copy = SimDisk(self._rng, self._capacity)
         for path, inode in self._durable_names.items():
             twin = _Inode(bytearray(inode.data[: inode.synced]), synced=inode.synced)
             copy._names[path] = copy._durable_names[path] = twin
@@ -336,9 +336,9 @@ class SimDisk:
         """One bit of the file rots: in this byte, or in any."""
         data = self._names[path].data
         if offset is not None:
-            data[offset] ^= 1 << self._dice.randrange(8)
+            data[offset] ^= 1 << self._rng.randrange(8)
         elif data:
-            data[self._dice.randrange(len(data))] ^= 1 << self._dice.randrange(8)
+            data[self._rng.randrange(len(data))] ^= 1 << self._rng.randrange(8)
 
     def size_of(self, path: str) -> int:
         return len(self._names[path].data)
@@ -347,24 +347,24 @@ class SimDisk:
         return tuple(sorted(self._names))
 
     def _leftover(self, inode: _Inode) -> bytes:
-        if inode.before_cut is not None and self._dice.random() < 0.5:
+        if inode.before_cut is not None and self._rng.random() < 0.5:
             return inode.before_cut
         promised, unsynced = bytes(inode.data[: inode.synced]), bytes(inode.data[inode.synced :])
         if self.faults.loses == "beginning":
             return promised + bytes(len(unsynced[:SECTOR_BYTES])) + unsynced[SECTOR_BYTES:]
         if self.faults.loses == "end":
-            return promised + unsynced[: self._dice.randint(0, len(unsynced))]
-        fate = self._dice.random()
+            return promised + unsynced[: self._rng.randint(0, len(unsynced))]
+        fate = self._rng.random()
         if not unsynced or fate < 0.4:
             return promised
         if fate < 0.6:
             return promised + unsynced
-        unsynced = unsynced[: self._dice.randint(0, len(unsynced))]
+        unsynced = unsynced[: self._rng.randint(0, len(unsynced))]
         return promised + (unsynced if fate < 0.8 else self._some_sectors(unsynced))
 
     def _some_sectors(self, data: bytes) -> bytes:
         sectors = [data[at : at + SECTOR_BYTES] for at in range(0, len(data), SECTOR_BYTES)]
-        return b"".join(bytes(len(one)) if self._dice.random() < 0.3 else one for one in sectors)
+        return b"".join(bytes(len(one)) if self._rng.random() < 0.3 else one for one in sectors)
 
 
 def _parent(path: str) -> str:

@@ -40,7 +40,7 @@ class SimMount:
         files: OpenFiles,
         process: Process,
         clock: Clock,
-        dice: random.Random,
+        rng: random.Random,
         counts: Counter[str],
         check_durable: Callable[[Lsn], None],
         *,
@@ -53,7 +53,7 @@ class SimMount:
         self._volume = files.volume_files.volume
         self._process = process
         self._clock = clock
-        self._dice = dice
+        self._rng = rng
         self._counts = counts
         self._check_durable = check_durable
         self._fast = FastCommit(self._tree, self._volume.fast_log) if has_fast_path else None
@@ -86,8 +86,8 @@ class SimMount:
 
     async def write(self, ino: int, offset: int, data: bytes) -> None:
         """The kernel may send a write in two pieces (open_files.py)."""
-        if len(data) > _PIECE_BYTES and self._dice.random() < _SPLITS:
-            cut = self._dice.randrange(_PIECE_BYTES, len(data), _PIECE_BYTES)
+        if len(data) > _PIECE_BYTES and self._rng.random() < _SPLITS:
+            cut = self._rng.randrange(_PIECE_BYTES, len(data), _PIECE_BYTES)
             await self._write(ino, offset, data[:cut])
             offset, data = offset + cut, data[cut:]
         await self._write(ino, offset, data)
@@ -105,7 +105,7 @@ class SimMount:
         await self._ask(Operation.FSYNC, ino, body, partial(self._files.sync, ino, data_only=data_only))
 
     async def _ask(self, operation: int, ino: int, body: bytes, general: Callable[[], Awaitable[Any]]) -> Any:
-        await asyncio.sleep(self._dice.uniform(0, _REQUEST_S))
+        await asyncio.sleep(self._rng.uniform(0, _REQUEST_S))
         unique = next(self._uniques)
         self._request = fuse_request(operation, unique, ino, body)
         answer = self._answers[unique] = self._loop.create_future()
@@ -160,7 +160,7 @@ class SimMount:
             self._after_step(twin)
 
     def _after_step(self, twin: CommitTwin) -> None:
-        if not twin.goes_on or self._dice.random() < _ENDS:
+        if not twin.goes_on or self._rng.random() < _ENDS:
             self._process.end_run()
         elif any(self._streams[index].is_readable for index in twin.watched):
             self._loop.call_later(0, self._on_readable)

@@ -39,19 +39,19 @@ class SimObjects:
     url = "/simulated"
 
     def __init__(
-        self, dice: random.Random, stored: dict[str, bytes] | None = None, way_s: float = 0.002
+        self, rng: random.Random, stored: dict[str, bytes] | None = None, way_s: float = 0.002
     ) -> None:
         self.stored = {} if stored is None else stored
         self.faults = StoreFaults()
         self.deleted = Counter[str]()
         """By top folder."""
-        self._dice = dice
+        self._rng = rng
         self._way_s = way_s
         self._asked = asyncio.Event()
 
     async def until_asked(self) -> None:
         """Return while one of the next requests is on its way."""
-        for _ in range(self._dice.randint(1, 30)):
+        for _ in range(self._rng.randint(1, 30)):
             self._asked.clear()
             await self._asked.wait()
 
@@ -92,18 +92,18 @@ class SimObjects:
         return {name: len(self.stored[name]) for name in names[:_PAGE_NAMES]}
 
     async def delete(self, names: Sequence[str]) -> None:
-        for name in self._dice.sample(list(names), len(names)):
+        for name in self._rng.sample(list(names), len(names)):
             if await self._request(partial(self.stored.pop, name, None)) is not None:
                 self.deleted[name.partition("/")[0]] += 1
 
     def _happens(self, share: float) -> bool:
-        return share > 0 and self._dice.random() < share
+        return share > 0 and self._rng.random() < share
 
     async def _request(self, work: Callable[[], T]) -> T:
         if not self._way_s:
             return work()
         self._asked.set()
-        way_s = self._dice.uniform(0, 6 * _DEADLINE_S if self._happens(self.faults.slow) else self._way_s)
+        way_s = self._rng.uniform(0, 6 * _DEADLINE_S if self._happens(self.faults.slow) else self._way_s)
         answers: list[T] = []
         if not self._happens(self.faults.refused):
             asyncio.get_running_loop().call_later(way_s, lambda: answers.append(work()), context=Context())

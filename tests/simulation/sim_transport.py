@@ -46,12 +46,12 @@ class NetworkFaults:
 
 
 class Network:
-    def __init__(self, dice: random.Random) -> None:
+    def __init__(self, rng: random.Random) -> None:
         self.faults = NetworkFaults()
         self.messages = 0
         self.bugs: list[str] = []
         """What handlers raised that is no VolumeError."""
-        self._dice = dice
+        self._rng = rng
         self._hosts: dict[str, Host] = {}
         self._cuts: set[tuple[str, str]] = set()
         self._connections: dict[_Connection, None] = {}
@@ -100,18 +100,18 @@ class Network:
     def latency(self) -> float:
         self.messages += 1
         faults = self.faults
-        if faults.late and self._dice.random() < faults.late:
-            return self._dice.uniform(0.0, faults.late_s)
-        return self._dice.uniform(*faults.latency_s)
+        if faults.late and self._rng.random() < faults.late:
+            return self._rng.uniform(0.0, faults.late_s)
+        return self._rng.uniform(*faults.latency_s)
 
     def loses(self) -> bool:
-        return self.faults.lost > 0 and self._dice.random() < self.faults.lost
+        return self.faults.lost > 0 and self._rng.random() < self.faults.lost
 
     def repeats(self) -> bool:
-        return self.faults.repeated > 0 and self._dice.random() < self.faults.repeated
+        return self.faults.repeated > 0 and self._rng.random() < self.faults.repeated
 
     def coin(self) -> bool:
-        return self._dice.random() < 0.5
+        return self._rng.random() < 0.5
 
     def listening(self, address: str) -> "Host | None":
         host = self._hosts.get(host_of(address))

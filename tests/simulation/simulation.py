@@ -115,13 +115,13 @@ def line_of(seed: int, seconds: float, echo: bool = False) -> str:
 
 async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = World(seed, trace, has_high_pages=has_high_pages(seed))
-    mischief = FaultInjector(world)
+    injector = FaultInjector(world)
     await world.start()
     writer = await world.start_writer()
     await world.unless_broken(writer.opened.wait())
-    await world.unless_broken(mischief.run(seconds))
+    await world.unless_broken(injector.run(seconds))
     amid_faults = len(world.ledger.acknowledged)
-    await mischief.mend_all()
+    await injector.repair_all()
     try:
         async with asyncio.timeout(QUIET_S):
             volume = await world.unless_broken(judge_at_rest(world))
@@ -136,7 +136,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
         seed,
         trace.digest,
         asyncio.get_running_loop().time(),
-        mischief.count,
+        injector.count,
         amid_faults,
         len(world.ledger.acknowledged),
         len(world.ledger.in_doubt),

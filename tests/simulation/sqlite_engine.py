@@ -61,12 +61,12 @@ class Session:
 
 class SqliteEngine:
     def __init__(
-        self, name: str, files: OpenFiles, may_answer: Callable[[], bool], dice: random.Random
+        self, name: str, files: OpenFiles, may_answer: Callable[[], bool], rng: random.Random
     ) -> None:
         self.alive = True
         self._name = name
         self._may_answer = may_answer
-        self._mode = dice.choice(MODES)
+        self._mode = rng.choice(MODES)
         self._vfs = SqliteVfs(name, files, self._wait)
         self._idle: dict[str, list[Session]] = {}
         self._connections: list[apsw.Connection] = []

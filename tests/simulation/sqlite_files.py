@@ -149,10 +149,10 @@ class _Seeded(apsw.VFS):
 
     def __init__(self, seed: int) -> None:
         super().__init__("seeded", "", makedefault=True)
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
 
     def xRandomness(self, numbytes: int) -> bytes:
-        return self._dice.randbytes(numbytes)
+        return self._rng.randbytes(numbytes)
 
 
 def seed_sqlite(seed: int) -> None:

@@ -128,14 +128,14 @@ class World:
 
     def __init__(self, seed: int, trace: Trace, *, has_high_pages: bool = False) -> None:
         self.has_high_pages = has_high_pages
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.trace = trace
-        self.network = Network(self.dice)
+        self.network = Network(self.rng)
         self.key = KEY if is_encrypted(seed) else None
         self.watch = DiskWatch(self.key)
         self.ledger = Ledger()
-        self.bank = Bank(self.dice, self.ledger, padding_max=self.dice.choice([0, 3_000, 20_000]))
-        self.histories = Histories(self.dice)
+        self.bank = Bank(self.rng, self.ledger, padding_max=self.rng.choice([0, 3_000, 20_000]))
+        self.histories = Histories(self.rng)
         self.programs = Model({}, {})
         """What may be found in the folder of the programs."""
         self.notes = Notes()
@@ -144,11 +144,11 @@ class World:
         self.counts = Counter[str]()
         """Of the fast paths: fast_appends, fast_commits, preallocations and hedges."""
         self.bank.on_acknowledged = self._check_durable
-        spares = self.dice.choice([0, 1, 2])
+        spares = self.rng.choice([0, 1, 2])
         self.zones = ZONES | {
-            f"s{7 + number}": self.dice.choice(["az1", "az2", "az3"]) for number in range(spares)
+            f"s{7 + number}": self.rng.choice(["az1", "az2", "az3"]) for number in range(spares)
         }
-        self.nodes = {name: Node(name, SimDisk(self.dice)) for name in self.zones}
+        self.nodes = {name: Node(name, SimDisk(self.rng)) for name in self.zones}
         for name, node in self.nodes.items():
             self.watch.look(name, node.disk)
         self.writers: list[Writer] = []
@@ -182,13 +182,11 @@ class World:
         self._newest = Timeline(Epoch(0))
         """The newest timeline that any segment has had: those that run may all be behind."""
         self.caches = LeftCaches(seed)
-        self._cache_mib = self.dice.choice([0, 1])
-        self._pages_per_group = self.dice.choice([128, 256, 512])
+        self._cache_mib = self.rng.choice([0, 1])
+        self._pages_per_group = self.rng.choice([128, 256, 512])
         if has_high_pages:
             self._pages_per_group = high_pages.PAGES_PER_GROUP
-        self.control = Control(
-            self.network, self.dice, list(self.zones.items()), self._pages_per_group * 4096
-        )
+        self.control = Control(self.network, self.rng, list(self.zones.items()), self._pages_per_group * 4096)
         World.newest = self
 
     async def start(self) -> None:
@@ -287,10 +285,10 @@ class World:
                 host,
                 process,
                 node.clock,
-                self.dice,
+                self.rng,
                 node.keyring,
                 self.key,
-                SimAppend(process, node.disk, self.dice, self.counts) if self.has_fast_paths else None,
+                SimAppend(process, node.disk, self.rng, self.counts) if self.has_fast_paths else None,
             )
         except (OSError, VolumeError, asyncio.CancelledError) as error:
             faults = node.disk.faults
@@ -324,7 +322,7 @@ class World:
         if disk_lost:
             node.acknowledged.clear()
             node.disk.kill()
-            node.disk = SimDisk(self.dice)
+            node.disk = SimDisk(self.rng)
             self.disks_lost += 1
         else:
             node.disk = node.disk.crash() if power_cut else node.disk.kill()
@@ -340,11 +338,11 @@ class World:
         name = f"w{self.openings}"
         process = Process(name)
         settings = VolumeSettings(
-            az=self.dice.choice(["az1", "az2", "az3"]), cache_bytes=self._cache_mib * MIB
+            az=self.rng.choice(["az1", "az2", "az3"]), cache_bytes=self._cache_mib * MIB
         )
         clock = SimClock()
         instance = Instance(
-            name, control.ADDRESS, self.network.host(name, process), clock, self.dice, settings
+            name, control.ADDRESS, self.network.host(name, process), clock, self.rng, settings
         )
         writer = Writer(name, process, instance, clock)
         self.writers.append(writer)
@@ -403,10 +401,10 @@ class World:
         if self.is_newest(instance):
             self.ledger.settle(seen, before)
             self.programs = self.programs.hand_over(files)
-            writer.programs = Programs(instance.files, self.programs, self.dice)
+            writer.programs = Programs(instance.files, self.programs, self.rng)
             self.notes = writer.notes = self.notes.hand_over(written)
             self.logs = self.logs.hand_over(logs)
-            writer.logs = LogPrograms(self._mount(writer), self.logs, self.dice)
+            writer.logs = LogPrograms(self._mount(writer), self.logs, self.rng)
         writer.opened.set()
         self.trace.note("opened", writer=writer.name, rows=len(seen), files=len(files))
         work = [self.bank.client(instance) for _ in range(3)]
@@ -414,7 +412,7 @@ class World:
         writer.clients = [asyncio.create_task(each) for each in work]
         if writer.programs is not None and writer.notes is not None:
             running = [writer.programs.run("a"), writer.programs.run("b")]
-            running.append(writer.notes.run(instance.files, self.dice))
+            running.append(writer.notes.run(instance.files, self.rng))
             writer.running = [asyncio.create_task(each) for each in running]
             writer.running.append(writer.process.spawn(writer.logs.run, outside=True))
             writer.clients += writer.running
@@ -423,7 +421,7 @@ class World:
 
     def _mount(self, writer: Writer) -> SimMount:
         return SimMount(
-            *(writer.instance.files, writer.process, writer.clock, self.dice, self.counts),
+            *(writer.instance.files, writer.process, writer.clock, self.rng, self.counts),
             partial(self._check_durable, writer.instance),
             has_fast_path=self.has_fast_paths,
         )
@@ -522,7 +520,7 @@ class World:
             assert writer.instance.volume is not None
             engine = self.logs.engine
             opened = volume_files(writer.instance.volume, writer.clock, engine.file_names)
-            files = OpenFiles(opened, self.dice, 1 << 30)
+            files = OpenFiles(opened, self.rng, 1 << 30)
             self.logs.hand_over(await log_programs.look(files, engine))
             self.programs.judge(await programs.look(files))
             self.notes.hand_over(await notes.look(files))

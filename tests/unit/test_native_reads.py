@@ -50,9 +50,9 @@ class Segment:
     """Random log in memory, in deltas and in images of both formats, with annulled ranges."""
 
     def __init__(self, seed: int) -> None:
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.log = GroupLog()
-        self.layers = LayerMap(SimDisk(self.dice), "segment")
+        self.layers = LayerMap(SimDisk(self.rng), "segment")
         self.memory: dict[int, list[bytes]] = {}
         self.left_to_twin = 0
         run(self._fill())
@@ -63,24 +63,24 @@ class Segment:
             self._write()
             await self.layers.write_delta(self.memory, flushed, self.log.lsn, self.log.timeline)
             flushed = self.log.lsn
-            if (choice := self.dice.random()) < 0.3:
+            if (choice := self.rng.random()) < 0.3:
                 await self._write_image(imaged)
                 imaged = flushed
             elif choice < 0.5:
-                self.log.truncate(flushed - self.dice.randint(1, 4))
+                self.log.truncate(flushed - self.rng.randint(1, 4))
                 flushed = self.log.end
             last_flushed, self.memory = self.memory, {}
-        if self.log.end == self.log.lsn and self.dice.random() < 0.5:
+        if self.log.end == self.log.lsn and self.rng.random() < 0.5:
             self.memory = last_flushed  # records can be in memory and in a layer that a peer has sent
         self._write()
 
     def _write(self) -> None:
-        for page in self.dice.choices(PAGES, k=self.dice.randint(6, 20)):
-            write = self.log.empty if self.dice.random() < 0.15 else self.log.write
-            self.memory.setdefault(page, []).append(encode_record(write(page, cpl=self.dice.random() < 0.5)))
+        for page in self.rng.choices(PAGES, k=self.rng.randint(6, 20)):
+            write = self.log.empty if self.rng.random() < 0.15 else self.log.write
+            self.memory.setdefault(page, []).append(encode_record(write(page, cpl=self.rng.random() < 0.5)))
 
     async def _write_image(self, after: int) -> None:
-        format, lsn = self.dice.choice([BLOCKS_FORMAT, BLOCKS_FORMAT, PAGES_FORMAT]), self.log.lsn
+        format, lsn = self.rng.choice([BLOCKS_FORMAT, BLOCKS_FORMAT, PAGES_FORMAT]), self.log.lsn
         changed = {page: found for page in PAGES if (found := self.log.page_at(page, lsn))[0] > after}
         with self.layers.folder.new_layer(KIND_IMAGE, after, lsn, format) as writer:
             for _, pages in groupby(changed, block_of):
@@ -98,11 +98,11 @@ class Segment:
 
     def reads(self, count: int) -> Iterator["Read"]:
         for _ in range(count):
-            first = self.dice.choice(PAGES)
-            neighbours = list(range(first, first + self.dice.choice([1, 2, 9, 50])))
-            scattered = sorted(self.dice.sample(range(1, 47), 12))
-            lsn = self.dice.choice([self.log.lsn, self.dice.choice(self.log.chain).lsn])
-            yield Read(self, self.dice.choice([neighbours, scattered]), lsn)
+            first = self.rng.choice(PAGES)
+            neighbours = list(range(first, first + self.rng.choice([1, 2, 9, 50])))
+            scattered = sorted(self.rng.sample(range(1, 47), 12))
+            lsn = self.rng.choice([self.log.lsn, self.rng.choice(self.log.chain).lsn])
+            yield Read(self, self.rng.choice([neighbours, scattered]), lsn)
 
 
 @dataclass
@@ -150,15 +150,15 @@ def unpacked_natively(reply: bytes, pages: list[int]) -> list[tuple[int, bytes]]
     return found and list(Versions(memoryview(found[0]).cast("Q"), found[1]))
 
 
-def flipped(data: bytes, dice: random.Random) -> bytes:
-    at = dice.randrange(len(data))
-    return data[:at] + bytes([data[at] ^ 1 << dice.randrange(8)]) + data[at + 1 :]
+def flipped(data: bytes, rng: random.Random) -> bytes:
+    at = rng.randrange(len(data))
+    return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
 
 
-def damaged(data: bytes, dice: random.Random) -> bytes:
-    at, size = dice.randrange(len(data)), dice.randint(1, 8)
-    replaced = data[:at] + dice.choice([b"\xff" * size, bytes(size), b""]) + data[at + size :]
-    return dice.choice([flipped(data, dice), flipped(data, dice), replaced, data[:at]])
+def damaged(data: bytes, rng: random.Random) -> bytes:
+    at, size = rng.randrange(len(data)), rng.randint(1, 8)
+    replaced = data[:at] + rng.choice([b"\xff" * size, bytes(size), b""]) + data[at + size :]
+    return rng.choice([flipped(data, rng), flipped(data, rng), replaced, data[:at]])
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -194,7 +194,7 @@ def test_a_damaged_reply_is_refused_or_unpacked_as_by_the_twin(seed: int) -> Non
     for read in segment.reads(10):
         reply = read.by_twin()
         for _ in range(60):
-            message = damaged(reply, segment.dice)
+            message = damaged(reply, segment.rng)
             native.reply_id(message)
             if (found := unpacked_natively(message, read.pages)) is not None:
                 assert found == unpacked_by_twin(message, read.pages)
@@ -213,7 +213,7 @@ def test_a_flipped_bit_in_a_layer_never_reaches_the_reply(seed: int) -> None:
     segment, refused = Segment(seed), 0
 
     def flipping(reader: LayerReader) -> SimpleNamespace:
-        return _with_handle(reader, read=lambda at, size: flipped(reader.file.read(at, size), segment.dice))
+        return _with_handle(reader, read=lambda at, size: flipped(reader.file.read(at, size), segment.rng))
 
     for read in segment.reads(30):
         reply = read.natively(flipping)
@@ -230,11 +230,11 @@ def test_the_search_survives_an_index_that_is_nonsense(seed: int) -> None:
     def confused(reader: LayerReader) -> SimpleNamespace:
         _, _, sparse, index_block, *_ = reader.search_handle
         changes = [
-            {"sparse": damaged(sparse, segment.dice)},
-            {"index_block": lambda number: damaged(index_block(number), segment.dice)},
-            {"blobs": segment.dice.randint(1, 3)},
+            {"sparse": damaged(sparse, segment.rng)},
+            {"index_block": lambda number: damaged(index_block(number), segment.rng)},
+            {"blobs": segment.rng.randint(1, 3)},
         ]
-        return _with_handle(reader, note_hole=lambda first, after: None, **segment.dice.choice(changes))
+        return _with_handle(reader, note_hole=lambda first, after: None, **segment.rng.choice(changes))
 
     for read in segment.reads(60):
         with suppress(CorruptPage):

@@ -45,24 +45,24 @@ class Writer:
         return framed, self.framer.next_lsn, self.redo.last_stamp
 
 
-def _content(dice, before):
-    at, size = dice.randrange(4096), dice.choice([1, 100, 2900, 3100, 4096])
-    changed = (before[:at] + dice.randbytes(size) + before[at + size :])[:4096]
-    return dice.choice([before, ZERO_PAGE, changed, changed, dice.randbytes(4096), dice.randbytes(64) * 64])
+def _content(rng, before):
+    at, size = rng.randrange(4096), rng.choice([1, 100, 2900, 3100, 4096])
+    changed = (before[:at] + rng.randbytes(size) + before[at + size :])[:4096]
+    return rng.choice([before, ZERO_PAGE, changed, changed, rng.randbytes(4096), rng.randbytes(64) * 64])
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_commits_become_the_same_frames(seed, monkeypatch):
-    dice, native, twin = random.Random(seed), Writer(), Writer()
+    rng, native, twin = random.Random(seed), Writer(), Writer()
     monkeypatch.setattr(frame, "FRAME_BYTES_MAX", [100, 9000, frame.FRAME_BYTES_MAX][seed % 3])
     monkeypatch.setattr(redo, "_WHOLE_ONE_IN", 8)
     known = [group * GROUP_PAGES + place for group in GROUPS for place in (*range(1, 60), GROUP_PAGES)]
     for writer in native, twin:
         writer.cache.commit(known[0], Version(0, ZERO_PAGE))  # storage has no record of this page
     for _ in range(15):
-        some = dice.sample(dice.choice([known, known[:60]]), dice.choice([0, 1, 1, 3, 60]))
-        pages = {page: _content(dice, (twin.cache.get(page) or (0, ZERO_PAGE))[1]) for page in some}
-        time_s = dice.uniform(1, 9)
+        some = rng.sample(rng.choice([known, known[:60]]), rng.choice([0, 1, 1, 3, 60]))
+        pages = {page: _content(rng, (twin.cache.get(page) or (0, ZERO_PAGE))[1]) for page in some}
+        time_s = rng.uniform(1, 9)
         with monkeypatch.context() as patch:
             patch.setattr(commit_framing, "frame_pages", None)
             expected = twin.commit(pages, time_s)
@@ -96,30 +96,30 @@ def test_a_wrong_commit_uses_no_lsn(page, content):
     assert writer.commit({1: ZERO_PAGE}) == Writer().commit({1: ZERO_PAGE})
 
 
-def _frames(dice):
+def _frames(rng):
     log = GroupLog()
-    for _ in range(dice.randint(1, 50)):
-        write = log.empty if dice.random() < 0.2 else log.write
-        write(dice.choice([dice.randint(1, 60), dice.randint(1, 2**32 - 1)]), cpl=dice.random() < 0.3)
-    return [frame_of(records) for records in cut(log.records, dice.choices(range(50), k=4))]
+    for _ in range(rng.randint(1, 50)):
+        write = log.empty if rng.random() < 0.2 else log.write
+        write(rng.choice([rng.randint(1, 60), rng.randint(1, 2**32 - 1)]), cpl=rng.random() < 0.3)
+    return [frame_of(records) for records in cut(log.records, rng.choices(range(50), k=4))]
 
 
-def _damaged(dice, data):
-    at = dice.randrange(len(data))
-    flipped = data[:at] + bytes([data[at] ^ 1 << dice.randrange(8)]) + data[at + 1 :]
-    return dice.choice([flipped, flipped, data[:at], data[:at] + dice.randbytes(9) + data[at:]])
+def _damaged(rng, data):
+    at = rng.randrange(len(data))
+    flipped = data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
+    return rng.choice([flipped, flipped, data[:at], data[:at] + rng.randbytes(9) + data[at:]])
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_message_gives_the_same_frames_or_none(seed):
-    dice = random.Random(seed)
-    frames = _frames(dice)
-    message = log_messages.encode_log(7, 1, dice.getrandbits(dice.randrange(65)), frames)
+    rng = random.Random(seed)
+    frames = _frames(rng)
+    message = log_messages.encode_log(7, 1, rng.getrandbits(rng.randrange(65)), frames)
     assert [data for _, data in native_log.read_log(message)[0]] == frames
     assert native_log.read_log(message) == log_messages.read_log(message)
     assert native_log.read_log(message + AppendRequest(beat=1).SerializeToString()) is None
     for _ in range(300):
-        damaged = _damaged(dice, message)
+        damaged = _damaged(rng, message)
         assert native_log.read_log(damaged) in (None, log_messages.read_log(damaged))
 
 
@@ -133,13 +133,13 @@ def test_a_frame_with_a_sound_checksum_and_impossible_lsns_is_refused(at, value)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_frames_get_the_same_index_or_none(seed):
-    dice = random.Random(seed)
-    frames = _frames(dice)
-    starts = [dice.choice([0, 16, dice.getrandbits(40)]) for _ in frames]
+    rng = random.Random(seed)
+    frames = _frames(rng)
+    starts = [rng.choice([0, 16, rng.getrandbits(40)]) for _ in frames]
     assert native_log.index_frames(frames, starts) == bulk_file.index_frames(frames, starts)
     for _ in range(100):
-        damaged, at = list(frames), dice.randrange(len(frames))
-        damaged[at] = _damaged(dice, frames[at])
+        damaged, at = list(frames), rng.randrange(len(frames))
+        damaged[at] = _damaged(rng, frames[at])
         if (index := native_log.index_frames(damaged, starts)) is not None:
             expected = bulk_file.index_frames(damaged, starts)
             assert index._replace(commit=index.commit.lsn) == expected._replace(commit=expected.commit.lsn)

@@ -114,8 +114,8 @@ class SegmentChooser:
 
     def _ask(self, read: _Read, member: Member, now_s: float) -> None:
         node = member.node
-        patience_s = hedge_after(self._latencies.of(node, now_s), read.weight, len(read.asked))
-        self._hedge_at(read, self._loop.time() + patience_s)
+        timeout_s = hedge_after(self._latencies.of(node, now_s), read.weight, len(read.asked))
+        self._hedge_at(read, self._loop.time() + timeout_s)
         request = read.asked[node] = _Request(self._stream(member.address), now_s)
         self._work[node] += read.weight
         request.id = request.stream.ask(read.wanted, partial(self._on_answer, read, node))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from runtime.clock import Clock
 from volume.errors import StaleEpoch, VolumeError
 from volume.ids import Epoch
-from volume.limits import BEAT_S, BUSY_BEAT_S, CALL_TIMEOUT_S, LEASE_S, STANDSTILL_S
+from volume.limits import BUSY_HEARTBEAT_S, CALL_TIMEOUT_S, HEARTBEAT_S, LEASE_S, STANDSTILL_S
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.lifetime import Lifetime
 from volume_client.writing.lease import Lease
@@ -24,7 +24,7 @@ class LeaseRenewer:
         """`on_layout` is called with each answer of the control plane."""
         self._longer = asyncio.Event()
         self.lease = Lease(self._longer.set)
-        self._pause_s = BEAT_S
+        self._pause_s = HEARTBEAT_S
         self._on_layout = on_layout
         self._epoch = epoch
         self._control = control
@@ -35,7 +35,7 @@ class LeaseRenewer:
     def pace(self, *, commits: bool) -> float:
         """Choose the pause until the next beat. With quick beats, a shorter lease outlasts the same standstill, and a
         newer writer waits less. An idle writer saves that work."""
-        self._pause_s = BUSY_BEAT_S if commits else BEAT_S
+        self._pause_s = BUSY_HEARTBEAT_S if commits else HEARTBEAT_S
         return self._pause_s
 
     def wanted(self) -> tuple[int, int]:

@@ -28,12 +28,12 @@ class MysqlParameters:
         self._folder = folder
         self._chosen = frozenset(chosen)
 
-    def prepare(self, wishes: DesiredParameters) -> None:
-        self.in_effect = {name: value for name, value in wishes.options.settings if name not in self._chosen}
+    def prepare(self, desired: DesiredParameters) -> None:
+        self.in_effect = {name: value for name, value in desired.options.settings if name not in self._chosen}
 
-    async def apply(self, wishes: DesiredParameters, defaults: Mapping[str, str]) -> AppliedParameters:
+    async def apply(self, desired: DesiredParameters, defaults: Mapping[str, str]) -> AppliedParameters:
         """`defaults`: the values of settings that the options do not name any more."""
-        options, wanted = wishes.options, dict(wishes.options.settings)
+        options, wanted = desired.options, dict(desired.options.settings)
         problems = [f"--set overrides {name}" for name in wanted if name in self._chosen]
         waiting = []
         with closing(root_session(self._folder)) as session:
@@ -47,8 +47,8 @@ class MysqlParameters:
                         problems.append(f"{name} is ignored: {error}")
                     else:
                         raise
-            if options.admin and wishes.awaits_accounts:
-                await _ensure_admin(session, options.admin, makes=wishes.makes_accounts)
+            if options.admin and desired.awaits_accounts:
+                await _ensure_admin(session, options.admin, makes=desired.makes_accounts)
         return AppliedParameters(options.version, tuple(waiting), "; ".join(problems))
 
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:

@@ -64,8 +64,8 @@ class GatewaySupport:
         self._takes_tokens = False
         self._verifier = ""
 
-    def take(self, wishes: DesiredParameters) -> None:
-        self._tokens.reached_at, self._takes_tokens = wishes.reached_at, wishes.options.tokens
+    def take(self, desired: DesiredParameters) -> None:
+        self._tokens.reached_at, self._takes_tokens = desired.reached_at, desired.options.tokens
 
     def close(self) -> None:
         self._session.close()

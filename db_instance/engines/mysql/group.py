@@ -67,12 +67,12 @@ _FIRST_ERROR: Final = """(SELECT data FROM performance_schema.error_log
   WHERE prio = 'Error' AND subsystem = 'Repl' AND logged >= %s ORDER BY logged LIMIT 1)"""
 
 
-def member_settings(orders: GroupAssignment, id: str) -> dict[str, str]:
-    ids = [each.id for each in orders.peers]
+def member_settings(assignment: GroupAssignment, id: str) -> dict[str, str]:
+    ids = [each.id for each in assignment.peers]
     of_plugin = {
         **_OF_PLUGIN,
-        "group_name": str(uuid.uuid5(uuid.NAMESPACE_OID, orders.identity)),
-        "local_address": orders.peers[ids.index(id)].address,
+        "group_name": str(uuid.uuid5(uuid.NAMESPACE_OID, assignment.identity)),
+        "local_address": assignment.peers[ids.index(id)].address,
     }
     named = {f"group_replication_{name}": value for name, value in of_plugin.items()}
     return {**_OF_SERVER, "auto_increment_offset": str(1 + ids.index(id)), **named}
@@ -87,13 +87,13 @@ class MysqlMember(Mysql):
         binaries: MysqlBinaries,
         settings: Mapping[str, str],
         clock: Clock,
-        orders: GroupAssignment,
+        assignment: GroupAssignment,
         id: str,
     ) -> None:
         super().__init__(place, binaries, settings, clock)
-        self._peers = orders.peers
+        self._peers = assignment.peers
         self._id = id
-        self._fixed = member_settings(orders, id)
+        self._fixed = member_settings(assignment, id)
         self._session = root_session(self._sandbox.folder)
         """Its statements may take long, so `activity` has another one."""
         self._entered_at: object = None

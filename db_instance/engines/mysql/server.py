@@ -107,18 +107,18 @@ class Mysql:
         overrides = copies.without_federated(self._of_user) if self._of_copy else {}
         return {**self._of_copy, **self._of_user, **overrides, **self._name_case.settings}
 
-    async def prepare(self, wishes: DesiredParameters) -> None:
+    async def prepare(self, desired: DesiredParameters) -> None:
         await self._name_case.load()
-        self._options.prepare(wishes)
-        self.for_gateways.take(wishes)
+        self._options.prepare(desired)
+        self.for_gateways.take(desired)
 
-    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
-        self.for_gateways.take(wishes)
+    async def apply(self, desired: DesiredParameters) -> AppliedParameters:
+        self.for_gateways.take(desired)
         applied = await self._options.apply(
-            wishes, with_defaults({**of_machine(self._place), **self._of_copy})
+            desired, with_defaults({**of_machine(self._place), **self._of_copy})
         )
         return self._name_case.reported(
-            applied, {**dict(wishes.options.settings), **self._chosen}.get(SETTING)
+            applied, {**dict(desired.options.settings), **self._chosen}.get(SETTING)
         )
 
     async def pending_upgrade(
@@ -174,7 +174,7 @@ class Mysql:
             self._of_copy = OF_COPY
         await self._start_replica(writer, READER)
 
-    async def start_follower(self, primary: Upstream, region: str) -> None:
+    async def start_secondary(self, primary: Upstream, region: str) -> None:
         await self.shipping.forget_final_position()
         await self.shipping.recall_last_commit()
         replication = await self._start_replica(primary, {**FOLLOWER, **FOLLOWING})

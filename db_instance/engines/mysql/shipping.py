@@ -78,7 +78,7 @@ class BinlogShipping:
 
     async def can_follow(self, partings: Sequence[str]) -> bool:
         executed = await self._executed_at_rest() if partings else gtids.NONE
-        return all(gtids.is_within(executed, parting) for parting in partings)
+        return all(gtids.is_within(executed, divergence) for divergence in partings)
 
     async def final_position(self) -> str:
         return await self._data.note(_FINAL)

@@ -68,28 +68,28 @@ class PostgresParameters:
         self._clock = clock
         self._monitor = Monitor(sessions, clock)
         self._turn = asyncio.Lock()
-        self._wishes = DesiredParameters()
+        self._desired = DesiredParameters()
         self._access = HbaRules()
         self._stamp = self._read_stamp = ""
         """Of the files that were written last, and of those that the server is known to have read."""
 
-    async def prepare(self, wishes: DesiredParameters) -> None:
-        self.at_start = of_options(wishes.options)
+    async def prepare(self, desired: DesiredParameters) -> None:
+        self.at_start = of_options(desired.options)
         self._access = HbaRules((self._sessions.hint.user,))
-        await self._take(wishes)
+        await self._take(desired)
         self._read_stamp = self._write()
 
     def trusted_extensions(self) -> dict[str, Path]:
         """Copies of control files, by the path at which the server sees them. They let the admin create the extensions."""
-        names = admin.EXTENSIONS if self._wishes.options.admin else ()
+        names = admin.EXTENSIONS if self._desired.options.admin else ()
         return {
             str(file): self._sandbox.folder.write(file.name, file.read_bytes() + b"\ntrusted = true\n")
             for file in self._sandbox.binaries.control_files(names)
         }
 
-    async def apply(self, wishes: DesiredParameters) -> AppliedParameters:
-        await self._take(wishes)
-        options = wishes.options
+    async def apply(self, desired: DesiredParameters) -> AppliedParameters:
+        await self._take(desired)
+        options = desired.options
         try:
             async with self._turn:
                 await self._look_at_roles()
@@ -97,8 +97,8 @@ class PostgresParameters:
             if not (options.admin or options.tokens or options.settings or self.at_start):
                 return AppliedParameters(options.version)
             async with await self._sessions.connect() as session:
-                if wishes.awaits_accounts and not await admin.has_accounts(session, options):
-                    if not wishes.makes_accounts:
+                if desired.awaits_accounts and not await admin.has_accounts(session, options):
+                    if not desired.makes_accounts:
                         raise NotYet("the writer's accounts have not arrived yet")
                     await admin.make_accounts(session, options)
                 return await self._outcome(session)
@@ -107,7 +107,7 @@ class PostgresParameters:
 
     def name_as_writer(self) -> None:
         """The server reads it at its next SIGHUP."""
-        self._wishes = as_next_writer(self._wishes)
+        self._desired = as_next_writer(self._desired)
         self._write()
 
     async def follow_roles(self) -> None:
@@ -127,11 +127,11 @@ class PostgresParameters:
         else:
             self._monitor.close()
 
-    async def _take(self, wishes: DesiredParameters) -> None:
-        options = wishes.options
-        self._tokens.reached_at = wishes.reached_at
+    async def _take(self, desired: DesiredParameters) -> None:
+        options = desired.options
+        self._tokens.reached_at = desired.reached_at
         bind_port = await self._tokens.port() if options.tokens else 0
-        self._wishes = wishes
+        self._desired = desired
         self._access = self._access._replace(
             admin=options.admin.user if options.admin else "",
             bind_port=bind_port,
@@ -140,8 +140,8 @@ class PostgresParameters:
 
     def _write(self) -> str:
         """Write the files if they differ. Returns their stamp."""
-        options, access = self._wishes.options, self._access
-        settings = {**of_options(options), **topology_settings(self._wishes)}
+        options, access = self._desired.options, self._access
+        settings = {**of_options(options), **topology_settings(self._desired)}
         stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
         if stamp != self._stamp:
             self._sandbox.folder.write_options(configuration({**settings, _STAMP: stamp}), access)
@@ -165,7 +165,7 @@ class PostgresParameters:
             await self._clock.sleep(_POLL_S)
 
     async def _outcome(self, session: psycopg.AsyncConnection) -> AppliedParameters:
-        options = self._wishes.options
+        options = self._desired.options
         wanted = {*of_options(options), *(["ssl"] if options.tokens else [])}
         rows = await (await session.execute(_SOURCES, [[*wanted, *self.at_start]])).fetchall()
         beaten = {name: "ALTER SYSTEM" for name, _, altered in rows if altered}

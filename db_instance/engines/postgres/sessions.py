@@ -23,7 +23,7 @@ MAINTENANCE: Final = "postgres"
 IS_OPEN: Final = "datallowconn AND datconnlimit <> -2"
 """A condition on pg_database. The limit -2 marks a database that is half dropped."""
 
-OPEN_A_DOOR: Final = (
+RESTORE_LOGIN: Final = (
     "UPDATE pg_authid SET rolsuper = true, rolcanlogin = true"
     " WHERE oid = 10 AND NOT EXISTS (SELECT FROM pg_authid WHERE rolsuper AND rolcanlogin);"
     " UPDATE pg_database SET datallowconn = true"

@@ -95,14 +95,14 @@ class WalShipping:
         if parts:
             self._own_timeline = int((await self._data.note(_MARK)).split()[1])
 
-    async def must_part(self) -> bool:
+    async def must_diverge(self) -> bool:
         """Must the next start begin a timeline?"""
         return bool(self._own_timeline) and not await self._data.history(self._own_timeline)
 
     async def can_follow(self, partings: Sequence[str]) -> bool:
         control = await self._control()
-        for parting in partings:
-            timeline, position = map(_number, parting.partition(":")[::2])
+        for divergence in partings:
+            timeline, position = map(_number, divergence.partition(":")[::2])
             if (
                 await self._data.last_timeline(control) > timeline
                 or lsn_bytes(control["Latest checkpoint location"]) >= position
@@ -147,7 +147,7 @@ class WalShipping:
         row = await self._ask(_PROGRESS)
         found = Progress(True, str(row.position), reached=bool(awaits) and row.position >= _number(awaits))
         if not row.follows:
-            return found._replace(parting=await self._parting())
+            return found._replace(parting=await self._divergence())
         has_all = row.known_end is not None and row.position >= row.known_end
         self._complete_s = max(self._complete_s, row.repeated_s, row.sent_s if has_all else 0.0)
         if row.sent_s is None:
@@ -172,7 +172,7 @@ class WalShipping:
     def close(self) -> None:
         self._monitor.close()
 
-    async def _parting(self) -> str:
+    async def _divergence(self) -> str:
         if not self._own_timeline:
             return ""
         parent, position, *_ = (await self._data.history(self._own_timeline)).splitlines()[-1].split()

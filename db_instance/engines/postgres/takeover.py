@@ -64,7 +64,7 @@ class Takeover:
     async def was_copied(self) -> bool:
         return bool(await self._data.note(_OWNER))
 
-    async def note_follower(self) -> None:
+    async def note_secondary(self) -> None:
         """Call this before the volume follows another region."""
         if await self._data.note(_PENDING) != (followed := await self._followed()):
             await self._data.write_note(_PENDING, followed)

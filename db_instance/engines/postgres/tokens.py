@@ -28,10 +28,10 @@ _REASON_BYTES_MAX: Final = 100
 
 
 class TokenServer(TokenCheck):
-    def __init__(self, key_file: Path | None, people: AccessClient | None = None) -> None:
-        super().__init__(key_file, people)
+    def __init__(self, key_file: Path | None, access_client: AccessClient | None = None) -> None:
+        super().__init__(key_file, access_client)
         self._server: asyncio.Server | None = None
-        self._lobby = PendingConnections()
+        self._pending_connections = PendingConnections()
 
     async def port(self) -> int:
         """The first call starts the server."""
@@ -43,7 +43,7 @@ class TokenServer(TokenCheck):
             self._server.close()
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        pending = self._lobby.holding(writer.transport.abort, Caller())
+        pending = self._pending_connections.holding(writer.transport.abort, Caller())
         with closing(writer), suppress(ValueError, EOFError, OSError), pending:
             async with asyncio.timeout(_REQUEST_S):
                 number, request = _parts(await _read_message(reader), _INTEGER, _BIND)

@@ -58,25 +58,25 @@ _UNDISTURBING: Final = "SET lock_timeout = '200ms'; SET session_replication_role
 """Clients do not queue behind this session, and users' event triggers do not fire."""
 
 
-def topology_settings(wishes: DesiredParameters) -> dict[str, str]:
-    hosts = dict(wishes.siblings)
+def topology_settings(desired: DesiredParameters) -> dict[str, str]:
+    hosts = dict(desired.siblings)
     return {
         "rds.extensions": "aurora_stat_utils",
-        "sixfold.host": hosts.get(wishes.own, ""),
-        "sixfold.writer": wishes.writer,
+        "sixfold.host": hosts.get(desired.own, ""),
+        "sixfold.writer": desired.writer,
         "sixfold.instances": json.dumps(hosts),
     }
 
 
-def as_next_writer(wishes: DesiredParameters) -> DesiredParameters:
+def as_next_writer(desired: DesiredParameters) -> DesiredParameters:
     """What a reader tells searching drivers (searchers.py) before it restarts as the writer.
 
     It also lists its address as one number. The wrapper takes that for a new host, and so opens a new session.
     """
-    siblings = wishes.siblings
+    siblings = desired.siblings
     with suppress(ValueError, KeyError):
-        siblings += (Sibling(f"{wishes.own} again", str(int(IPv4Address(dict(siblings)[wishes.own])))),)
-    return wishes._replace(writer=wishes.own, siblings=siblings)
+        siblings += (Sibling(f"{desired.own} again", str(int(IPv4Address(dict(siblings)[desired.own])))),)
+    return desired._replace(writer=desired.own, siblings=siblings)
 
 
 async def install_everywhere(sessions: Sessions) -> None:

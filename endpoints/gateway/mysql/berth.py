@@ -8,16 +8,23 @@ from contextlib import suppress
 from typing import Final
 
 from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import PATIENCE_S, TICK_S, NoWriter, PinState, VolumeReplaced, is_same_writer
+from endpoints.gateway.gate import (
+    TICK_S,
+    WRITER_TIMEOUT_S,
+    NoWriter,
+    PinState,
+    VolumeReplaced,
+    is_same_writer,
+)
 from endpoints.gateway.mysql import state, texts, tokens
 from endpoints.gateway.mysql.diagnostics import FOUND_ROWS_MAX, ROW_COUNT_MAX, RowCounts, restore_counts
 from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.login import LOGIN_S, Credentials
-from endpoints.gateway.mysql.packets import Command, Refused, refusal
+from endpoints.gateway.mysql.packets import Command, Refused, mysql_error
 from endpoints.gateway.mysql.prepared import PreparedStatements
 from endpoints.gateway.mysql.state import SHUTTING_DOWN, CannotMove, MysqlState
 from endpoints.gateway.rules import LoginRulesCache
-from endpoints.gateway.wire import Connection, wire_to
+from endpoints.gateway.wire import Connection, connect_to_engine
 from runtime.events import get_logger
 from runtime.transport import Transport
 from volume.endpoint import Target
@@ -38,7 +45,7 @@ _REPEATED_MAX: Final = 8
 
 
 class Backend:
-    """The backend of one client, which implements `GatewaySession`. `nudge` wakes the session's task."""
+    """The backend of one client, which implements `GatewaySession`. `wake` wakes the session's task."""
 
     def __init__(
         self,
@@ -47,7 +54,7 @@ class Backend:
         transport: Transport,
         client: Connection,
         credentials: Credentials,
-        nudge: Callable[[], None],
+        wake: Callable[[], None],
     ) -> None:
         self.credentials = credentials
         self.link: ServerConnection | None = None
@@ -73,7 +80,7 @@ class Backend:
         self._tls = tls
         self._transport = transport
         self._client = client
-        self._nudge = nudge
+        self._wake = wake
         self._writer: Target | None = None
         self._volume = 0
         """The volume that the session has used."""
@@ -92,7 +99,7 @@ class Backend:
         self._is_asked = False
         if not self.is_busy:
             self._unpin()
-            self._nudge()
+            self._wake()
 
     def on_writer(self, writer: Target) -> None:
         if self.link is not None and not is_same_writer(self.link.target, writer):
@@ -101,15 +108,15 @@ class Backend:
     def on_tick(self, now_s: float) -> None:
         works = self.is_busy or not self.idle_ticks or (self.link and self.link.in_transaction)
         if works and not self._is_quiet:
-            self._gate.note_use()
+            self._gate.record_activity()
         if not self.is_busy:
             self.idle_ticks += 1
             if self.should_park:
-                self._nudge()
+                self._wake()
 
     @property
     def _is_quiet(self) -> bool:
-        return self._program in self._gate.outlook.quiet_clients
+        return self._program in self._gate.route.quiet_clients
 
     def note_change(self, repeatable: bytes = b"") -> None:
         """Record a command that may change the state. `repeatable` is its query, if it succeeded and may be
@@ -126,8 +133,8 @@ class Backend:
     @property
     def is_resumable(self) -> bool:
         """Whether the session is parked and nothing known prevents it from continuing."""
-        gate = self._gate
-        return not (self.link or self.left_by_force or gate.outlook.stopped or gate.has_left(self._volume))
+        proxy = self._gate
+        return not (self.link or self.left_by_force or proxy.route.stopped or proxy.has_left(self._volume))
 
     @property
     def can_ask_unnoticed(self) -> bool:
@@ -154,9 +161,7 @@ class Backend:
             return False
         if self._gate.holds or self.idle_ticks < _IDLE_TICKS:
             return self._gate.holds
-        return self.can_ask_unnoticed or (
-            self._gate.outlook.may_pause and self.idle_ticks >= _LONG_IDLE_TICKS
-        )
+        return self.can_ask_unnoticed or (self._gate.route.may_pause and self.idle_ticks >= _LONG_IDLE_TICKS)
 
     async def park(self) -> None:
         """Capture the state, and disconnect from the writer only for a client hold or to allow auto-pause.
@@ -172,16 +177,16 @@ class Backend:
             if link.in_transaction:
                 return
             self.status = link.status
-            if self._since is None and not await self._learn_state(link):
+            if self._since is None and not await self._capture_state(link):
                 return
-        if not (self._gate.holds or self._gate.outlook.may_pause):
+        if not (self._gate.holds or self._gate.route.may_pause):
             self._is_asked = True
             return
         self.link, self.has_forgotten, self._is_pinned = None, True, False
         link.close()
         self._gate.place(self, PinState.PARKED)
 
-    async def _learn_state(self, link: ServerConnection) -> bool:
+    async def _capture_state(self, link: ServerConnection) -> bool:
         self._counts = None
         can_move = await self._capture(link)
         await self._restore_counts(link)
@@ -237,14 +242,16 @@ class Backend:
     async def attach(self) -> tuple[ServerConnection, bytes]:
         """Connect to the writer, and return the connection and the server's OK packet. Raises Refused."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WRITER_TIMEOUT_S):
                 while True:
                     self._gate.place(self, PinState.PARKED)
                     if found := await self._try(await self._serving_writer()):
                         return found
                     self._gate.place(self, PinState.PARKED)
                     await self._gate.news(_AGAIN_S)
-        raise refusal(SHUTTING_DOWN, "08S01", f"No writer has been available for {PATIENCE_S:.0f} s")
+        raise mysql_error(
+            SHUTTING_DOWN, "08S01", f"No writer has been available for {WRITER_TIMEOUT_S:.0f} s"
+        )
 
     async def _serving_writer(self) -> Target:
         name = self._program or self.credentials.hello.user.decode(errors="replace")
@@ -253,10 +260,10 @@ class Backend:
             writer = await self._gate.writer(who, self._volume if self._writer else 0)
         except VolumeReplaced as error:
             self._gate.counts["ended"] += 1
-            raise refusal(1152, "08S01", f"The session was closed: {error}") from error
+            raise mysql_error(1152, "08S01", f"The session was closed: {error}") from error
         except NoWriter as error:
-            raise refusal(3032, "HY000", f"No writer: {error}") from error
-        self._volume = self._gate.outlook.volume or self._volume
+            raise mysql_error(3032, "HY000", f"No writer: {error}") from error
+        self._volume = self._gate.route.volume or self._volume
         return writer
 
     async def _try(self, writer: Target) -> tuple[ServerConnection, bytes] | None:
@@ -270,13 +277,15 @@ class Backend:
                     self.credentials = await tokens.redeem(self._transport, writer, self.credentials)
                 rules = await self._rules.refresh() if self._client.has_tls else None
                 tls = self._tls.for_engines(verifies=not (rules and rules.is_users_own))
-                if self._gate.outlook.writer != writer:
+                if self._gate.route.writer != writer:
                     return None
-                link = self.link = ServerConnection(await wire_to(writer.sql, self._client.host), writer)
-                accepted = await link.log_in(self._login(), tls, self._nudge)
+                link = self.link = ServerConnection(
+                    await connect_to_engine(writer.sql, self._client.host), writer
+                )
+                accepted = await link.log_in(self._login(), tls, self._wake)
             await self._resume(link)
         except PermissionError as error:
-            raise refusal(1130, "HY000", f"This host is not allowed to connect: {error}") from error
+            raise mysql_error(1130, "HY000", f"This host is not allowed to connect: {error}") from error
         except (OSError, Refused) as error:
             if isinstance(error, Refused) and error.number != SHUTTING_DOWN:
                 raise
@@ -295,7 +304,7 @@ class Backend:
     async def _resume(self, link: ServerConnection) -> None:
         assert self._since is not None
         if self.left_by_force and is_same_writer(self.left_by_force, link.target):
-            raise refusal(3169, "HY000", "Session was killed")
+            raise mysql_error(3169, "HY000", "Session was killed")
         try:
             if self._state is not None:
                 await state.restore(link, self._state, self.statements)
@@ -306,7 +315,9 @@ class Backend:
             if isinstance(error, Refused) and error.number == SHUTTING_DOWN:
                 raise
             self._gate.counts["ended"] += 1
-            raise refusal(1152, "08S01", f"The session cannot continue on the new writer: {error}") from error
+            raise mysql_error(
+                1152, "08S01", f"The session cannot continue on the new writer: {error}"
+            ) from error
 
     def _drop_link(self) -> None:
         link, self.link = self.link, None
@@ -326,7 +337,7 @@ class Backend:
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_WRITER_IS_GONE_S):
-                while self._gate.outlook.writer == writer:
+                while self._gate.route.writer == writer:
                     await self._gate.news(_WRITER_IS_GONE_S)
             self._gate.counts["ended"] += 1
             self._gate.forget(self)  # triggers a report of the counts

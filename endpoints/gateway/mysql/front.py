@@ -19,10 +19,10 @@ from endpoints.gateway.mysql.login import (
     new_nonce,
     password_of,
 )
-from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, refusal
+from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, mysql_error
 from endpoints.gateway.mysql.session import ClientSession
 from endpoints.gateway.rules import LoginRulesCache
-from endpoints.gateway.wire import Connection, wire_to
+from endpoints.gateway.wire import Connection, connect_to_engine
 from runtime.transport import Transport
 from volume.database import EngineName
 
@@ -36,11 +36,11 @@ _LOOK_S: Final = 1.0
 class MysqlStartupHandler:
     """The startup handler for the MySQL clients of one cluster."""
 
-    def __init__(self, gate: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
-        self._gate = gate
+    def __init__(self, proxy: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
+        self._gate = proxy
         self._tls = tls
         self._transport = transport
-        self._rules = LoginRulesCache(gate, transport)
+        self._rules = LoginRulesCache(proxy, transport)
         self._server: ServerTraits | None = None
         """The server properties from the writer's latest greeting."""
         self._sessions: dict[int, ClientSession] = {}
@@ -58,17 +58,17 @@ class MysqlStartupHandler:
         except Refused as error:
             dialogue.send(error.payload)
         except ValueError:
-            dialogue.send(refusal(1043, "08S01", "Bad handshake").payload)
+            dialogue.send(mysql_error(1043, "08S01", "Bad handshake").payload)
         client.close()
 
     async def _look(self, client: Connection) -> ServerTraits:
         """Read the writer's greeting if it serves. A connection without a login neither waits for a writer
         nor resumes the cluster.
         """
-        if (writer := self._gate.outlook.writer) and writer.serves:
+        if (writer := self._gate.route.writer) and writer.serves:
             with suppress(OSError, Refused, ValueError):
                 async with asyncio.timeout(_LOOK_S):
-                    with closing(await wire_to(writer.sql, client.host)) as wire:
+                    with closing(await connect_to_engine(writer.sql, client.host)) as wire:
                         self._server = (await greeting_of(LoginExchange(wire))).server
         return self._server or ServerTraits()
 
@@ -84,13 +84,15 @@ class MysqlStartupHandler:
     async def _run(self, dialogue: LoginExchange, credentials: Credentials, greeting: Greeting) -> bytes:
         """Run one user's session, and return the result of `ClientSession.run`."""
         client, inbox = dialogue.wire, InputBuffer(dialogue.wire)
-        berth = Backend(self._rules, self._tls, self._transport, client, credentials, inbox.nudge)
-        session = ClientSession(client, inbox, berth, self._transport, self._sessions)
+        backend = Backend(self._rules, self._tls, self._transport, client, credentials, inbox.wake)
+        session = ClientSession(client, inbox, backend, self._transport, self._sessions)
         try:
-            link, accepted = await berth.attach()
+            link, accepted = await backend.attach()
             self._server = link.greeting.server
             if (greeting.server.status ^ self._server.status) & AUTOCOMMIT:  # drivers rely on the greeting
-                raise refusal(1043, "08S01", "The new writer has a different autocommit default: reconnect")
+                raise mysql_error(
+                    1043, "08S01", "The new writer has a different autocommit default: reconnect"
+                )
             dialogue.send(accepted)
             dialogue.end_login()
             self._sessions[greeting.connection_id] = session
@@ -98,4 +100,4 @@ class MysqlStartupHandler:
         finally:
             self._sessions.pop(greeting.connection_id, None)
             inbox.close()
-            berth.close()
+            backend.close()

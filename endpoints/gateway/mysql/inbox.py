@@ -103,14 +103,14 @@ class InputBuffer:
         await self.news()
 
     def news(self) -> asyncio.Future[None]:
-        """Return a future that completes at the next data or `nudge`."""
+        """Return a future that completes at the next data or `wake`."""
         if self._is_paused:
             self._is_paused = False
             self._client.resume()
         self._arrival = asyncio.get_running_loop().create_future()
         return self._arrival
 
-    def nudge(self) -> None:
+    def wake(self) -> None:
         if self._arrival is not None and not self._arrival.done():
             self._arrival.set_result(None)
 
@@ -120,7 +120,7 @@ class InputBuffer:
             self._is_paused = True
             self._client.pause()
         self._stop_timer()
-        self.nudge()
+        self.wake()
 
     def _stop_timer(self) -> None:
         if self._half_packet is not None:

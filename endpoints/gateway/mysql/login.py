@@ -32,9 +32,9 @@ from endpoints.gateway.mysql.packets import (
     OK,
     PayloadReader,
     Refused,
+    mysql_error,
     number,
     packet,
-    refusal,
 )
 from endpoints.gateway.wire import Connection
 
@@ -85,7 +85,9 @@ def new_nonce() -> bytes:
 
 
 def denied(hello: HandshakeResponse, reason: str) -> Refused:
-    return refusal(1045, "28000", f"Access denied for user '{hello.user.decode(errors='replace')}': {reason}")
+    return mysql_error(
+        1045, "28000", f"Access denied for user '{hello.user.decode(errors='replace')}': {reason}"
+    )
 
 
 @cache

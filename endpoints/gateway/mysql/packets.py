@@ -59,7 +59,7 @@ class Refused(Exception):
         self.number = number(payload[1:3])
 
 
-def refusal(code: int, state: str, message: str) -> Refused:
+def mysql_error(code: int, state: str, message: str) -> Refused:
     return Refused(bytes([ERROR]) + code.to_bytes(2, "little") + f"#{state}{message}".encode())
 
 

@@ -18,10 +18,10 @@ from endpoints.gateway.mysql.packets import (
     PAYLOAD_BYTES_MAX,
     Command,
     Refused,
+    mysql_error,
     number,
     ok,
     packet,
-    refusal,
 )
 from endpoints.gateway.mysql.prepared import PreparedStatement, PreparedStatements, TextContext, for_server
 from endpoints.gateway.wire import Connection
@@ -40,7 +40,7 @@ _LOOK_BACK_S: Final = 0.02
 """How long a client hold waits for a query that reads the previous statement's diagnostics."""
 _LOOKS_BACK_MAX: Final = 4
 
-_FORGOTTEN: Final = refusal(
+_FORGOTTEN: Final = mysql_error(
     1105,
     "HY000",
     "The session has changed its connection, so the last statement's counts and warnings are lost",
@@ -56,16 +56,16 @@ class ClientSession:
         self,
         client: Connection,
         inbox: InputBuffer,
-        berth: Backend,
+        backend: Backend,
         transport: Transport,
         sessions: Mapping[int, "ClientSession"],
     ) -> None:
         self._client = client
         self._inbox = inbox
-        self._berth = berth
+        self._backend = backend
         self._transport = transport
         self._sessions = sessions
-        self._looks_back = 0
+        self._reads_diagnostics = 0
         self._is_killed = False
 
     async def run(self) -> bytes:
@@ -73,16 +73,16 @@ class ClientSession:
 
         Raises OSError and Refused.
         """
-        berth, inbox = self._berth, self._inbox
+        backend, inbox = self._backend, self._inbox
         inbox.open(self._on_client_eof)
         # A server runs what a client has sent before it closed.
         while ((start := inbox.start()) or not self._client.is_at_eof) and not self._is_killed:
-            link = berth.link
+            link = backend.link
             if link is not None and link.wire.is_lost:
-                berth.on_link_lost()
-            elif berth.should_park and not await self._may_look_back():
-                self._looks_back = 0
-                await berth.park()
+                backend.on_link_lost()
+            elif backend.should_park and not await self._may_look_back():
+                self._reads_diagnostics = 0
+                await backend.park()
             elif (start := start or inbox.start()) is None:
                 if not self._client.is_at_eof:
                     await inbox.news()
@@ -95,20 +95,20 @@ class ClientSession:
                 inbox.drop()
                 self._client.write(packet(answer, 1))
             elif link is not None:
-                berth.is_busy = True
+                backend.is_busy = True
                 await self._pass(link, start)
-                berth.is_busy = False
+                backend.is_busy = False
             elif start[0] == Command.CLOSE_STATEMENT and len(start) < START_BYTES:
                 inbox.drop()
-                berth.statements.remove(start)
+                backend.statements.remove(start)
             else:
-                await berth.attach()
+                await backend.attach()
         return b""
 
     def _on_client_eof(self) -> None:
         """Pass the client's EOF on once the server has the last command."""
-        self._inbox.nudge()
-        if self._berth.is_busy and (link := self._berth.link) is not None and self._inbox.is_empty:
+        self._inbox.wake()
+        if self._backend.is_busy and (link := self._backend.link) is not None and self._inbox.is_empty:
             (link.wire.close if self._client.is_lost else link.wire.write_eof)()
 
     async def _may_look_back(self) -> bool:
@@ -117,29 +117,29 @@ class ClientSession:
         SELECT ROW_COUNT() and SHOW WARNINGS belong to the statement before them, so a client hold lets them
         pass.
         """
-        if self._berth.has_forgotten or self._looks_back >= _LOOKS_BACK_MAX:
+        if self._backend.has_forgotten or self._reads_diagnostics >= _LOOKS_BACK_MAX:
             return False
-        if self._inbox.start() is None and not self._berth.idle_ticks:
+        if self._inbox.start() is None and not self._backend.idle_ticks:
             await asyncio.wait([self._inbox.news()], timeout=_LOOK_BACK_S)
-        self._looks_back += 1
-        return (start := self._inbox.start()) is not None and texts.looks_back(self._text_of(start))
+        self._reads_diagnostics += 1
+        return (start := self._inbox.start()) is not None and texts.reads_diagnostics(self._text_of(start))
 
     def _text_of(self, start: bytes) -> bytes:
-        if start[0] == Command.EXECUTE and (statement := self._berth.statements.named_by(start)):
+        if start[0] == Command.EXECUTE and (statement := self._backend.statements.named_by(start)):
             return statement.text
         return start[1:] if start[0] in (Command.QUERY, Command.PREPARE) else b""
 
     def _own_answer(self, start: bytes) -> bytes:
         """Return the gateway's own response, or empty bytes if the server must respond."""
-        berth = self._berth
-        if start[0] == Command.PING and len(start) == 1 and berth.is_resumable:
-            return ok(berth.status)  # a pool's health check must not resume the cluster
-        if berth.has_forgotten and start[0] != Command.PREPARE and len(start) < START_BYTES:
-            return _FORGOTTEN.payload if berth.has_lost_answer_to(self._text_of(start)) else b""
+        backend = self._backend
+        if start[0] == Command.PING and len(start) == 1 and backend.is_resumable:
+            return ok(backend.status)  # a pool's health check must not resume the cluster
+        if backend.has_forgotten and start[0] != Command.PREPARE and len(start) < START_BYTES:
+            return _FORGOTTEN.payload if backend.has_lost_answer_to(self._text_of(start)) else b""
         return b""
 
     async def _pass(self, link: ServerConnection, start: bytes) -> None:
-        berth, command = self._berth, start[0]
+        backend, command = self._backend, start[0]
         if command == Command.QUERY:
             await self._query(link, start)
         elif command in _OF_STATEMENT:
@@ -153,7 +153,7 @@ class ClientSession:
             await self._pipe(link)
         else:
             await self._other(link, start)
-        berth.idle_ticks = 0
+        backend.idle_ticks = 0
 
     async def _exchange(
         self, link: ServerConnection, start: bytes, parts: list[bytes] | None = None
@@ -171,38 +171,38 @@ class ClientSession:
             await self._inbox.pass_file(link.wire)
             await link.until_answered(answer)
         if start[0] in (Command.QUERY, Command.EXECUTE) or answer.failed:
-            berth = self._berth
-            berth.has_failed, berth.has_forgotten = answer.failed, False
-            berth.affected_rows = answer.affected_rows
-            keeps_warnings = berth.has_warnings and self._reads_warnings(start)
-            berth.has_warnings = answer.failed or answer.warnings > 0 or keeps_warnings
+            backend = self._backend
+            backend.has_failed, backend.has_forgotten = answer.failed, False
+            backend.affected_rows = answer.affected_rows
+            keeps_warnings = backend.has_warnings and self._reads_warnings(start)
+            backend.has_warnings = answer.failed or answer.warnings > 0 or keeps_warnings
         return answer
 
     def _reads_warnings(self, start: bytes) -> bool:
         return bool(texts.SHOWS_WARNINGS.match(texts.without_comments(self._text_of(start)[:1024])))
 
     async def _query(self, link: ServerConnection, start: bytes) -> None:
-        berth, is_whole = self._berth, len(start) < START_BYTES
-        if berth.statements.without_context and (not is_whole or texts.may_change_context(start[1:])):
+        backend, is_whole = self._backend, len(start) < START_BYTES
+        if backend.statements.without_context and (not is_whole or texts.may_change_context(start[1:])):
             await self._learn_context(link, start[1:])
         if not texts.NOTABLE.match(start, 1):
             await self._exchange(link, start)
-            return berth.note_change()
+            return backend.note_change()
         text = start[1:]
         if is_whole and texts.REPEATABLE.match(text):  # a plain COMMIT needs no other pattern
-            return berth.note_change(b"" if (await self._exchange(link, start)).failed else text)
+            return backend.note_change(b"" if (await self._exchange(link, start)).failed else text)
         bare = texts.without_comments(text)
         if is_whole and (kill := texts.KILL.match(bare)):
             start = self._kill(int(kill[2]), only_query=bool(kill[1])) or start
         elif is_whole and (marking := texts.TOKEN_ACCOUNT.match(bare)):
-            start = start[:1] + await tokens.marking_for_server(self._transport, link.target, text, marking)
+            start = start[:1] + await tokens.rewrite_iam_account(self._transport, link.target, text, marking)
         elif is_whole and (named := texts.PREPARE.match(bare)):
-            berth.statements.add_named(named[1].decode(), text)
+            backend.statements.add_named(named[1].decode(), text)
             link.statements_named += 1
         answer = await self._exchange(link, start)
         if not answer.failed and texts.CREATE_TABLE.match(bare):
             link.tables_created += 1
-        berth.note_change(text if is_whole and not answer.failed and texts.REPEATABLE.match(bare) else b"")
+        backend.note_change(text if is_whole and not answer.failed and texts.REPEATABLE.match(bare) else b"")
 
     def _kill(self, id: int, *, only_query: bool) -> bytes:
         """Translate a KILL of an ID that the gateway assigned; otherwise return empty bytes.
@@ -211,9 +211,9 @@ class ClientSession:
         """
         if (victim := self._sessions.get(id)) is None:
             return b""
-        if (link := victim._berth.link) is not None and link.is_open:
+        if (link := victim._backend.link) is not None and link.is_open:
             text = b"KILL %b %d" % (b"QUERY" if only_query else b"CONNECTION", link.greeting.connection_id)
-        elif victim._berth.credentials.hello.user == self._berth.credentials.hello.user:
+        elif victim._backend.credentials.hello.user == self._backend.credentials.hello.user:
             text = b"DO 0"
             if not only_query:
                 victim._is_killed = True
@@ -225,31 +225,33 @@ class ClientSession:
     async def _learn_context(self, link: ServerConnection, next_text: bytes) -> TextContext | None:
         """Ask for the session's context, unless that could change the result of the client's next statement."""
         context, may_look_back = None, texts.EXECUTE.match(texts.without_comments(next_text))
-        if self._berth.can_ask_unnoticed or not (may_look_back or texts.looks_back(next_text)):
+        if self._backend.can_ask_unnoticed or not (may_look_back or texts.reads_diagnostics(next_text)):
             with suppress(Refused):
                 context, counts = await state.context_of(link)
                 await restore_counts(link, counts)
-        self._berth.statements.set_context(context)
+        self._backend.statements.set_context(context)
         return context
 
     async def _prepare(self, link: ServerConnection, start: bytes) -> None:
         text, parts = start[1:], list[bytes]()
-        self._berth.note_change()
+        self._backend.note_change()
         answer = await self._exchange(link, start, parts)
         whole, is_short = b"".join(parts), len(start) < START_BYTES
         if not answer.failed:
             may_change = not is_short or texts.may_change_context(text)
-            whole = self._berth.statements.add(whole, text if is_short else b"", may_change)
+            whole = self._backend.statements.add(whole, text if is_short else b"", may_change)
         self._client.write(whole)
 
     async def _use_statement(self, link: ServerConnection, start: bytes) -> None:
-        command, statement = start[0], self._berth.statements.named_by(start)
-        self._berth.note_change()
+        command, statement = start[0], self._backend.statements.named_by(start)
+        self._backend.note_change()
         if statement is not None and (statement.error or statement.may_change_context):
             await self._before_use(link, command, statement)
         sent = for_server(start, statement)
         if len(sent) > len(start) and self._inbox.size + len(sent) - len(start) >= PAYLOAD_BYTES_MAX:
-            raise refusal(1153, "08S01", "After a failover, parameters of 16 MB must come with their types")
+            raise mysql_error(
+                1153, "08S01", "After a failover, parameters of 16 MB must come with their types"
+            )
         if command in _UNANSWERED:
             await self._inbox.pass_command(link.wire, sent)
             is_in_use = True
@@ -259,13 +261,13 @@ class ClientSession:
         else:
             is_in_use = bool(((await self._exchange(link, sent)).status or 0) & CURSOR_EXISTS)
         if command == Command.CLOSE_STATEMENT:
-            self._berth.statements.remove(start)
+            self._backend.statements.remove(start)
         elif statement is not None:
             statement.is_in_use = is_in_use
 
     async def _answer_unprepared(self, link: ServerConnection, start: bytes, error: bytes) -> None:
         """Answer a command about a statement that the server could not prepare."""
-        parts, berth = list[bytes](), self._berth
+        parts, backend = list[bytes](), self._backend
         if len(start) < START_BYTES:
             self._inbox.drop()
         else:
@@ -274,7 +276,7 @@ class ClientSession:
         self._client.write(
             packet(ok(link.status) if start[0] == Command.RESET_STATEMENT else error, sequence)
         )
-        berth.has_warnings, berth.has_forgotten = True, False
+        backend.has_warnings, backend.has_forgotten = True, False
 
     async def _before_use(self, link: ServerConnection, command: int, statement: PreparedStatement) -> None:
         """Prepare a failed statement again, because its table may exist again, and capture a context that it
@@ -283,34 +285,34 @@ class ClientSession:
         has_lost_data = statement.error and statement.is_in_use  # its parameter data reached no statement
         if has_lost_data or command not in (Command.EXECUTE, Command.SEND_LONG_DATA):
             return
-        if statement.error or self._berth.statements.without_context:
+        if statement.error or self._backend.statements.without_context:
             context = await self._learn_context(link, statement.text)
             if statement.error and context == statement.context:
                 await state.prepare(link, statement)
 
     async def _other(self, link: ServerConnection, start: bytes) -> None:
-        berth, command = self._berth, start[0]
-        if command == Command.INIT_DB and berth.statements.without_context:
+        backend, command = self._backend, start[0]
+        if command == Command.INIT_DB and backend.statements.without_context:
             await self._learn_context(link, b"")
-        berth.note_change()
+        backend.note_change()
         if command == Command.PROCESS_KILL and len(start) < START_BYTES:
             start = self._kill(number(start[1:5]), only_query=False) or start
         if (await self._exchange(link, start)).failed:
             return
         if command == Command.RESET_CONNECTION:
-            berth.statements = PreparedStatements()
+            backend.statements = PreparedStatements()
             link.tables_created = link.statements_named = 0
         elif command == Command.SET_OPTION:
-            hello = berth.credentials.hello
+            hello = backend.credentials.hello
             flags = hello.flags & ~handshake.MULTI_STATEMENTS | (
                 0 if number(start[1:3]) else handshake.MULTI_STATEMENTS
             )
-            berth.credentials = Credentials(hello._replace(flags=flags), berth.credentials.password)
+            backend.credentials = Credentials(hello._replace(flags=flags), backend.credentials.password)
 
     async def _pipe(self, link: ServerConnection) -> None:
         """Forward a replication stream without parsing it, until one side disconnects."""
         ended = asyncio.Event()
-        self._berth.pin()
+        self._backend.pin()
         link.expect(Command.BINLOG_DUMP, len)  # so the connection never counts as idle again
         self._inbox.close()
         link.wire.follow(self._client.write, ended.set)

@@ -92,7 +92,7 @@ def with_verifier(text: bytes, marking: re.Match[bytes], verifier: str) -> bytes
     return text[: marking.end(1)] + f"caching_sha2_password AS '{verifier}'".encode() + text[marking.end() :]
 
 
-def looks_back(text: bytes) -> bool:
+def reads_diagnostics(text: bytes) -> bool:
     """Return whether the query reads the previous statement's diagnostics."""
     bare = without_comments(text)
     return any(each.match(bare) for each in (ASKS_FOR_ROW_COUNT, ASKS_FOR_FOUND_ROWS, ASKS_FOR_WARNINGS))

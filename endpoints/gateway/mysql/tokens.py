@@ -28,7 +28,7 @@ async def redeem(transport: Transport, writer: Target, given: Credentials) -> Cr
     return Credentials(hello, password.encode())
 
 
-async def marking_for_server(
+async def rewrite_iam_account(
     transport: Transport, writer: Target, text: bytes, marking: re.Match[bytes]
 ) -> bytes:
     """Return the statement that gives an account the password of the IAM accounts. Raises ConnectionError."""

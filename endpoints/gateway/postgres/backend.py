@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from endpoints.gateway.gate import PATIENCE_S, NoWriter, PinState, VolumeReplaced
+from endpoints.gateway.gate import WRITER_TIMEOUT_S, NoWriter, PinState, VolumeReplaced
 from endpoints.gateway.postgres.clues import READS_SEQUENCES
 from endpoints.gateway.postgres.commons import SharedState
 from endpoints.gateway.postgres.exchange import SHUTDOWNS, TOO_LARGE, ProtocolState
@@ -21,18 +21,18 @@ from endpoints.gateway.postgres.state import (
     InternalQuery,
     Prepared,
     SessionState,
-    asking,
-    asking_for_statements,
-    giving_sequences,
+    capture_query,
     is_placeholder,
     placeholder_for,
-    preparing,
-    restoring,
+    prepare_query,
+    restore_query,
+    sequences_query,
     stale_among,
     state_of,
     statements_of,
+    statements_query,
 )
-from endpoints.gateway.wire import Connection, wire_to
+from endpoints.gateway.wire import Connection, connect_to_engine
 from volume.endpoint import Target
 
 _AGAIN_S: Final = 0.05
@@ -53,7 +53,11 @@ class Backend:
     """
 
     def __init__(
-        self, client: Connection, startup: Startup, commons: SharedState, place: Callable[[PinState], None]
+        self,
+        client: Connection,
+        startup: Startup,
+        shared_state: SharedState,
+        place: Callable[[PinState], None],
     ) -> None:
         self.exchange: Final = ProtocolState()
         self.wire: Connection | None = None
@@ -71,9 +75,9 @@ class Backend:
         """
         self._client = client
         self._startup = startup
-        self._commons = commons
+        self._shared_state = shared_state
         self._place = place
-        self._login = ClientLogin(client, startup, commons)
+        self._login = ClientLogin(client, startup, shared_state)
         self._parameters: dict[bytes, bytes] = {}
         self._volume = 0
         """The volume that the session has used."""
@@ -87,49 +91,53 @@ class Backend:
         Raises SessionRefused and BadMessage.
         """
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WRITER_TIMEOUT_S):
                 return await self._keep_trying(who, is_first)
         except VolumeReplaced as error:
             raise SessionRefused(fatal("57P01", str(error))) from None
         except NoWriter as error:
             # With 57P03, pg_isready would say that a paused cluster rejects connections.
-            code = "08004" if self._commons.gate.outlook.paused else "57P03"
+            code = "08004" if self._shared_state.gate.route.paused else "57P03"
             raise SessionRefused(fatal(code, str(error))) from None
         except PermissionError as error:
             raise SessionRefused(fatal("28000", str(error))) from None
         except TimeoutError:
-            words = f"no writer accepted this session within {PATIENCE_S:.0f} s: see `sixfold status`"
+            words = f"no writer accepted this session within {WRITER_TIMEOUT_S:.0f} s: see `sixfold status`"
             raise SessionRefused(fatal("57P03" if is_first else "08006", words)) from None
 
     async def _keep_trying(self, who: str, is_first: bool) -> LoginResult | None:
-        gate, clock, full_s = self._commons.gate, asyncio.get_running_loop().time, 0.0
+        proxy, clock, full_s = self._shared_state.gate, asyncio.get_running_loop().time, 0.0
         # After the first login, the session itself cancels this step if the client no longer needs it.
         while not (is_first and self._client.is_lost):
-            writer = await gate.writer(who, 0 if is_first else self._volume)
-            self._volume = gate.outlook.volume or self._volume
+            writer = await proxy.writer(who, 0 if is_first else self._volume)
+            self._volume = proxy.route.volume or self._volume
             try:
                 return await self._try(writer, is_first)
             except SessionRefused as refusal:
                 full_s = full_s or clock()
                 if field(refusal.words, b"C") != TOO_MANY or (is_first and clock() > full_s + _FULL_S):
                     raise
-                self._commons.note_full()
+                self._shared_state.note_full()
             except PermissionError:
                 raise
             except OSError:
                 pass
             self.detach()
-            await gate.news(_AGAIN_S)
+            await proxy.news(_AGAIN_S)
         raise SessionRefused(b"")
 
     async def _try(self, writer: Target, is_first: bool) -> LoginResult | None:
-        async with self._commons.logins:
-            rules = await self._commons.refresh() if is_first else self._commons.rules
-            if rules is None or self._commons.gate.holds or self._commons.gate.outlook.writer != writer:
+        async with self._shared_state.logins:
+            rules = await self._shared_state.refresh() if is_first else self._shared_state.rules
+            if (
+                rules is None
+                or self._shared_state.gate.holds
+                or self._shared_state.gate.route.writer != writer
+            ):
                 raise ConnectionRefusedError("the writer is not responding, or a failover is in progress")
             self._place(PinState.ATTACHED)
-            self.writer, self.wire = writer, await wire_to(writer.sql, self._client.host)
-            if self._commons.gate.outlook.writer != writer:
+            self.writer, self.wire = writer, await connect_to_engine(writer.sql, self._client.host)
+            if self._shared_state.gate.route.writer != writer:
                 raise ConnectionRefusedError("the writer has changed")
             await self._login.greet(self.wire, verifies=not rules.is_users_own)
             await self.wire.peek(1)
@@ -152,7 +160,7 @@ class Backend:
     async def _restore(self) -> None:
         state = self.known
         assert state is not None
-        if question := restoring(state):
+        if question := restore_query(state):
             await self._insist(question)
         await self._prepare(state.statements)
         if self.exchange.unnamed:  # if this fails, its next use fails, too
@@ -164,11 +172,11 @@ class Backend:
         """Prepare the statements, and placeholders for the stale ones. Raises OSError and SessionRefused."""
         stale, errors = [], {}
         if statements:
-            if (await self._ask(preparing(statements))).error:
-                errors = {each.name: (await self._ask(preparing([each]))).error for each in statements}
-            stale = stale_among(statements, statements_of(await self._insist(asking_for_statements())))
+            if (await self._ask(prepare_query(statements))).error:
+                errors = {each.name: (await self._ask(prepare_query([each]))).error for each in statements}
+            stale = stale_among(statements, statements_of(await self._insist(statements_query())))
         if stale:
-            await self._insist(preparing(placeholder_for(it, errors.get(it.name, b"")) for it in stale))
+            await self._insist(prepare_query(placeholder_for(it, errors.get(it.name, b"")) for it in stale))
         self.exchange.has_placeholders, self.retries_stale = bool(stale), False
 
     async def _insist(self, question: InternalQuery) -> bytes:
@@ -179,13 +187,13 @@ class Backend:
             raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
         return answer.value
 
-    async def learn_state(self) -> str:
+    async def capture_state(self) -> str:
         """Capture the idle session's state in `known`. Return why the session cannot move, or "" if it can.
 
         Raises OSError.
         """
-        clues = self.exchange.clues
-        if clues.is_beyond_asking:
+        hints = self.exchange.hints
+        if hints.is_beyond_asking:
             return "a seed for random numbers, or a library that LOAD has loaded"
         if self.exchange.unnamed == TOO_LARGE:
             return "a very large unnamed statement"
@@ -194,7 +202,7 @@ class Backend:
         self._parameters = {}
         if state.pin:
             return state.pin
-        clues.guesses.clear()
+        hints.guesses.clear()
         self._forget_discarded()
         self.known = self._carried = state.after(self._carried)
         if self.retries_stale:
@@ -203,21 +211,21 @@ class Backend:
         return ""
 
     async def _state(self) -> SessionState:
-        clues = self.exchange.clues
+        hints = self.exchange.hints
         names = {
-            *clues.names,
-            *clues.guesses,
+            *hints.names,
+            *hints.guesses,
             *(each.encode() for each in self._carried.settings if each.isascii()),
         }
-        answer = await self._ask(asking(names))
+        answer = await self._ask(capture_query(names))
         if answer.error:
             return SessionState(field(answer.error, b"M").decode(errors="replace"))
         return state_of(answer.value, self._startup.user)
 
     def _forget_discarded(self) -> None:
-        if self.exchange.clues.discards_sequences:
+        if self.exchange.hints.discards_sequences:
             self._carried = self._carried.without_sequences()
-            self.exchange.clues.discards_sequences = self.exchange.lacks_sequences = self.owes_sequences = (
+            self.exchange.hints.discards_sequences = self.exchange.lacks_sequences = self.owes_sequences = (
                 False
             )
 
@@ -225,12 +233,12 @@ class Backend:
         self._forget_discarded()
         return self.owes_sequences and (self._carried.reads_sequences or bool(READS_SEQUENCES.search(unsent)))
 
-    async def give_sequences(self) -> None:
+    async def restore_sequences(self) -> None:
         """Restore the values of currval, which also works inside a transaction. Raises OSError and
         SessionRefused.
         """
         self.owes_sequences = False
-        answer = await self._ask(giving_sequences(self._carried.sequences, self._carried.last_sequence))
+        answer = await self._ask(sequences_query(self._carried.sequences, self._carried.last_sequence))
         if answer.error:
             words = "the writer cannot take over this session's values of currval"
             raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))

@@ -10,7 +10,7 @@ from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import ClusterProxy, PinState
 from endpoints.gateway.postgres.messages import CANCEL, OPENING
 from endpoints.gateway.rules import LoginRulesCache
-from endpoints.gateway.wire import wire_to
+from endpoints.gateway.wire import connect_to_engine
 from runtime.transport import Transport
 from volume.endpoint import Target
 from volume.errors import VolumeError
@@ -30,8 +30,8 @@ class SharedState(LoginRulesCache):
     connection usage.
     """
 
-    def __init__(self, gate: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
-        super().__init__(gate, transport)
+    def __init__(self, proxy: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
+        super().__init__(proxy, transport)
         self.tls: Final = tls
         self.logins: Final = asyncio.Semaphore(_LOGINS_MAX)
         self.cancellers: Final[dict[bytes, Callable[[str], Awaitable[None]]]] = {}
@@ -72,6 +72,6 @@ async def send_cancel(writer: Target, key: bytes, client_host: str) -> None:
     """
     with suppress(OSError):
         async with asyncio.timeout(CALL_TIMEOUT_S):
-            with closing(await wire_to(writer.sql, client_host)) as server:
+            with closing(await connect_to_engine(writer.sql, client_host)) as server:
                 server.write(OPENING.pack(OPENING.size + len(key), CANCEL) + key)
                 await server.read(1)

@@ -18,7 +18,7 @@ from endpoints.gateway.postgres.messages import (
     stops_at,
     whole_messages,
 )
-from endpoints.gateway.postgres.state import error_behind
+from endpoints.gateway.postgres.state import original_error
 
 _QUERY, _SYNC, _CALL, _PARSE, _BIND, _TERMINATE = b"QSFPBX"
 _READY, _ERROR, _PARSED, _COPY_IN = b"ZE1G"
@@ -42,7 +42,7 @@ class ProtocolState:
     """The protocol state of one session, derived from the messages in both directions."""
 
     def __init__(self) -> None:
-        self.clues: Final = SqlHints()
+        self.hints: Final = SqlHints()
         self.status = IDLE
         self.waiting = 0
         """The number of requests without a complete response."""
@@ -56,7 +56,7 @@ class ProtocolState:
         """Whether the client or the server has deliberately terminated the session."""
         self.lacks_sequences = False
         """Whether the server lacks the values that currval returned on earlier servers."""
-        self.farewell = b""
+        self.fatal_error = b""
         """An error that must not be forwarded as it is, because the session cannot continue on
         this server.
         """
@@ -92,7 +92,7 @@ class ProtocolState:
         """
         at, size = self.client_left, len(data)
         if at and self._streams_text:
-            self.clues.read(data[:at])
+            self.hints.read(data[:at])
         while at < size:
             stop = skip(data, at, self._stops)
             if stop != at:
@@ -135,13 +135,13 @@ class ProtocolState:
             self.is_finished = True
         else:
             self.is_open = True
-            if kind == _BIND and self.clues.names_are_parameters:
-                self.clues.read_parameters(data[at:end])
+            if kind == _BIND and self.hints.names_are_parameters:
+                self.hints.read_parameters(data[at:end])
         return end
 
     def _read(self, text: bytes) -> None:
-        self.clues.read(text)
-        if self.clues.names_are_parameters:
+        self.hints.read(text)
+        if self.hints.names_are_parameters:
             self._stops = _WITH_BINDS
 
     def _forget_unnamed(self) -> None:
@@ -151,7 +151,7 @@ class ProtocolState:
 
     def received(self, data: bytes) -> int:
         """Return how many of the server's bytes to forward now. The caller passes the rest again, unless
-        `farewell` is set.
+        `fatal_error` is set.
         """
         at, size = self.server_left, len(data)
         while at < size:
@@ -185,9 +185,9 @@ class ProtocolState:
             severity = field(whole, b"V")
             is_loss = severity == b"PANIC" or (severity == b"FATAL" and field(whole, b"C") in SHUTDOWNS)
             if is_loss or (self.lacks_sequences and misses_sequence(whole)):
-                self.farewell = whole
+                self.fatal_error = whole
                 return False
-            if self.has_placeholders and error_behind(whole):
+            if self.has_placeholders and original_error(whole):
                 self.placeholder_error = len(whole)
                 return False
             self.is_finished |= severity == b"FATAL"

@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import PATIENCE_S, ClusterProxy
+from endpoints.gateway.gate import WRITER_TIMEOUT_S, ClusterProxy
 from endpoints.gateway.piped import PassthroughSession
 from endpoints.gateway.postgres.commons import SharedState, send_cancel
 from endpoints.gateway.postgres.login import CLIENT_S
@@ -22,7 +22,7 @@ from endpoints.gateway.postgres.messages import (
     startup_of,
 )
 from endpoints.gateway.postgres.session import PostgresSession
-from endpoints.gateway.wire import Connection, wire_to
+from endpoints.gateway.wire import Connection, connect_to_engine
 from runtime.tls_layer import FIRST_BYTE
 from runtime.transport import Transport
 from volume.database import EngineName
@@ -33,9 +33,9 @@ _ALWAYS_QUIET: Final = "pg_isready"
 class PostgresStartupHandler:
     """The startup handler for the PostgreSQL clients of one cluster."""
 
-    def __init__(self, gate: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
-        self._gate = gate
-        self._commons = SharedState(gate, tls, transport)
+    def __init__(self, proxy: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
+        self._gate = proxy
+        self._shared_state = SharedState(proxy, tls, transport)
 
     async def serve(self, client: Connection) -> None:
         try:
@@ -48,7 +48,7 @@ class PostgresStartupHandler:
                 client.close()
             else:
                 startup = startup_of(packet)
-                PostgresSession(client, startup, self._commons, self._who(startup, client)).begin()
+                PostgresSession(client, startup, self._shared_state, self._who(startup, client)).begin()
         except BadMessage as problem:
             client.write(fatal("08P01", str(problem)))
             client.close()
@@ -68,7 +68,7 @@ class PostgresStartupHandler:
                 return await client.read(size)
             if code in asked or client.has_tls:
                 raise BadMessage("the client has asked for encryption twice")
-            rules = await self._commons.refresh()
+            rules = await self._shared_state.refresh()
             if rules and rules.is_users_own and (rules.has_tls or code == ASKS_FOR_GSS) and not asked:
                 return None
             asked.add(code)
@@ -77,21 +77,21 @@ class PostgresStartupHandler:
                 await client.read(size)
                 client.write(b"S" if accepts else b"N")
             if accepts:
-                await client.start_tls(await self._commons.tls.for_clients(EngineName.POSTGRES, rules))
+                await client.start_tls(await self._shared_state.tls.for_clients(EngineName.POSTGRES, rules))
 
     async def _pass_through(self, client: Connection) -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WRITER_TIMEOUT_S):
             writer = await self._gate.writer(f"a client with TLS (from {client.host})")
-        PassthroughSession(self._gate, client, await wire_to(writer.sql, client.host), writer)
+        PassthroughSession(self._gate, client, await connect_to_engine(writer.sql, client.host), writer)
 
     async def _cancel(self, key: bytes, host: str) -> None:
         """Forward a cancel request. An unknown key may belong to a pass-through session."""
-        if cancel := self._commons.cancellers.get(key):
+        if cancel := self._shared_state.cancellers.get(key):
             await cancel(host)
-        elif (writer := self._gate.outlook.writer) and writer.serves:
+        elif (writer := self._gate.route.writer) and writer.serves:
             await send_cancel(writer, key, host)
 
     def _who(self, startup: Startup, client: Connection) -> str:
-        if startup.application in (_ALWAYS_QUIET, *self._gate.outlook.quiet_clients):
+        if startup.application in (_ALWAYS_QUIET, *self._gate.route.quiet_clients):
             return ""
         return f"{startup.application[:63] or 'a client'} (user {startup.user[:63]}, from {client.host})"

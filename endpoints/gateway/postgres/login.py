@@ -64,10 +64,10 @@ def note_parameter(parameters: dict[bytes, bytes], whole: bytes) -> None:
 class ClientLogin:
     """The authentication of one session. It keeps the SCRAM keys for logging in at later writers."""
 
-    def __init__(self, client: Connection, startup: Startup, commons: SharedState) -> None:
+    def __init__(self, client: Connection, startup: Startup, shared_state: SharedState) -> None:
         self._client = client
         self._startup = startup
-        self._commons = commons
+        self._shared_state = shared_state
         self._proof: Proof | None = None
         self._keys: ScramKeys | None = None
         self._is_in = False
@@ -79,7 +79,7 @@ class ClientLogin:
         if self._client.has_tls:
             server.write(OPENING.pack(OPENING.size, ASKS_FOR_TLS))
             if await server.read(1) == b"S":
-                await server.start_tls(self._commons.tls.for_engines(verifies=verifies))
+                await server.start_tls(self._shared_state.tls.for_engines(verifies=verifies))
             elif not is_loopback(server.host):
                 raise SessionRefused(fatal("08004", "the writer does not accept TLS"))
         server.write(self._startup.packet)
@@ -132,7 +132,7 @@ class ClientLogin:
                 raise SessionRefused(fatal("08006", "the writer now requires a password: reconnect"))
             self._proof = await self._check_client(said, salting)
         if self._keys is None:
-            self._keys = self._proof.keys(await self._commons.verifier(writer, self._startup.user))
+            self._keys = self._proof.keys(await self._shared_state.verifier(writer, self._startup.user))
         server.write(message(b"p", login.final(self._keys)))
         if not login.is_confirmed(self._keys, (await self._from_server(server))[HEAD.size + 4 :]):
             raise SessionRefused(fatal("28000", "the writer does not know this role's password"))

@@ -8,7 +8,7 @@ from endpoints.gateway.postgres.failed import FailedTransaction
 from endpoints.gateway.postgres.messages import TERMINATE, WHOLE_BYTES_MAX, BadMessage, fatal, whole_messages
 from endpoints.gateway.wire import Connection
 
-_LIFE_S: Final = 600.0
+_LIFETIME_S: Final = 600.0
 _ENDED: Final = fatal("08006", "the writer was lost, and with it this session and its transaction")
 
 
@@ -23,7 +23,7 @@ class LostTransaction:
         self._client = client
         self._transaction = FailedTransaction(exchange.waiting, exchange.is_open)
         self._unanswered = b""
-        self._deadline = asyncio.get_running_loop().call_later(_LIFE_S, self._end)
+        self._deadline = asyncio.get_running_loop().call_later(_LIFETIME_S, self._end)
         client.write(self._transaction.first_words)
         client.unread[:0] = unsent
         client.pair(client)  # backpressure: stop reading a client that reads no responses

@@ -35,7 +35,7 @@ from endpoints.gateway.postgres.messages import (
     ready,
 )
 from endpoints.gateway.postgres.orphan import LostTransaction
-from endpoints.gateway.postgres.state import error_behind
+from endpoints.gateway.postgres.state import original_error
 from endpoints.gateway.wire import Connection
 from runtime.events import get_logger
 from volume.endpoint import Target
@@ -52,14 +52,14 @@ _CANCELLED: Final = error("57014", "canceling statement due to user request") + 
 class PostgresSession:
     """A PostgreSQL session that can move between writers. It implements `GatewaySession`."""
 
-    def __init__(self, client: Connection, startup: Startup, commons: SharedState, who: str) -> None:
+    def __init__(self, client: Connection, startup: Startup, shared_state: SharedState, who: str) -> None:
         """`who` names the client when it resumes the cluster. It is empty for a quiet client."""
         self._client = client
         self._startup = startup
-        self._commons = commons
-        self._gate = commons.gate
+        self._shared_state = shared_state
+        self._gate = shared_state.gate
         self._who = who
-        self._backend = Backend(client, startup, commons, self._place)
+        self._backend = Backend(client, startup, shared_state, self._place)
         self._exchange = self._backend.exchange
         self._key = b""
         self._unsent = self._unreceived = b""
@@ -92,10 +92,10 @@ class PostgresSession:
             PassthroughSession(self._gate, self._client, server, writer)
             return
         self._key = welcome.key
-        self._commons.cancellers[self._key] = self._cancel
+        self._shared_state.cancellers[self._key] = self._cancel
         self._on_attached()
         self._client.follow(self._on_client, self._on_client_eof, self._on_client_eof)
-        if self._commons.is_crowded(self._idle_since_s) and not self._unsent and not self._is_over:
+        if self._shared_state.is_crowded(self._idle_since_s) and not self._unsent and not self._is_over:
             self._park()
 
     async def _resume(self) -> None:
@@ -115,7 +115,7 @@ class PostgresSession:
         self._client.pair(self._backend.wire)
 
     async def _ask(self) -> None:
-        pin, self._is_asked = await self._backend.learn_state(), True
+        pin, self._is_asked = await self._backend.capture_state(), True
         if pin and pin != self._pin:
             events.info("gateway.pinned", cluster=self._gate.cluster, user=self._startup.user, reason=pin)
         self._pin = pin
@@ -148,7 +148,7 @@ class PostgresSession:
         size = self._exchange.received(data)
         self._unreceived = data[size:]
         self._client.write(data[:size])
-        if self._exchange.farewell:
+        if self._exchange.fatal_error:
             self._on_server_lost()
         elif self._exchange.placeholder_error:
             self._replace_placeholder_error()
@@ -158,12 +158,12 @@ class PostgresSession:
     def _replace_placeholder_error(self) -> None:
         exchange, self._backend.retries_stale = self._exchange, True
         while skipped := exchange.placeholder_error:
-            replacement, rest = error_behind(self._unreceived[:skipped]), self._unreceived[skipped:]
+            replacement, rest = original_error(self._unreceived[:skipped]), self._unreceived[skipped:]
             exchange.placeholder_error = 0
             size = exchange.received(rest)
             self._unreceived = rest[size:]
             self._client.write(replacement + rest[:size])
-        if exchange.farewell:
+        if exchange.fatal_error:
             self._on_server_lost()
         else:
             self._advance()
@@ -197,7 +197,7 @@ class PostgresSession:
             self._park()
             self._resume_if_needed()
         elif self._needs_sequences(self._unsent):
-            self._start(self._backend.give_sequences)
+            self._start(self._backend.restore_sequences)
         elif self._flows_to is None:
             self._flows_to = server
             self._client.resume()
@@ -251,9 +251,9 @@ class PostgresSession:
         self._backend.detach()
         self._client.resume()
 
-    def _place(self, footing: PinState) -> None:
+    def _place(self, pin_state: PinState) -> None:
         if not self._is_over:
-            self._gate.place(self, footing)
+            self._gate.place(self, pin_state)
 
     # The callbacks of GatewaySession
 
@@ -272,17 +272,17 @@ class PostgresSession:
         if self._has_run or not self._exchange.is_idle:
             self._has_run, self._idle_since_s = False, now_s
             if self._who:
-                self._gate.note_use()
+                self._gate.record_activity()
         elif self._flows_to is not None:
-            idle_s, is_crowded = now_s - self._idle_since_s, self._commons.is_crowded(now_s)
-            stays_s = PARK_FOR_PAUSE_AFTER_S if self._gate.outlook.may_pause else PARK_AFTER_S
+            idle_s, is_crowded = now_s - self._idle_since_s, self._shared_state.is_crowded(now_s)
+            stays_s = PARK_FOR_PAUSE_AFTER_S if self._gate.route.may_pause else PARK_AFTER_S
             known = self._backend.known
-            if known is not None and known.statements and not self._gate.outlook.may_pause:
+            if known is not None and known.statements and not self._gate.route.may_pause:
                 stays_s = math.inf  # preparing them again is slow, and waits for a migration's locks
             if known is not None and (is_crowded or idle_s >= stays_s):
                 self._park()
             elif not self._is_asked and (
-                is_crowded or (idle_s >= ASK_AFTER_S and self._commons.may_ask(now_s))
+                is_crowded or (idle_s >= ASK_AFTER_S and self._shared_state.may_ask(now_s))
             ):
                 self._start(self._ask)
 
@@ -313,20 +313,20 @@ class PostgresSession:
 
     def _on_server_lost(self) -> None:
         exchange = self._exchange
-        farewell, exchange.farewell = exchange.farewell, b""
+        fatal_error, exchange.fatal_error = exchange.fatal_error, b""
         self._stop_flowing()
         self._backend.detach()
         if self._is_over or exchange.is_finished or self._client.is_lost:
             return self._end()
         if self._backend.known is not None and not exchange.server_left:
-            self._dismissal = farewell if field(farewell, b"C") == b"57P01" else b""
+            self._dismissal = fatal_error if field(fatal_error, b"C") == b"57P01" else b""
             self._client.resume()
             return self._advance()
         self._gate.counts["ended"] += 1
-        detail = field(farewell, b"M")
+        detail = field(fatal_error, b"M")
         if exchange.server_left:  # an error would become a part of the large message
             self._end()
-        elif misses_sequence(farewell):
+        elif misses_sequence(fatal_error):
             self._end(
                 fatal("08006", "this session's value of currval was lost with an earlier server", detail)
             )
@@ -354,7 +354,7 @@ class PostgresSession:
         self._is_over = True
         self._stop_flowing()
         self._gate.forget(self)
-        self._commons.cancellers.pop(self._key, None)
+        self._shared_state.cancellers.pop(self._key, None)
         if self._half_message is not None:
             self._half_message.cancel()
         if self._step is not None and self._step is not asyncio.current_task():

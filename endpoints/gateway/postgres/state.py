@@ -107,7 +107,7 @@ class SessionState:
         return replace(self, sequences={}, last_sequence="")
 
 
-def asking(names: Iterable[bytes]) -> InternalQuery:
+def capture_query(names: Iterable[bytes]) -> InternalQuery:
     """Build the query that captures the state. `names` may be custom settings."""
     return InternalQuery(run(_OWN, _ASK, b",".join(names)) + _CLEAN_UP, 2)
 
@@ -134,7 +134,7 @@ def state_of(answer: bytes, user: str) -> SessionState:
     )
 
 
-def asking_for_statements() -> InternalQuery:
+def statements_query() -> InternalQuery:
     return InternalQuery(run(_OWN, _OWN_PATH) + run(_OWN, _STATEMENTS) + _CLEAN_UP, 2)
 
 
@@ -158,7 +158,7 @@ def _prepared(row: list[Any]) -> Prepared:
     return found._replace(results=None) if _BORROWS_COLUMNS.match(bare_text(found.text.encode())) else found
 
 
-def restoring(state: SessionState) -> InternalQuery | None:
+def restore_query(state: SessionState) -> InternalQuery | None:
     """Build the query that restores all but the prepared statements.
 
     The role comes first, because the capture has shown that this role may apply all the settings.
@@ -169,7 +169,7 @@ def restoring(state: SessionState) -> InternalQuery | None:
     return InternalQuery(b"".join(_set(name, value) for name, value in settings) + SYNC, 1)
 
 
-def preparing(statements: Iterable[Prepared]) -> InternalQuery:
+def prepare_query(statements: Iterable[Prepared]) -> InternalQuery:
     """Build the query that prepares the statements, replacing any of the same name, up to the
     first failure.
     """
@@ -196,7 +196,7 @@ def is_placeholder(statement: Prepared) -> bool:
     return statement.text.startswith(_PLACEHOLDER_START)
 
 
-def error_behind(error: bytes) -> bytes:
+def original_error(error: bytes) -> bytes:
     """The error that the client gets in place of a placeholder's; empty for any other error."""
     found = _QUOTED_ERROR.search(error)
     return message(b"E", bytes.fromhex(found[1].decode()) or _OTHER_COLUMNS) if found else b""
@@ -212,6 +212,6 @@ def _prepare(statement: Prepared) -> bytes:
     return parse(statement.name.encode(), statement.text.encode(), statement.types)
 
 
-def giving_sequences(values: Mapping[str, int | None], last: str) -> InternalQuery:
+def sequences_query(values: Mapping[str, int | None], last: str) -> InternalQuery:
     """Build the query that restores currval and lastval. It returns `t` if the server accepted all values."""
     return InternalQuery(run(_OWN, _GIVE, json.dumps(values).encode(), last.encode()) + _CLEAN_UP, 2)

@@ -9,7 +9,7 @@ import pytest
 
 from api.plane import ControlClient
 from api.web_server import serve_until
-from runtime.aws_signature import ensure_key_pair, read_key_pair
+from runtime.aws_signature import ensure_access_key, read_access_key
 from runtime.certificates import found_cluster
 from runtime.socket_transport import SocketTransport
 from runtime.tls import Tls
@@ -25,12 +25,12 @@ def _pages(connection):
 
 async def test_https_beside_http(tmp_path):
     found_cluster(tmp_path, "m1", ["127.0.0.1"])
-    ensure_key_pair(tmp_path / "keys")
+    ensure_access_key(tmp_path / "keys")
     tls, stopping, listener = Tls.load(tmp_path), asyncio.Event(), socket.create_server(("127.0.0.1", 0))
     address = listener.getsockname()
     plane = ControlClient(SocketTransport(tls), f"127.0.0.1:{address[1]}", tmp_path)
     serving = asyncio.create_task(
-        serve_until(stopping, listener, plane, read_key_pair(tmp_path / "keys"), tls)
+        serve_until(stopping, listener, plane, read_access_key(tmp_path / "keys"), tls)
     )
     checks = ssl.create_default_context(cadata=tls.authority)
     checks.verify_flags |= ssl.VERIFY_X509_STRICT

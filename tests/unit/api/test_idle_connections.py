@@ -54,8 +54,8 @@ async def _until_closed(reader):
 
 @pytest.mark.parametrize("how", _STALLED)
 async def test_stalled_clients_make_room_for_a_request(tmp_path, monkeypatch, how):
-    monkeypatch.setattr(lobby, "GUESTS_MAX", 3)
-    monkeypatch.setattr(web_server, "GUESTS_MAX", 3)
+    monkeypatch.setattr(lobby, "PENDING_MAX", 3)
+    monkeypatch.setattr(web_server, "PENDING_MAX", 3)
     monkeypatch.setattr(web_server, "REQUESTS_MAX", 5)
     async with _api(tmp_path, has_tls="TLS" in how) as address:
         with ExitStack() as connections:
@@ -77,7 +77,7 @@ async def test_the_api_closes_stalled_connections(tmp_path, monkeypatch):
 
 
 async def test_a_metrics_port_keeps_a_bounded_number_of_silent_clients(monkeypatch):
-    monkeypatch.setattr(lobby, "GUESTS_MAX", 3)
+    monkeypatch.setattr(lobby, "PENDING_MAX", 3)
     monkeypatch.setattr(metrics, "_REQUEST_S", 600)
     async with await metrics.serve_metrics("127.0.0.1", 0, CollectorRegistry()) as server:
         with ExitStack() as connections:

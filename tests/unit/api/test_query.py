@@ -12,7 +12,7 @@ from botocore.serialize import create_serializer
 from api.errors import ApiError
 from api.query import FORM_BYTES_MAX, error_xml
 from api.rds.listing import paged
-from api.rds.model import CODEC, to_remember
+from api.rds.model import CODEC, fields_to_store
 
 SCALARS = {
     "string": ("plain", "", "<a href='x'>&amp; \"ü\" 漢\r\n", " a=b&c.1 +%20 "),
@@ -26,25 +26,23 @@ SCALARS = {
 }
 
 
-def example(shape, dice, depth=0):
+def example(shape, rng, depth=0):
     """Never an empty structure: a form cannot show one."""
     if shape.type_name == "structure":
         names = [
-            name for name in shape.members if name in shape.required_members or dice.random() < 0.7**depth
+            name for name in shape.members if name in shape.required_members or rng.random() < 0.7**depth
         ]
         return {
-            name: example(shape.members[name], dice, depth + 1) for name in names or list(shape.members)[:1]
+            name: example(shape.members[name], rng, depth + 1) for name in names or list(shape.members)[:1]
         }
     if shape.type_name == "list":
         return [
-            example(shape.member, dice, depth + 1)
-            for _ in range(dice.choice((0, 1, 2, 11 if depth < 2 else 1)))
+            example(shape.member, rng, depth + 1)
+            for _ in range(rng.choice((0, 1, 2, 11 if depth < 2 else 1)))
         ]
     if shape.type_name == "map":
-        return {
-            f"key {number}": example(shape.value, dice, depth + 1) for number in range(dice.choice((1, 2)))
-        }
-    return dice.choice(SCALARS[shape.type_name])
+        return {f"key {number}": example(shape.value, rng, depth + 1) for number in range(rng.choice((1, 2)))}
+    return rng.choice(SCALARS[shape.type_name])
 
 
 def ours(value):
@@ -68,13 +66,13 @@ def parsed(body, shape, status=200):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_every_operation_makes_the_round_trip(seed):
-    dice, serializer = random.Random(seed), create_serializer("query", include_validation=False)
+    rng, serializer = random.Random(seed), create_serializer("query", include_validation=False)
     for action in CODEC.model.operation_names:
         operation = CODEC.model.operation_model(action)
-        given = example(operation.input_shape, dice) if operation.input_shape else {}
+        given = example(operation.input_shape, rng) if operation.input_shape else {}
         body = urlencode(serializer.serialize_to_request(given, operation)["body"]).encode()
         assert CODEC.read(body) == (action, ours(given))
-        answer = example(operation.output_shape, dice) if operation.output_shape else {}
+        answer = example(operation.output_shape, rng) if operation.output_shape else {}
         assert parsed(CODEC.write(action, ours(answer)), operation.output_shape) == answer
 
 
@@ -111,7 +109,7 @@ def test_no_password_is_remembered(shape):
         for each in CODEC.model.shape_names
         for name in getattr(CODEC.model.shape_for(each), "members", ())
     }
-    assert to_remember({name: "secret" for name in names if "Password" in name}, shape, {}) == {}
+    assert fields_to_store({name: "secret" for name in names if "Password" in name}, shape, {}) == {}
 
 
 def test_a_page_follows_its_marker_although_items_are_gone():

@@ -3,7 +3,7 @@
 import asyncio
 import random
 
-from archive.recipes import recipe_at
+from archive.recipes import plan_restore
 from archive.store import BackupStore
 from control_plane.backup.backups import BackupController
 from control_plane.backup.edge import BackupHandlers
@@ -34,12 +34,12 @@ class MemoryStore:
         self.conflicts: set[str] = set()
         """Top folders in which the next conditional write gets S3's 409."""
         self.requests = 0
-        self._dice = random.Random(1)
+        self._rng = random.Random(1)
 
     async def _travel(self) -> None:
         self.requests += 1
-        await asyncio.sleep(self._dice.uniform(0, 0.02))
-        if self._dice.random() < self.fails:
+        await asyncio.sleep(self._rng.uniform(0, 0.02))
+        if self._rng.random() < self.fails:
             raise StoreUnavailable("the store fails")
 
     async def put(self, name, data, *, replace=False):
@@ -84,7 +84,7 @@ class BackedUp:
     def start_uploader(self) -> None:
         world, keyring = self.world, Keyring(None, lambda _: self.store)
         self.backups = BackupController(
-            world.metadata, world.agents, self._host, keyring, SimClock(), world.dice, _PACE
+            world.metadata, world.rpc_clients, self._host, keyring, SimClock(), world.rng, _PACE
         )
         world.volumes.windows.archived_up_to = self.backups.floor
         self._tasks.append(asyncio.create_task(self.backups.run()))
@@ -110,16 +110,16 @@ class BackedUp:
         raise AssertionError(status)
 
     async def write(self, commits: int, groups: int = 1, *, flush: bool = False) -> None:
-        dice = self.world.dice
+        rng = self.world.rng
         await self.volume.grow(groups * GROUP_PAGES - 1)
         for _ in range(commits):
-            numbers = [dice.randrange(groups) * GROUP_PAGES + dice.randint(1, 6) for _ in range(3)]
-            changed = {number: page(str(dice.random())) for number in numbers}
+            numbers = [rng.randrange(groups) * GROUP_PAGES + rng.randint(1, 6) for _ in range(3)]
+            changed = {number: page(str(rng.random())) for number in numbers}
             await self.volume.durable(self.volume.commit(changed))
             self.ledger[int(1e6 * SimClock().now())] = self.pages = self.pages | changed
             for node in self.world.nodes.values():
                 for segment in list(node.host.segments.values()):
-                    if flush or dice.random() < 0.1:
+                    if flush or rng.random() < 0.1:
                         await segment.flush()
             await asyncio.sleep(0.7)
 
@@ -136,12 +136,15 @@ class BackedUp:
             assert await self.restored(time_us, sorted(pages)) == pages
 
     async def restored(self, time_us, numbers) -> dict[int, bytes]:
-        recipe = await recipe_at(self.archive, await self.archive.index(), time_us)
+        restore_plan = await plan_restore(self.archive, await self.archive.index(), time_us)
         pages = {}
-        for group in recipe.groups:
-            wanted, own = recipe.of_group(group), [each for each in numbers if each // GROUP_PAGES == group]
+        for group in restore_plan.groups:
+            wanted, own = (
+                restore_plan.of_group(group),
+                [each for each in numbers if each // GROUP_PAGES == group],
+            )
             if own:
-                search = PageSearch(own, recipe.mark.lsn, recipe.timeline)
+                search = PageSearch(own, restore_plan.mark.lsn, restore_plan.timeline)
                 search.look_in([await self._reader(layer) for layer in wanted.layers])
                 pages |= {
                     number: found for number, (_, found) in zip(own, search.packed().unpack(own), strict=True)
@@ -156,7 +159,7 @@ class BackedUp:
         data = await self.archive.layer_bytes(layer, 0, layer.size_bytes)
         assert checksum(data) == layer.crc
         for content in (layer.head + layer.tail.rjust(len(data) - len(layer.head)), data):
-            file = SimDisk(self.world.dice).open("layer", create=True)
+            file = SimDisk(self.world.rng).open("layer", create=True)
             file.append(content)
             reader = LayerReader(file, layer.name)
         return reader

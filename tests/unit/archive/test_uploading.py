@@ -9,7 +9,7 @@ import pytest
 from archive.checking import BackupVerifier
 from archive.contents import LogPosition
 from archive.drafts import ChunkBuilder
-from archive.pieces import decode_piece, encode_piece
+from archive.pieces import decode_chunk, encode_chunk
 from control_plane.decisions.backups import BackupSchedule, volumes_to_archive
 from control_plane.decisions.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
@@ -220,10 +220,10 @@ async def test_a_missing_piece_and_the_log_of_a_copied_cluster_hold_the_backup_u
     await it.kill_uploaders()
     await it.write(3)
     span, sound = (await it.archive.index()).spans[-1], it.store.stored
-    end = decode_piece(last := it.store.names("log")[-1], sound[last]).head.end
+    end = decode_chunk(last := it.store.names("log")[-1], sound[last]).head.end
     foreign = replace(end, lsn=it.volume.vdl, time_us=end.time_us + 1)
     for after, words in ((end.lsn, "does not have"), (end.lsn + 1, "is missing")):
-        stored = sound | {span.piece_name(after): encode_piece(after, foreign, foreign.lsn, [])}
+        stored = sound | {span.chunk_name(after): encode_chunk(after, foreign, foreign.lsn, [])}
         it.store.stored = dict(stored)
         it.start_uploader()
         await soon(lambda: any("log" in each.troubles for each in it.backups.uploaders.values()))

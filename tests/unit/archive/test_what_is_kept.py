@@ -18,11 +18,11 @@ from archive.contents import (
 )
 from archive.envelope import unwrap, wrap
 from archive.joining import runs_to_join, with_joined
-from archive.pieces import encode_piece
+from archive.pieces import encode_chunk
 from archive.retention import trimmed, unused
 from archive.snapshots import with_snapshot, without_snapshot
 from archive.store import BackupStore
-from archive.tidying import delete_unused, join_old_pieces
+from archive.tidying import delete_unused, merge_old_chunks
 from tests.simulation.sim_objects import SimObjects
 from volume.errors import ArchiveDamaged, StoreUnavailable
 from volume.limits import MIB
@@ -69,12 +69,12 @@ def test_only_what_nobody_can_name_again_is_unused() -> None:
     index = with_joined(2, 10, 20, replace(_index(span), generation=1))
     shared = "layers/0/image-0-1-9-aa.0"
     stay = [shared, "layers/1/delta-0-1-9-bb.0", _base(10).name, "layers/0/notes.txt", index_name(1)]
-    stay += [index.spans[0].piece_name(10), span.piece_name(20), _span(3, 0).piece_name(1)]
+    stay += [index.spans[0].chunk_name(10), span.chunk_name(20), _span(3, 0).chunk_name(1)]
     go = [
         "layers/0/delta-0-1-9-bb.0",
         _base(5).name,
-        _span(1, 0).piece_name(99),
-        *map(span.piece_name, (9, 10, 19)),
+        _span(1, 0).chunk_name(99),
+        *map(span.chunk_name, (9, 10, 19)),
     ]
     assert unused(index, {shared}, stay + go) == sorted(go)
     held = replace(index, holds=(("restore", 50),))
@@ -84,7 +84,7 @@ def test_only_what_nobody_can_name_again_is_unused() -> None:
 
 def test_runs_end_at_bases_and_at_their_largest_size() -> None:
     span = _span(1, 0, 0, 30, 40, 60)
-    runs = runs_to_join(span, {span.piece_name(lsn): MIB for lsn in range(70)}, 59 * 10**6)
+    runs = runs_to_join(span, {span.chunk_name(lsn): MIB for lsn in range(70)}, 59 * 10**6)
     assert [(run[0], run[-1]) for run in runs] == [(0, 16), (16, 30), (30, 40)]
 
 
@@ -105,31 +105,31 @@ async def test_an_empty_listing_does_not_make_a_backup_look_free() -> None:
         await archive.claim("another", "main")
 
 
-async def _with_small_pieces() -> tuple[BackupStore, SimObjects]:
+async def _with_small_chunks() -> tuple[BackupStore, SimObjects]:
     archive, span = BackupStore(store := SimObjects(random.Random(1), way_s=0)), _span(1, 0, 0, 10)
     await archive.claim("id", "main")
     await archive.change("id", lambda index: index.with_span(span))
     for base in span.bases:
         await store.put(base.name, wrap(BaseBackup(span.start, ())))
     for lsn in range(10):
-        await store.put(span.piece_name(lsn), encode_piece(lsn, replace(span.start, lsn=lsn + 1), 0, []))
+        await store.put(span.chunk_name(lsn), encode_chunk(lsn, replace(span.start, lsn=lsn + 1), 0, []))
     return archive, store
 
 
 async def test_a_joined_piece_that_got_a_conflict_does_not_enter_the_index() -> None:
-    archive, store = await _with_small_pieces()
+    archive, store = await _with_small_chunks()
     store.faults.conflict = 1.0
     with pytest.raises(StoreUnavailable, match=r"write joined/.* conflict"):
-        await join_old_pieces(archive, "id", 99 * 10**6)
+        await merge_old_chunks(archive, "id", 99 * 10**6)
     store.faults.conflict = 0.0
     assert not await delete_unused(archive, "id")
-    assert await join_old_pieces(archive, "id", 99 * 10**6) == 10
+    assert await merge_old_chunks(archive, "id", 99 * 10**6) == 10
     assert await delete_unused(archive, "id") and store.deleted["log"] == 10
 
 
 async def test_small_pieces_stay_while_their_joined_piece_is_missing() -> None:
     """An older release wrote this index after a conflict."""
-    archive, store = await _with_small_pieces()
+    archive, store = await _with_small_chunks()
     await archive.change("id", lambda index: with_joined(1, 0, 10, index))
     with pytest.raises(ArchiveDamaged, match=r"joined/.* is missing"):
         await delete_unused(archive, "id")

@@ -58,73 +58,73 @@ def _set(operation: Operation, held: tuple[int | None]) -> tuple[int | None] | N
     return (operation.value,) if held == (operation.expected,) else None
 
 
-def _transactions(dice: random.Random) -> list[Transaction]:
+def _transactions(rng: random.Random) -> list[Transaction]:
     """What happened in some order, and then, perhaps, was tampered with."""
     lists: dict[int, tuple[int, ...]] = {}
     history = []
     values = iter(range(1, 100))
-    for id in range(1, dice.randint(3, 6)):
-        outcome = dice.choices([OK, FAILED, UNKNOWN], [7, 1, 2])[0]
+    for id in range(1, rng.randint(3, 6)):
+        outcome = rng.choices([OK, FAILED, UNKNOWN], [7, 1, 2])[0]
         operations: tuple[Append | Read, ...] = ()
         after = lists
-        for _ in range(dice.randint(1, 3)):
-            key = dice.choice(KEYS)
-            if dice.random() < 0.5:
+        for _ in range(rng.randint(1, 3)):
+            key = rng.choice(KEYS)
+            if rng.random() < 0.5:
                 operations += (Append(key, next(values)),)
                 after = {**after, key: (*after.get(key, ()), operations[-1].value)}
             else:
                 operations += (Read(key, after.get(key, ())),)
-        if outcome is OK or (outcome is UNKNOWN and dice.random() < 0.5):
+        if outcome is OK or (outcome is UNKNOWN and rng.random() < 0.5):
             lists = after
-        begin, end = 10 * id - dice.uniform(0, 25), 10 * id + dice.uniform(0, 25)
+        begin, end = 10 * id - rng.uniform(0, 25), 10 * id + rng.uniform(0, 25)
         history.append(Transaction(id, begin, end, outcome, operations))
-    for _ in range(dice.randint(0, 2)):
-        place = dice.randrange(len(history))
-        history[place] = _tampered(history[place], dice)
-    if dice.random() < 0.5:
+    for _ in range(rng.randint(0, 2)):
+        place = rng.randrange(len(history))
+        history[place] = _tampered(history[place], rng)
+    if rng.random() < 0.5:
         history += [Transaction(100 + key, 999, 1000, OK, (Read(key, lists.get(key, ())),)) for key in KEYS]
-    return dice.sample(history, len(history))
+    return rng.sample(history, len(history))
 
 
-def _tampered(transaction: Transaction, dice: random.Random) -> Transaction:
+def _tampered(transaction: Transaction, rng: random.Random) -> Transaction:
     id, begin, end, outcome = transaction.id, transaction.begin, transaction.end, transaction.outcome
     operations = list(transaction.operations)
-    match dice.randrange(5):
+    match rng.randrange(5):
         case 0:
-            outcome = dice.choice([OK, FAILED, UNKNOWN])
+            outcome = rng.choice([OK, FAILED, UNKNOWN])
         case 1:
-            later = dice.uniform(-40, 40)
+            later = rng.uniform(-40, 40)
             begin, end = begin + later, end + later
         case _:
-            place = dice.randrange(len(operations))
+            place = rng.randrange(len(operations))
             if isinstance(read := operations[place], Read):
-                operations[place] = Read(read.key, _other_values(read.values, dice))
+                operations[place] = Read(read.key, _other_values(read.values, rng))
     return Transaction(id, begin, end, outcome, tuple(operations))
 
 
-def _other_values(values: tuple[int, ...], dice: random.Random) -> tuple[int, ...]:
-    match dice.randrange(3):
+def _other_values(values: tuple[int, ...], rng: random.Random) -> tuple[int, ...]:
+    match rng.randrange(3):
         case 0 if values:
-            missing = dice.choice(values)
+            missing = rng.choice(values)
             return tuple(value for value in values if value != missing)
         case 1:
-            return tuple(dice.sample(values, len(values)))
+            return tuple(rng.sample(values, len(values)))
         case _:
-            return (*values, dice.randint(1, 6))
+            return (*values, rng.randint(1, 6))
 
 
-def _operations(dice: random.Random) -> Iterator[Operation]:
+def _operations(rng: random.Random) -> Iterator[Operation]:
     value: int | None = None
-    for number in range(1, dice.randint(3, 7)):
-        kind = dice.choice(["read", "write", "cas"])
-        outcome = dice.choices([OK, UNKNOWN, FAILED], [7, 2, 1])[0]
-        begin, end = 10 * number - dice.uniform(0, 25), 10 * number + dice.uniform(0, 25)
-        held = value if dice.random() < 0.75 else dice.choice([None, 1, 2, 3])
+    for number in range(1, rng.randint(3, 7)):
+        kind = rng.choice(["read", "write", "cas"])
+        outcome = rng.choices([OK, UNKNOWN, FAILED], [7, 2, 1])[0]
+        begin, end = 10 * number - rng.uniform(0, 25), 10 * number + rng.uniform(0, 25)
+        held = value if rng.random() < 0.75 else rng.choice([None, 1, 2, 3])
         if kind == "read":
             yield Operation(1, kind, begin, end, outcome, held)
             continue
         yield Operation(1, kind, begin, end, outcome, number, held if kind == "cas" else None)
-        if outcome is OK or (outcome is UNKNOWN and dice.random() < 0.5):
+        if outcome is OK or (outcome is UNKNOWN and rng.random() < 0.5):
             value = number
 
 
@@ -172,14 +172,14 @@ def test_two_that_overwrite_each_other_are_a_cycle() -> None:
 @pytest.mark.parametrize("count", [2_000, pytest.param(50_000, marks=pytest.mark.long)])
 def test_thousands_of_transactions_are_judged(count: int) -> None:
     """With lists that are given up for new ones, as long histories have them."""
-    dice = random.Random(7)
+    rng = random.Random(7)
     lists: dict[int, tuple[int, ...]] = {}
     history = []
     for id in range(1, count + 1):
-        key = id // 200 * 5 + dice.randrange(5)
+        key = id // 200 * 5 + rng.randrange(5)
         operations = (Read(key, lists.get(key, ())), Append(key, id))
         lists[key] = (*lists.get(key, ()), id)
-        begin, end = 10 * id - dice.uniform(0, 50), 10 * id + dice.uniform(0, 50)
+        begin, end = 10 * id - rng.uniform(0, 50), 10 * id + rng.uniform(0, 50)
         history.append(Transaction(id, begin, end, OK, operations))
     assert list_append.check(history) == []
     last = history[-1]

@@ -14,18 +14,18 @@ OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
 
 def _serial(seed: int, count: int) -> list[Transaction]:
     """Transactions that take effect one after the other, at a moment between their begin and their end."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     lists: dict[int, list[int]] = {}
     history = []
     value = 0
     for id in range(1, count + 1):
-        outcome = dice.choices([OK, FAILED, UNKNOWN], [8, 1, 1])[0]
-        takes_effect = outcome is OK or (outcome is UNKNOWN and dice.random() < 0.5)
+        outcome = rng.choices([OK, FAILED, UNKNOWN], [8, 1, 1])[0]
+        takes_effect = outcome is OK or (outcome is UNKNOWN and rng.random() < 0.5)
         state = {key: list(values) for key, values in lists.items()}
         operations: list[Append | Read] = []
-        for _ in range(dice.randint(1, 4)):
-            key = dice.randrange(3)
-            if dice.random() < 0.5:
+        for _ in range(rng.randint(1, 4)):
+            key = rng.randrange(3)
+            if rng.random() < 0.5:
                 value += 1
                 state.setdefault(key, []).append(value)
                 operations.append(Append(key, value))
@@ -34,9 +34,9 @@ def _serial(seed: int, count: int) -> list[Transaction]:
         if takes_effect:
             lists = state
         moment = 10.0 * id
-        begin, end = moment - dice.uniform(0, 50), moment + dice.uniform(0, 50)
+        begin, end = moment - rng.uniform(0, 50), moment + rng.uniform(0, 50)
         history.append(Transaction(id, begin, end, outcome, tuple(operations)))
-    return dice.sample(history, len(history))
+    return rng.sample(history, len(history))
 
 
 @given(st.integers(0, 10_000), st.integers(0, 60))

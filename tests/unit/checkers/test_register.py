@@ -14,22 +14,22 @@ OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
 
 def _atomic(seed: int, count: int) -> list[Operation]:
     """Operations that take effect at one moment between begin and end."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     values: dict[int, int | None] = {}
     history = []
     for number in range(1, count + 1):
-        key, moment = dice.randrange(2), 10.0 * number
-        begin, end = moment - dice.uniform(0, 25), moment + dice.uniform(0, 25)
-        outcome = OK if dice.random() < 0.85 else UNKNOWN
-        kind = dice.choice(["read", "write", "cas"])
+        key, moment = rng.randrange(2), 10.0 * number
+        begin, end = moment - rng.uniform(0, 25), moment + rng.uniform(0, 25)
+        outcome = OK if rng.random() < 0.85 else UNKNOWN
+        kind = rng.choice(["read", "write", "cas"])
         now = values.get(key)
         if kind == "read":
             history.append(Operation(key, kind, begin, end, outcome, now))
             continue
-        expected = dice.choice([now, number]) if kind == "cas" else None
+        expected = rng.choice([now, number]) if kind == "cas" else None
         if kind == "cas" and expected != now:
             outcome = FAILED
-        elif outcome is OK or dice.random() < 0.5:
+        elif outcome is OK or rng.random() < 0.5:
             values[key] = number
         history.append(Operation(key, kind, begin, end, outcome, number, expected))
     return history

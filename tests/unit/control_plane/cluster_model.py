@@ -2,7 +2,7 @@
 
 Of a segment's log only its length and its timeline are kept, and a timeline is where each opening has cut. The
 metadata store and the writers' frontier are the real ones. Whatever is asked over the network may be lost, or be
-done without an answer, or be done again later; `dice` decides.
+done without an answer, or be done again later; `rng` decides.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ from volume.quorum_set import QuorumSet
 from volume.segment_state import SegmentState
 from volume_client.writing.durable_frontier import DurableFrontier, SentCommit
 
-PATIENCE: Final = RepairTimeouts(unreachable_s=3.5, failed_s=1.0)
+TIMEOUTS: Final = RepairTimeouts(unreachable_s=3.5, failed_s=1.0)
 ROUND_S: Final = 0.5
 
 
@@ -217,9 +217,9 @@ class Opening:
 class Cluster:
     """Stands for the storage nodes, the network, the clock and the observer at the same time."""
 
-    def __init__(self, zones: Mapping[str, str], groups: int, dice: random.Random) -> None:
+    def __init__(self, zones: Mapping[str, str], groups: int, rng: random.Random) -> None:
         self.now_s = 100.0
-        self.dice = dice
+        self.rng = rng
         self.machines = {NodeId(n): Machine(Node(NodeId(n), az, f"{n}:1")) for n, az in zones.items()}
         self.logs = {GroupId(id): Log() for id in range(groups)}
         self.metadata = Metadata(SqliteStore(Path(":memory:")))
@@ -284,7 +284,7 @@ class Cluster:
                 self._refusals.note_report(machine.node.id, machine.report(), self.now_s)
 
     def _loses(self) -> bool:
-        return self.dice.random() < self.unreliable
+        return self.rng.random() < self.unreliable
 
     def _arrives(self, node: NodeId, request: tuple[str, Any]) -> Machine:
         machine = self.machines[node]
@@ -346,7 +346,7 @@ class Cluster:
         """A request that somebody gave up long ago arrives."""
         if not self.late:
             return
-        kind, about = self.late.pop(self.dice.randrange(len(self.late)))
+        kind, about = self.late.pop(self.rng.randrange(len(self.late)))
         node, group, *rest = about
         machine = self.machines[node]
         segment = machine.segments.get(group)
@@ -377,7 +377,7 @@ class Cluster:
 
     def _repairs(self) -> RepairController:
         itself = cast(Any, self)
-        return RepairController(self.metadata, itself, itself, itself, PATIENCE, lambda *_: False)
+        return RepairController(self.metadata, itself, itself, itself, TIMEOUTS, lambda *_: False)
 
     def refusing(self) -> frozenset[NodeId]:
         """What control_plane/observer.py says."""
@@ -392,8 +392,8 @@ class Cluster:
         assert len(changes) == len(set(changes)), f"a group is changed twice in {steps}"
         for step in steps:
             self._check(step, facts)
-        self.dice.shuffle(steps)
-        return [step for step in steps if self.dice.random() >= self.skipped]
+        self.rng.shuffle(steps)
+        return [step for step in steps if self.rng.random() >= self.skipped]
 
     def _check(self, step: Step, facts: RepairInputs) -> None:
         match step:
@@ -402,7 +402,7 @@ class Cluster:
                 assert holds is None or holds.slot == slot, f"{target} would hold two segments"
                 wanted = next(node for node in facts.nodes if node.id == target)
                 assert not wanted.draining
-                assert facts.silent_s[target] <= PATIENCE.unreachable_s
+                assert facts.silent_s[target] <= TIMEOUTS.unreachable_s
             case Finish(volume, group, replacement, promised):
                 fence = facts.fences[volume.id, group.id]
                 segment = facts.reports[volume.id, group.id, replacement.node]
@@ -457,12 +457,12 @@ class Cluster:
                 own = self.reach(machine.node.id, group)
                 if own is None or own.state == "removed" or (machine.cramped and own.state == "filling"):
                     continue
-                if self.dice.random() < chance:
+                if self.rng.random() < chance:
                     self._take_from_some_peer(own, group)
 
     def _take_from_some_peer(self, own: Segment, group: GroupId) -> None:
         peers = [member.node for member in own.members.members if member.node != own.node]
-        other = self.reach(self.dice.choice(peers), group)
+        other = self.reach(self.rng.choice(peers), group)
         if other is None or other.state == "removed":
             return
         if other.members.epoch > own.members.epoch:

@@ -40,7 +40,7 @@ async def control_port(folder, machines):
     names = {each.name for each in rows}
     conflicts = AddressConflicts(metadata, lambda: names, ConflictFiles(folder), tls, clock)
     guard = AuthInterceptor(metadata, AuditLog(metadata, clock, CollectorRegistry()), None, clock)
-    handlers = MACHINES.answered_by(MachineHandlers(metadata, None, None, clock, conflicts))
+    handlers = MACHINES.handlers_of(MachineHandlers(metadata, None, None, clock, conflicts))
     server = await SocketTransport(tls).serve("127.0.0.1:0", guard.before(handlers), guard)
     try:
         yield server.address, conflicts

@@ -3,7 +3,7 @@
 import asyncio
 import gc
 
-from control_plane.asking import answers_of
+from control_plane.asking import gather_responses
 from tests.simulation.virtual_loop import run
 from volume.errors import PeerUnavailable
 
@@ -15,7 +15,7 @@ def test_an_error_that_nobody_waits_for_any_more_is_no_bug() -> None:
         raise PeerUnavailable("connection refused")
 
     async def scene() -> None:
-        asking = asyncio.create_task(answers_of([refuse(), asyncio.sleep(5), asyncio.sleep(5)]))
+        asking = asyncio.create_task(gather_responses([refuse(), asyncio.sleep(5), asyncio.sleep(5)]))
         await asyncio.sleep(1)
         asking.cancel()
         await asyncio.wait([asking])
@@ -30,4 +30,4 @@ def test_a_slow_node_is_waited_for_while_a_zone_is_lost() -> None:
         raise PeerUnavailable("connection refused")
 
     questions = [refuse(), refuse(), *(asyncio.sleep(0, "quick") for _ in range(3)), asyncio.sleep(1, "slow")]
-    assert run(answers_of(questions)) == [None, None, "quick", "quick", "quick", "slow"]
+    assert run(gather_responses(questions)) == [None, None, "quick", "quick", "quick", "slow"]

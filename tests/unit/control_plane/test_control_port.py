@@ -20,7 +20,7 @@ from runtime.pipe import PipeEnd
 from runtime.socket_transport import SocketTransport
 from runtime.stream_client import open_relay
 from runtime.stream_format import WELCOME, hello_for
-from runtime.tls import Policy, authority_hash, new_context, write_policy
+from runtime.tls import Policy, ca_hash, new_context, write_policy
 from runtime.tls_by_token import TlsByToken
 from runtime.transport import Handlers
 from tests.harness.ports import free_ports
@@ -43,7 +43,7 @@ class Leader(World):
         machines = tuple(Machine(name, "az1", name, 0, name != "m3") for name in ("m1", "m2", "m3"))
         trust = Pki(OURS.certificate, OURS.key, False)
         await self.port.metadata.change(lambda state: replace(state, machines=machines, trust=trust))
-        self.jane = f"{await self.port.token('jane', AccessRole.OPERATE)}.{authority_hash(OURS.certificate)}"
+        self.jane = f"{await self.port.token('jane', AccessRole.OPERATE)}.{ca_hash(OURS.certificate)}"
         handlers = self.port.guard.before(Handlers({FAILOVER: self.port.handle}))
         server = await SocketTransport(self.tls).serve("127.0.0.1:0", handlers, self.port.guard)
         self.stack.push_async_callback(server.stop)
@@ -138,7 +138,7 @@ async def test_only_a_machine_relays_and_it_names_an_ip_address(leader):
 
 @pytest.mark.parametrize("is_relayed", [False, True])
 async def test_members_get_in_and_stay_while_strangers_crowd_the_port(leader, monkeypatch, is_relayed):
-    monkeypatch.setattr(lobby, "GUESTS_MAX", 3)
+    monkeypatch.setattr(lobby, "PENDING_MAX", 3)
     monkeypatch.setattr(lobby, "STAY_S_MAX", 600)
     monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 4)
     address = await leader.standby("m2") if is_relayed else leader.address
@@ -163,7 +163,7 @@ async def test_a_stranger_stays_only_a_short_time(leader, monkeypatch):
 
 
 async def test_a_grpc_client_is_a_stranger_until_it_shows_a_token(leader, monkeypatch):
-    monkeypatch.setattr(lobby, "GUESTS_MAX", 1)
+    monkeypatch.setattr(lobby, "PENDING_MAX", 1)
     files = grpc.ssl_channel_credentials(OURS.certificate.encode())
     options = [("grpc.ssl_target_name_override", "sixfold"), ("grpc.enable_http_proxy", 0)]
     options.append(("grpc.use_local_subchannel_pool", 1))

@@ -17,7 +17,9 @@ class World:
         self.state, self.silent, self.ids, self.crashes = State(), set(), count(2), crashes
         for zone in zones:
             self.join(zone)
-        self.state = rules.moved(rules.founded(change_machine(self.state, "m1", runs_control=True), "", ""))
+        self.state = rules.moved(
+            rules.bootstrapped(change_machine(self.state, "m1", runs_control=True), "", "")
+        )
         self.members = [rules.EtcdMember(1, self.state.council.seats[0].url, True)]
 
     def join(self, zone):
@@ -45,7 +47,7 @@ class World:
                         rules.EtcdMember(id := next(self.ids), rules.peer_url(machine), False)
                     )
                     if not (self.crashes and id % 2 == 0):
-                        self.state = rules.with_seat(self.state, machine, id)
+                        self.state = rules.with_etcd_member(self.state, machine, id)
                 case rules.PromoteMember(id):
                     self.members = [replace(it, votes=it.votes or it.id == id) for it in self.members]
                 case rules.RemoveMember(id):

@@ -16,7 +16,7 @@ from control_plane.decisions.machine_model import CONTROL_PORT, Machine
 from control_plane.decisions.rules import create_volume
 from control_plane.leadership import Leadership
 from control_plane.metadata.metadata import Metadata
-from launcher.etcd import hold_seat
+from launcher.etcd import run_member
 from launcher.etcd_folder import EtcdFiles
 from runtime import certificates
 from runtime.clock import RealClock
@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 class Machines:
     def __init__(self, path):
-        port, authority = free_ports(20), certificates.make_authority("cluster", time.time())
+        port, authority = free_ports(20), certificates.make_ca("cluster", time.time())
         self.all = {
             f"m{n}": Machine(f"m{n}", f"az{min(n, 3)}", f"127.0.0.{n}", port, n == 1) for n in (1, 2, 3, 4)
         }
@@ -42,7 +42,7 @@ class Machines:
 
     async def run_etcd(self, name):
         while True:
-            await hold_seat(EtcdFiles(self.path / name), Tls.load(self.path / name / "tls"), self.control)
+            await run_member(EtcdFiles(self.path / name), Tls.load(self.path / name / "tls"), self.control)
 
     async def run_control(self, name):
         while True:
@@ -67,7 +67,7 @@ class Machines:
                 metadata, leadership, lambda: self.all.keys() - self.down, list, RealClock()
             )
             leadership.free_address()
-            server, self.metadata = await transport.serve(address, COUNCIL.answered_by(keeper)), metadata
+            server, self.metadata = await transport.serve(address, COUNCIL.handlers_of(keeper)), metadata
             await keeper.run()
         finally:
             await leadership.close()
@@ -114,11 +114,15 @@ async def test_members_come_go_and_are_replaced(tmp_path):
     try:
         await machines.until_voters("m1", "m2", "m3")
 
-        number = machines.metadata.known.council.seat_of("m3").number
+        number = machines.metadata.known.council.etcd_member_of("m3").number
         await machines.end((machines.run_etcd, "m3"))
         shutil.rmtree(tmp_path / "m3/etcd/data")
         await machines.until(
-            lambda it: (seat := it.council.seat_of("m3")) and seat.votes and seat.number != number
+            lambda it: (
+                (etcd_member := it.council.etcd_member_of("m3"))
+                and etcd_member.votes
+                and etcd_member.number != number
+            )
         )
 
         await machines.metadata.change(lambda state: change_machine(state, "m1", leaving=True))
@@ -155,7 +159,7 @@ async def test_members_are_upgraded_one_by_one_and_never_go_back(tmp_path):
 
     async def assert_refused(name):
         with pytest.raises(InvalidRequest, match=r"is etcd 3.4, but the etcd cluster has version 3.5"):
-            await hold_seat(folders[name], Tls.load(tmp_path / name / "tls"), machines.control)
+            await run_member(folders[name], Tls.load(tmp_path / name / "tls"), machines.control)
 
     try:
         await machines.until_voters("m1", "m2", "m3")

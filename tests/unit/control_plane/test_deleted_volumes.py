@@ -16,7 +16,7 @@ from control_plane.decisions.deleted_volumes import (
 from control_plane.decisions.event_log import EVENTS_KEPT, with_events
 from control_plane.decisions.joining import leave
 from control_plane.decisions.machine_model import Machine
-from control_plane.decisions.memos import put_memos
+from control_plane.decisions.memos import put_api_records
 from control_plane.decisions.model import (
     RESTORING,
     ApiRecord,
@@ -83,7 +83,7 @@ async def test_create_and_delete_cycles_leave_the_metadata_as_small_as_it_began(
         instance = Instance(f"{name}-db1", "az1", "127.0.1.11:1", cluster=name)
         endpoints = endpoints_at("127.0.1.1:5440", name)
         state = rules.begin_cluster(forked(state, "main", name + "+"), name + "+", name, instance, endpoints)
-        return put_memos(state, [ApiRecord(name, "{}", cluster=name)])
+        return put_api_records(state, [ApiRecord(name, "{}", cluster=name)])
 
     def delete(state, name):
         return prune_records(rules.delete_volume(rules.remove_instance(state, f"{name}-db1"), name))

@@ -45,7 +45,7 @@ def test_one_control_plane_has_clusters_of_both_engines():
             "dev-db1": "postgres",
         }
 
-        await world.metadata.appoint("shop", WriterTerm(1, "shop-db1", "the first writer", 0.0))
+        await world.metadata.promote("shop", WriterTerm(1, "shop-db1", "the first writer", 0.0))
         await world.forks.fork("shop", "shop+1")
         await world.metadata.replace_volume("shop", "shop+1", "shop~1", 1.0)
         listed = await VolumeHandlers(world.metadata, world.observer, world.clusters).get_clusters(None)

@@ -27,19 +27,19 @@ from tests.harness.ports import free_ports
 from volume.errors import PeerUnavailable, VolumeBusy
 from volume.limits import MIB
 
-AUTHORITY = certificates.make_authority("etcd", time.time())
+AUTHORITY = certificates.make_ca("etcd", time.time())
 
 
 @pytest.fixture
-async def seat(tmp_path, monkeypatch):
+async def etcd_member(tmp_path, monkeypatch):
     monkeypatch.setattr("control_plane.leadership.LEADER_LEASE_S", LONG_LEASE_S)
-    async with one_etcd(tmp_path, AUTHORITY) as seat:
-        await (await connect(seat)).close()
-        yield seat
+    async with one_etcd(tmp_path, AUTHORITY) as etcd_member:
+        await (await connect(etcd_member)).close()
+        yield etcd_member
 
 
-async def leader_on(seat, clock=None):
-    store = await connect(seat, clock)
+async def leader_on(etcd_member, clock=None):
+    store = await connect(etcd_member, clock)
     return store, await store.lead("one", LONG_LEASE_S)
 
 
@@ -48,10 +48,10 @@ async def depose(store):
     await store.client.ask("KV/DeleteRange", pb.KeyRange(key=b"leader"), pb.Empty)
 
 
-async def test_a_deposed_leader_writes_nothing(seat):
-    old, _ = await leader_on(seat)
+async def test_a_deposed_leader_writes_nothing(etcd_member):
+    old, _ = await leader_on(etcd_member)
     revision = await old.write({"a": b"1"}, 0)
-    new = await connect(seat)
+    new = await connect(etcd_member)
     waiting = asyncio.create_task(new.lead("two", LONG_LEASE_S))
     while new.leader != "one":
         await asyncio.sleep(0.01)
@@ -63,8 +63,8 @@ async def test_a_deposed_leader_writes_nothing(seat):
     assert await new.read() == ({"a": b"1"}, revision)
 
 
-async def test_leading_ends_when_etcd_has_ended_the_lease(seat):
-    store = await connect(seat)
+async def test_leading_ends_when_etcd_has_ended_the_lease(etcd_member):
+    store = await connect(etcd_member)
     leading = await store.lead("one", 2)
     for each in (await store.client.ask("KV/Range", pb.KeyRange(key=b"leader"), pb.RangeResponse)).kvs:
         await store.client.ask("Lease/LeaseRevoke", pb.LeaseId(id=each.lease), pb.Empty)
@@ -72,8 +72,8 @@ async def test_leading_ends_when_etcd_has_ended_the_lease(seat):
     assert not store.leads()
 
 
-async def test_the_lease_is_renewed_while_the_event_loop_is_busy(seat):
-    store = await connect(seat)
+async def test_the_lease_is_renewed_while_the_event_loop_is_busy(etcd_member):
+    store = await connect(etcd_member)
     await store.lead("one", 2)
     await asyncio.sleep(0)  # lets the renewals begin
     time.sleep(3)  # noqa: ASYNC251 (stands for work that takes longer than the lease)
@@ -83,20 +83,20 @@ async def test_the_lease_is_renewed_while_the_event_loop_is_busy(seat):
 
 
 @pytest.mark.long
-async def test_a_leader_whose_event_loop_hangs_loses_the_lease(seat, monkeypatch):
+async def test_a_leader_whose_event_loop_hangs_loses_the_lease(etcd_member, monkeypatch):
     monkeypatch.setattr("control_plane.metadata.leader_lease.STALL_S_MAX", 0.1)
-    store = await connect(seat)
+    store = await connect(etcd_member)
     leading = await store.lead("one", 2)
     await asyncio.sleep(0)  # lets the renewals begin
     while store.leads():
         time.sleep(0.05)  # noqa: ASYNC251 (blocks the event loop)
     await leading
-    await (await leader_on(seat))[0].close()
+    await (await leader_on(etcd_member))[0].close()
 
 
-async def test_all_pages_of_a_read_have_one_revision(seat):
-    store, _ = await leader_on(seat)
-    reader = await connect(seat)
+async def test_all_pages_of_a_read_have_one_revision(etcd_member):
+    store, _ = await leader_on(etcd_member)
+    reader = await connect(etcd_member)
     keys = [f"key/{number}" for number in range(600)]
     revision = await store.write(dict.fromkeys(keys, b"0"), 0)
     reading = asyncio.create_task(reader.read())
@@ -106,36 +106,36 @@ async def test_all_pages_of_a_read_have_one_revision(seat):
     assert found.keys() == set(keys) and found[min(keys)] == found[max(keys)]
 
 
-async def test_a_leader_that_was_paused_answers_nothing_from_memory(seat):
+async def test_a_leader_that_was_paused_answers_nothing_from_memory(etcd_member):
     class Jumping(RealClock):
         ahead_s = 0
 
         def monotonic(self):
             return super().monotonic() + self.ahead_s
 
-    store, _ = await leader_on(seat, clock := Jumping())
+    store, _ = await leader_on(etcd_member, clock := Jumping())
     await (metadata := Metadata(store)).state()
     clock.ahead_s = LONG_LEASE_S + 1
     with pytest.raises(PeerUnavailable, match="no longer the leader"):
         await metadata.state()
 
 
-async def test_a_new_leader_waits_only_for_leases_that_were_prolonged(seat):
-    old, _ = await leader_on(seat)
+async def test_a_new_leader_waits_only_for_leases_that_were_prolonged(etcd_member):
+    old, _ = await leader_on(etcd_member)
     metadata = Metadata(old)
     await metadata.change(lambda state: replace(state, council=replace(state.council, in_etcd=True)))
-    await (leases := ExtendedLeases(metadata, RealClock())).prolong(1)
-    await leases.forget_ended()
+    await (leases := ExtendedLeases(metadata, RealClock())).extend(1)
+    await leases.drop_expired()
     await depose(old)
-    new = Metadata((await leader_on(seat))[0])
+    new = Metadata((await leader_on(etcd_member))[0])
     with pytest.raises(VolumeBusy):
-        await leases.prolong(1)
+        await leases.extend(1)
     (inherited := ExtendedLeases(new, RealClock())).inherit(await new.state())
     assert inherited.left_s(1) > 0 == inherited.left_s(2)
 
 
-async def test_a_write_that_nobody_awaits_cannot_come_after_the_next_read(seat):
-    store, _ = await leader_on(seat)
+async def test_a_write_that_nobody_awaits_cannot_come_after_the_next_read(etcd_member):
+    store, _ = await leader_on(etcd_member)
     writing = asyncio.create_task(store.write({"a": b"1"}, 0))
     await asyncio.sleep(0)  # lets the write begin
     writing.cancel()
@@ -143,8 +143,8 @@ async def test_a_write_that_nobody_awaits_cannot_come_after_the_next_read(seat):
     assert revision > 0
 
 
-async def test_old_values_are_compacted(seat):
-    store, _ = await leader_on(seat)
+async def test_old_values_are_compacted(etcd_member):
+    store, _ = await leader_on(etcd_member)
     revision = first = await store.write({}, 0)
     for _ in range(5):
         revision = await store.write({"a": bytes(4 * MIB)}, revision)
@@ -152,19 +152,19 @@ async def test_old_values_are_compacted(seat):
         await store.client.ask("KV/Compact", pb.CompactionRequest(revision=first + 1), pb.Empty)
 
 
-async def test_both_ports_demand_a_certificate_of_etcds_authority(seat, tmp_path):
-    of_cluster = certified(certificates.make_authority("cluster", time.time()), seat.name)
+async def test_both_ports_demand_a_certificate_of_etcds_authority(etcd_member, tmp_path):
+    of_cluster = certified(certificates.make_ca("cluster", time.time()), etcd_member.name)
     for certificate, key in of_cluster, certified(AUTHORITY, "m2.etcd"):
         with pytest.raises(VolumeBusy):
-            await EtcdClient(replace(seat, certificate=certificate, key=key)).members()
+            await EtcdClient(replace(etcd_member, certificate=certificate, key=key)).members()
 
     async def peer_port_answers(*identity):
-        context = ssl.create_default_context(cadata=seat.authority)
+        context = ssl.create_default_context(cadata=etcd_member.authority)
         if identity:
             (tmp_path / "identity").write_text("".join(identity))
             context.load_cert_chain(tmp_path / "identity")
         with suppress(OSError):
-            address = host_and_port(seat.url.removeprefix("https://"))
+            address = host_and_port(etcd_member.url.removeprefix("https://"))
             reader, writer = await asyncio.open_connection(*address, ssl=context)
             writer.write(b"GET /version HTTP/1.0\r\n\r\n")
             return b"200 OK" in await reader.read(100)
@@ -187,7 +187,7 @@ async def control_plane(machine, name="control"):
     return leadership, metadata
 
 
-async def test_a_crash_at_any_step_of_the_move_leaves_one_store_in_charge(seat, tmp_path, monkeypatch):
+async def test_a_crash_at_any_step_of_the_move_leaves_one_store_in_charge(etcd_member, tmp_path, monkeypatch):
     """After each crash the metadata changes, so that a copy that is left in etcd is wrong."""
     steps = [(EtcdStore, "lead"), (EtcdStore, "read"), (EtcdStore, "write"), (EtcdFiles, "put_in_charge")]
     leadership, metadata = await control_plane(tmp_path)

@@ -129,9 +129,9 @@ class Cluster:
         self.running: asyncio.Task[None] | None = None
 
     def _new_failover(self) -> FailoverController:
-        agents, clock = RpcClients(self.network), RealClock()
-        observer, self.directory = NodePoller(agents, self.metadata, clock), RoutingTable(self.metadata)
-        return FailoverController(agents, self.metadata, observer, self._local, clock, self.directory)
+        rpc_clients, clock = RpcClients(self.network), RealClock()
+        observer, self.directory = NodePoller(rpc_clients, self.metadata, clock), RoutingTable(self.metadata)
+        return FailoverController(rpc_clients, self.metadata, observer, self._local, clock, self.directory)
 
     async def add(self, id: str, tier: int = 1) -> FakeInstance:
         self.network.instances[id] = FakeInstance(id)
@@ -233,11 +233,11 @@ async def test_an_overdue_writer_on_a_silent_machine_is_replaced_before_its_leas
     await cluster.metadata.put_nodes([], [replace((await cluster.metadata.instances())[0], machine=machine)])
     cluster.network.silent = {"db1"}
     await cluster.restart_control_plane()
-    seen = cluster.failover.attendance.seen
+    seen = cluster.failover.instance_watch.seen
     await cluster.until(lambda: "db3" in seen and seen["db3"].report is not None)
     await cluster.stop()
     await cluster.failover.act()
-    await cluster.failover.attendance.close()
+    await cluster.failover.instance_watch.close()
     assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == writers
 
 
@@ -256,8 +256,8 @@ async def test_an_idle_cluster_gets_a_round_when_an_answer_is_late_or_the_metada
 
 async def test_a_control_plane_that_starts_again_leaves_a_writer_that_is_well(cluster: Cluster) -> None:
     await cluster.restart_control_plane()
-    await cluster.until(lambda: cluster.failover.attendance.seen.keys() == {"db1", "db2", "db3"})
-    await cluster.until(lambda: all(each.report for each in cluster.failover.attendance.seen.values()))
+    await cluster.until(lambda: cluster.failover.instance_watch.seen.keys() == {"db1", "db2", "db3"})
+    await cluster.until(lambda: all(each.report for each in cluster.failover.instance_watch.seen.values()))
     await cluster.failover.act()
     assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
 
@@ -281,7 +281,7 @@ async def test_an_operator_chooses(cluster: Cluster) -> None:
     with pytest.raises(InvalidRequest, match="no instance of that name"):
         await cluster.failover.hand_over("db9")
     cluster.network.instances["db2"].die()
-    await cluster.until(lambda: cluster.failover.attendance.seen["db2"].failure != "")
+    await cluster.until(lambda: cluster.failover.instance_watch.seen["db2"].failure != "")
     with pytest.raises(VolumeBusy, match="db2 is not responding"):
         await cluster.failover.hand_over("db2")
     with pytest.raises(InvalidRequest, match="`sixfold failover` first"):
@@ -320,7 +320,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_ap
     asked = asyncio.create_task(cluster.failover.hand_over("db3"))
     await cluster.until(lambda: cluster.network.checkpoints == ["db1"])
     cluster.network.instances["db3"].die()
-    await cluster.until(lambda: cluster.failover.attendance.seen["db3"].failure != "")
+    await cluster.until(lambda: cluster.failover.instance_watch.seen["db3"].failure != "")
     cluster.network.checkpoints_end.set()
     with pytest.raises(VolumeBusy, match="db3 is not responding"):
         await asked

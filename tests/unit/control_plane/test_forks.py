@@ -44,7 +44,12 @@ async def _flush(world: World) -> None:
 async def _supervise(world: World, seconds: float) -> None:
     """What the control plane does in the background."""
     repairs = RepairController(
-        world.metadata, world.agents, world.observer, SimClock(), RepairTimeouts(), world.volumes.is_asking
+        world.metadata,
+        world.rpc_clients,
+        world.observer,
+        SimClock(),
+        RepairTimeouts(),
+        world.volumes.is_asking,
     )
     for _ in range(int(seconds)):
         await asyncio.sleep(1.0)
@@ -59,14 +64,14 @@ def test_a_fork_holds_what_the_source_had_and_both_go_on_alone() -> None:
         source = await world.open("w1")
         for count in range(20):
             await _write(source, f"before {count}")
-        landing = await world.forks.fork("main", "copy")
+        restore_point = await world.forks.fork("main", "copy")
         await _write(source, "the source goes on")
 
         copy = await world.open("w2", "copy")
         origin = (await world.metadata.volume("copy")).origin
         assert origin is not None
         assert copy.epoch > source.epoch
-        assert copy.vdl == origin.lsn == landing.point.lsn
+        assert copy.vdl == origin.lsn == restore_point.point.lsn
         assert await copy.read([ONE]) == [page("before 19")]
         await _write(copy, "so does the copy")
 
@@ -105,9 +110,9 @@ def test_a_fork_begins_with_the_last_commit_of_any_time_and_lsn() -> None:
                 await _flush(world)
         for number, (lsn, time_us) in enumerate(times.items()):
             for bound in (Bound(lsn, ANY_TIME), Bound(ANY_LSN, time_us), Bound(ANY_LSN, time_us + 500_000)):
-                landing = await world.forks.find("main", bound)
-                assert landing.point.lsn == lsn
-                assert time_us - 100_000 < landing.commit_us <= time_us
+                restore_point = await world.forks.find("main", bound)
+                assert restore_point.point.lsn == lsn
+                assert time_us - 100_000 < restore_point.commit_us <= time_us
             if number % 13 == 5:
                 await world.forks.fork("main", f"copy-{number}", Bound(ANY_LSN, time_us))
                 copy = await world.open(f"w-{number}", f"copy-{number}")
@@ -129,9 +134,9 @@ def test_commit_stamps_never_decrease_from_writer_to_writer() -> None:
         await source.close()
         source = await world.open("w2")
         lsn = await _write(source, "by one that is right")
-        landing = await world.forks.find("main", None)
-        assert landing.point.lsn == lsn
-        assert landing.commit_us > ahead.commit_us and landing.time_us < ahead.time_us
+        restore_point = await world.forks.find("main", None)
+        assert restore_point.point.lsn == lsn
+        assert restore_point.commit_us > ahead.commit_us and restore_point.time_us < ahead.time_us
         await source.close()
 
     in_world(scene)
@@ -218,7 +223,7 @@ def test_a_disk_that_is_lost_holds_what_forks_share_once_when_it_is_filled_again
             await world.forks.fork("main", name)
         await world.nodes["d"].stop()
         world.network.kill("d")
-        world.disks["d"] = SimDisk(world.dice)
+        world.disks["d"] = SimDisk(world.rng)
         await world.start_node("d", "az2")
         await _supervise(world, 90)
         for volume in await world.metadata.volumes():
@@ -314,9 +319,9 @@ async def _clusters(world: World) -> AsyncIterator[tuple[Clusters, list[str]]]:
     """Those of a control plane that runs, and the name of each one whose Failover was started."""
     started: list[str] = []
 
-    def begin(*around: Any) -> FailoverController:
-        started.append(around[-1])
-        return FailoverController(*around)
+    def begin(*context: Any) -> FailoverController:
+        started.append(context[-1])
+        return FailoverController(*context)
 
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr("control_plane.clusters.FailoverController", begin)
@@ -380,7 +385,7 @@ def test_a_backtrack_that_fails_leaves_no_fork() -> None:
     async def scene(world: World) -> None:
         source = await world.open("w1")
         await _write(source, "something")
-        await world.metadata.appoint("main", WriterTerm(1, "w1", "the first writer", 0.0))
+        await world.metadata.promote("main", WriterTerm(1, "w1", "the first writer", 0.0))
         async with _clusters(world) as (clusters, _):
             time_us = int(1e6 * SimClock().now())
             await clusters.backtrack("main", time_us)

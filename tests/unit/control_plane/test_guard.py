@@ -156,8 +156,8 @@ async def test_the_answer_to_a_shutdown_does_not_wait_for_the_metadata(tmp_path)
 
 async def test_the_next_control_plane_has_the_changes_but_no_secret(tmp_path):
     async with serving(tmp_path) as port:
-        wish = pb.MakeTokenRequest(name="jane", right="operate", lifetime_s=60)
-        made = await port.ask(wish, reply=pb.MakeTokenReply)
+        spec = pb.MakeTokenRequest(name="jane", right="operate", lifetime_s=60)
+        made = await port.ask(spec, reply=pb.MakeTokenReply)
         settings = clusters_pb2.ChangeClusterRequest.Settings(all={"a": "hidden"})
         change = clusters_pb2.ChangeClusterRequest(name="a\nb", password="hidden", settings=settings)
         await port.ask(change, made.token)

@@ -20,9 +20,9 @@ async def test_instances_spread_over_the_zones_of_machines_that_answer() -> None
     ]
     for report in reports:
         assert not (await machines.report_machine(report)).wanted
-    wish = Instance("", "", "", cluster="dev")
+    spec = Instance("", "", "", cluster="dev")
     for _ in range(3):
-        instance = machines.place(wish, placed, [])
+        instance = machines.place(spec, placed, [])
         machines.start(instance)
         placed.append(instance)
     assert [each.sql for each in placed] == ["h1:5500", "h2:5500", "h1:5503"]
@@ -37,4 +37,4 @@ async def test_instances_spread_over_the_zones_of_machines_that_answer() -> None
     clock.monotonic = lambda: 10.0
     assert not machines.facts() and machines.engine_lives("dev-db1")
     with pytest.raises(VolumeBusy, match="no machine is reachable"):
-        machines.place(wish, placed, [])
+        machines.place(spec, placed, [])

@@ -24,27 +24,27 @@ class HurriedClock(PassingClock):
 async def control(tmp_path):
     metadata, clock = Metadata(SqliteStore(tmp_path / "metadata.db")), HurriedClock()
     await metadata.change(lambda _: joined(first(), "az2", "az2"))
-    fleet = MachineRegistry(metadata, clock, "10.0.0.1:5450")
-    yield MachineHandlers(metadata, fleet, tmp_path, clock), fleet, clock
+    machine_registry = MachineRegistry(metadata, clock, "10.0.0.1:5450")
+    yield MachineHandlers(metadata, machine_registry, tmp_path, clock), machine_registry, clock
     await metadata.close()
 
 
 @pytest.mark.parametrize("has_just_died", [False, True])
 async def test_a_lost_machine_is_removed_once_it_has_been_silent_long_enough(control, has_just_died):
-    edge, fleet, _ = control
+    edge, machine_registry, _ = control
     if has_just_died:
-        fleet.note(pb.ReportRequest(machine="m2"))
+        machine_registry.note(pb.ReportRequest(machine="m2"))
     assert (await edge.leave(pb.LeaveRequest(machine="m2", lost=True))).removed
-    assert "m2" in fleet.gone()
+    assert "m2" in machine_registry.gone()
 
 
 async def test_a_machine_that_reports_meanwhile_is_not_lost(control):
-    edge, fleet, clock = control
+    edge, machine_registry, clock = control
     report_s = clock.monotonic() + 5
     leaving = asyncio.create_task(edge.leave(pb.LeaveRequest(machine="m2", lost=True)))
     while clock.monotonic() < report_s:
         await asyncio.sleep(0)
-    fleet.note(pb.ReportRequest(machine="m2"))
+    machine_registry.note(pb.ReportRequest(machine="m2"))
     with pytest.raises(InvalidRequest, match="is not lost"):
         await leaving
 

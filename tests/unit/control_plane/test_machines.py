@@ -9,7 +9,7 @@ from control_plane.config import instance_of
 from control_plane.decisions import joining, rules
 from control_plane.decisions.custom_endpoints import put_custom
 from control_plane.decisions.event_log import with_events
-from control_plane.decisions.growth import instances_to_move, move_instance, tidy
+from control_plane.decisions.growth import instances_to_move, move_instance, rebalance
 from control_plane.decisions.machine_model import Machine, SharedSettings
 from control_plane.decisions.machine_places import endpoints_for, port_of, with_node
 from control_plane.decisions.machine_processes import hold, processes_of, release, targets_of
@@ -93,7 +93,7 @@ def settled(state):
             state = rules.end_change(state, "main", group, epoch + 1, it.slot, keep_new=True)
         for each in instances_to_move(state):
             state = move_instance(state, each.id, [it.name for it in state.machines])
-        state = tidy(state)
+        state = rebalance(state)
         if not moves:
             return state
     raise AssertionError("the moves never end")
@@ -129,7 +129,7 @@ def test_the_first_machine_takes_over_everything_of_a_cluster_on_loopback():
     assert (at["main", "~writer"], at["main", "reader"], len(at)) == ("10.0.0.1:5440", "10.0.0.1:5441", 6)
     assert state.volume("main").groups[0].membership_epoch > before.volume("main").groups[0].membership_epoch
     assert decode(encode_changes(State(), state)) == state
-    assert tidy(state) == state
+    assert rebalance(state) == state
 
 
 def test_stand_ins_go_when_their_zones_get_machines():
@@ -232,7 +232,7 @@ def test_faults_reach_processes_zones_and_machines_but_no_control_plane():
     assert targets_of(state, "api") == {"api@m1": "m1", "api@m2": "m2"}
     assert set(targets_of(state, "az2")) == {"s7", "s8", "db2"}
     assert "control@m1" not in targets_of(state, "m1")
-    killed = tidy(hold(state, targets_of(state, "m2"), DesiredState.KILLED))
+    killed = rebalance(hold(state, targets_of(state, "m2"), DesiredState.KILLED))
     assert {each.wanted for each in processes_of(killed, "m2")} == {DesiredState.KILLED}
     assert release(killed, "m1") == killed and release(killed, "m2") == state
 

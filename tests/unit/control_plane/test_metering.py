@@ -104,9 +104,9 @@ def test_a_stopped_instance_costs_nothing_until_its_next_start(meter):
 def test_only_beginnings_and_ends_are_news(meter):
     saved = meter.state()
     look(meter, 3000, writes=3, transactions=900)
-    assert not meter.has_news_for(saved)
+    assert not meter.has_update_for(saved)
     look(meter, 3010, started_s=3005)
-    assert meter.has_news_for(saved)
+    assert meter.has_update_for(saved)
 
 
 def test_a_period_is_split_between_months(meter):

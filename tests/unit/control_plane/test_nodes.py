@@ -81,7 +81,7 @@ async def store(tmp_path: Path) -> AsyncIterator[Metadata]:
     await store.close()
 
 
-def server(store: Metadata, agents: Any, local: Any = None) -> ControlServer:
+def server(store: Metadata, rpc_clients: Any, local: Any = None) -> ControlServer:
     nothing = cast(Any, None)
     return ControlServer(
         own_facts("control", ""),
@@ -89,7 +89,7 @@ def server(store: Metadata, agents: Any, local: Any = None) -> ControlServer:
         store,
         nothing,
         nothing,
-        cast(RpcClients, agents),
+        cast(RpcClients, rpc_clients),
         nothing,
         local or no_machines(),
         lambda: None,
@@ -173,8 +173,8 @@ async def test_what_is_left_of_a_removal_is_done_when_it_is_asked_again(store: M
 
 
 async def test_a_scrub_is_begun_on_all_nodes_and_the_silent_are_named(store: Metadata) -> None:
-    agents = NodeAgents()
-    reply = await server(store, agents).scrub(pb.ScrubRequest(start=True))
+    rpc_clients = NodeAgents()
+    reply = await server(store, rpc_clients).scrub(pb.ScrubRequest(start=True))
     found = json.loads(reply.json)
     assert sorted(found) == [node.id for node in NODES]
     assert found["s2"] == {"error": "PeerUnavailable: it is away"}
@@ -188,17 +188,17 @@ async def test_a_scrub_is_begun_on_all_nodes_and_the_silent_are_named(store: Met
         "found": ["a", "b"],
         "mended": ["a; so"],
     }
-    assert set(agents.started.values()) == {1}
+    assert set(rpc_clients.started.values()) == {1}
 
 
 async def test_a_scrub_of_some_nodes_leaves_the_others_alone(store: Metadata) -> None:
-    agents = NodeAgents()
-    edge = server(store, agents)
+    rpc_clients = NodeAgents()
+    edge = server(store, rpc_clients)
     assert list(json.loads((await edge.scrub(pb.ScrubRequest(start=False, node=["s4"]))).json)) == ["s4"]
-    assert agents.started == {"h:3": 0}
+    assert rpc_clients.started == {"h:3": 0}
     with pytest.raises(InvalidRequest, match="scrub s99: "):
         await edge.scrub(pb.ScrubRequest(start=True, node=["s4", "s99"]))
-    assert agents.started == {"h:3": 0}
+    assert rpc_clients.started == {"h:3": 0}
 
 
 class ScriptedObserver:

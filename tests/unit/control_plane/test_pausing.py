@@ -14,14 +14,14 @@ from control_plane.gateway_watch import GatewayRegistry
 from control_plane.own_machine import endpoints_at
 from control_plane.planned_gap import SwitchoverHold
 from runtime.clock import RealClock
-from sixfold.capacity import check_first_wish, wish_of
+from sixfold.capacity import capacity_request, check_new_capacity
 from sixfold.errors import CommandFailed
 from volume.capacity import Capacity, GatewayCounts
 from volume.errors import InvalidRequest
 
 PAUSES = Capacity(min_acu=0)
 _INSTANCES = [Instance(id, "az1", id, f"{id}:5440") for id in ("db1", "db2")]
-IN_CONTAINERS = rules.appoint(
+IN_CONTAINERS = rules.promote(
     rules.put_nodes(rules.create_volume(State(), "main", 1), (), _INSTANCES),
     "main",
     WriterTerm(1, "db1", "", 0),
@@ -30,17 +30,17 @@ PLAIN = rules.put_endpoints(IN_CONTAINERS, endpoints_at("127.0.0.1:5440", "main"
 PAUSED = pausing.pause(pausing.set_capacity(PLAIN, "main", PAUSES, 0), "main", 1)
 
 
-def why_awake(gateways=None, **writer):
+def pause_blocker(gateways=None, **writer):
     reports = {"db1": InstanceReport(**{"serves": True} | writer), "db2": InstanceReport(stands_by=True)}
-    return pausing.why_awake(PLAIN, "main", reports, gateways or GatewayCounts())
+    return pausing.pause_blocker(PLAIN, "main", reports, gateways or GatewayCounts())
 
 
 def test_only_idle_sessions_of_the_gateway_allow_a_pause():
-    assert why_awake() == why_awake(GatewayCounts(sessions=5, connected=2), connections=2) == ""
-    assert "bypasses the gateway" in why_awake(GatewayCounts(sessions=5, connected=2), connections=3)
-    assert why_awake(GatewayCounts(in_use=True)) == "clients are using it"
-    assert why_awake(busy_with="autovacuum") == "db1 is busy with autovacuum"
-    assert why_awake(serves=False) == "db1 is not accepting connections"
+    assert pause_blocker() == pause_blocker(GatewayCounts(sessions=5, connected=2), connections=2) == ""
+    assert "bypasses the gateway" in pause_blocker(GatewayCounts(sessions=5, connected=2), connections=3)
+    assert pause_blocker(GatewayCounts(in_use=True)) == "clients are using it"
+    assert pause_blocker(busy_with="autovacuum") == "db1 is busy with autovacuum"
+    assert pause_blocker(serves=False) == "db1 is not accepting connections"
 
 
 def test_the_writer_starts_again_only_if_the_cluster_endpoint_changes_hands():
@@ -90,7 +90,7 @@ def test_the_name_of_a_client_stays_one_short_line():
 )
 def test_bad_options_are_refused(options):
     with pytest.raises((InvalidRequest, CommandFailed)):
-        check_first_wish(wish_of(None, *options, None))
+        check_new_capacity(capacity_request(None, *options, None))
 
 
 def report(gateways, id, **sessions):

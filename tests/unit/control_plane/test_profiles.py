@@ -11,7 +11,7 @@ from control_plane.decisions.backups import facts_of
 from control_plane.decisions.choosing_writer import Candidate, Liveness, decide
 from control_plane.decisions.deleting import begin_deletion, is_due
 from control_plane.decisions.event_log import EVENTS_KEPT, with_events
-from control_plane.decisions.memos import JSON_LENGTH_MAX, put_memos
+from control_plane.decisions.memos import JSON_LENGTH_MAX, put_api_records
 from control_plane.decisions.model import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
 from control_plane.decisions.restoring import begin_restore, give_name
 from control_plane.decisions.state import State
@@ -65,30 +65,32 @@ def test_a_copy_with_an_end_ends_no_later_than_its_source():
 
 def test_a_protected_cluster_outlives_its_end_and_passes_on_neither():
     record = ApiRecord("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
-    state = backtracked(put_memos(profiles.set_end(DEV, "dev", 10, 1000), [record]), "dev")
+    state = backtracked(put_api_records(profiles.set_end(DEV, "dev", 10, 1000), [record]), "dev")
     with pytest.raises(Protected, match="dev --no-deletion-protection"):
         begin_deletion(state, "dev")
     state = profiles.set_end(cloned(state, "dev", "copy"), "copy", 10, 2000)
     assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
-    assert is_due(put_memos(state, [replace(record, json="{}", version=1)]), "dev", 2000)
-    assert is_due(put_memos(begin_deletion(DEV, "dev"), [record]), "dev", 0)
+    assert is_due(put_api_records(state, [replace(record, json="{}", version=1)]), "dev", 2000)
+    assert is_due(put_api_records(begin_deletion(DEV, "dev"), [record]), "dev", 0)
 
 
 def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
     state = backtracked(rules.change_profile(DEV, "dev", options=OPTIONS), "dev")
     mark = LogPosition(1, 1, EMPTY_TIMELINE, ())
-    recipe = RestorePlan(
+    restore_plan = RestorePlan(
         mark, facts_of(state, state.volume("dev~1").id, ClusterProperties(0)), BaseBackup(mark, ())
     )
     following = RegionState("west", GlobalTopology("id", (), (PrimaryTerm(1, "id", "east", 0),), "sixfold"))
-    for standing, options in ((RegionState(), OPTIONS), (following, ClusterParameters())):
-        state = begin_restore(State(standing=standing), RestoreSpec("main", "/b"), "", recipe, (), 1)
+    for region_state, options in ((RegionState(), OPTIONS), (following, ClusterParameters())):
+        state = begin_restore(
+            State(standing=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
+        )
         assert give_name(state, "main").profile("main").options == options
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():
     before = profiles.set_options(profiles.set_end(DEV, "dev", 100, 0), "dev", OPTIONS)
-    before = put_memos(cloned(before, "dev", "child"), [ApiRecord("k", "{}", cluster="dev")])
+    before = put_api_records(cloned(before, "dev", "child"), [ApiRecord("k", "{}", cluster="dev")])
     state = backtracked(before, "dev")
     assert not state.profile("dev~1").is_over(200)
     assert forked(state, "dev~1", "early").profile("early").options.admin == OPTIONS.admin
@@ -140,22 +142,22 @@ def test_the_first_instance_after_the_last_one_is_appointed_before_it_answers():
 
 
 def test_memos_need_their_version_and_go_with_what_they_describe():
-    wishes = [
+    desired = [
         ApiRecord("c", "1", cluster="dev"),
         ApiRecord("i", "2", instance="dev-db1"),
         ApiRecord("free", "3"),
     ]
-    state = put_memos(DEV, wishes)
+    state = put_api_records(DEV, desired)
     with pytest.raises(RecordChanged):
-        put_memos(state, [ApiRecord("free", "4")])
+        put_api_records(state, [ApiRecord("free", "4")])
     for wrong in (
         ApiRecord("x", "1", cluster="no"),
         ApiRecord("x", "1", instance="no"),
         ApiRecord("x", "1" * (JSON_LENGTH_MAX + 1)),
     ):
         with pytest.raises(InvalidRequest):
-            put_memos(state, [wrong])
-    assert encode_changes(state, put_memos(state, [ApiRecord("free", "", 1)])) == {"memo/free": None}
+            put_api_records(state, [wrong])
+    assert encode_changes(state, put_api_records(state, [ApiRecord("free", "", 1)])) == {"memo/free": None}
     assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").memos) == ["free"]
 
 
@@ -166,14 +168,14 @@ def test_events_are_read_off_the_changes():
     assert told(MAIN, DEV) == [("cluster", "dev", "creation"), ("instance", "dev-db1", "creation")]
     assert told(DEV, forked(DEV, "dev", "unfinished+")) == told(DEV, backtracked(DEV, "dev")) == []
     assert told(DEV, forked(DEV, "dev", "kept")) == [("snapshot", "kept", "creation")]
-    first = rules.appoint(DEV, "dev", WriterTerm(1, "dev-db1", "the first writer", 0.0))
+    first = rules.promote(DEV, "dev", WriterTerm(1, "dev-db1", "the first writer", 0.0))
     for reason, category in (("dev-db1: no answer", "failover"), ("backtrack to noon", "backtrack")):
-        second = rules.appoint(first, "dev", WriterTerm(2, "other", reason, 0.0))
+        second = rules.promote(first, "dev", WriterTerm(2, "other", reason, 0.0))
         assert told(first, second) == [("cluster", "dev", category)]
 
 
 def test_the_event_log_is_bounded_and_all_is_stored():
-    state = put_memos(profiles.set_options(DEV, "dev", OPTIONS), [ApiRecord("volume/1", "{}")])
+    state = put_api_records(profiles.set_options(DEV, "dev", OPTIONS), [ApiRecord("volume/1", "{}")])
     for number in range(EVENTS_KEPT + 1):
         before = state
         state = with_events(before, profiles.restart_instance(before, "dev-db1"), float(number))

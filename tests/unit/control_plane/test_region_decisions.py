@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from clients.regions import standing_from, standing_message
+from clients.regions import region_state_from, region_state_message
 from control_plane.decisions import regions as rules
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
@@ -18,78 +18,78 @@ from volume.regions import Progress, Region, RegionState
 
 def _regions(names: str) -> list[RegionState]:
     first, *others = (Region(name, f"{name}:1", f"{name}:2") for name in names)
-    standing = rules.founded(first, "user", "id", 1.0)
+    region_state = rules.new_global_database(first, "user", "id", 1.0)
     for each in others:
-        standing = rules.joined(standing, each, first)
-    return [RegionState(name, standing.charter) for name in names]
+        region_state = rules.joined(region_state, each, first)
+    return [RegionState(name, region_state.charter) for name in names]
 
 
-def _begun(standing: RegionState, parting: str = "") -> RegionState:
-    return rules.served(standing, standing.charter.mark, parting, "user")
+def _begun(region_state: RegionState, divergence: str = "") -> RegionState:
+    return rules.served(region_state, region_state.charter.mark, divergence, "user")
 
 
-def _promoted(standing: RegionState, complete_s: float, now_s: float) -> RegionState:
-    return rules.promoted(standing, Progress(True, complete_s=complete_s), f"at {now_s}", now_s)
+def _promoted(region_state: RegionState, complete_s: float, now_s: float) -> RegionState:
+    return rules.promoted(region_state, Progress(True, complete_s=complete_s), f"at {now_s}", now_s)
 
 
 def test_switchovers_never_let_two_regions_write() -> None:
-    dice, regions = random.Random(1), _regions("abc")
+    rng, regions = random.Random(1), _regions("abc")
     sent = [regions[0].charter]
     for step in range(3000):
-        own = regions[at := dice.randrange(3)]
+        own = regions[at := rng.randrange(3)]
         with suppress(InvalidRequest):
-            match dice.randrange(5):
+            match rng.randrange(5):
                 case 0:
                     own = rules.paused(own)
                 case 1:
                     own = rules.resumed(own)
                 case 2:
-                    own = rules.handed_over(own, 1, dice.choice("abc"), str(step), dice.random())
+                    own = rules.commit_switchover(own, 1, rng.choice("abc"), str(step), rng.random())
                 case 3:
                     own = _begun(own)
                 case 4:
-                    own = rules.heard(own, dice.choice(sent[-200:]))
+                    own = rules.merge_topology(own, rng.choice(sent[-200:]))
         regions[at] = own
         sent.append(own.charter)
         assert sum(not each.follows for each in regions) <= 1
-    assert sent[-1].reign.term > 5
+    assert sent[-1].primary_term.term > 5
 
 
 def test_a_promotion_ends_a_switchover() -> None:
     a, _, c = _regions("abc")
     a = rules.paused(a)
     with pytest.raises(InvalidRequest, match="c became the primary"):
-        rules.handed_over(rules.heard(a, _promoted(c, 5, 6).charter), a.pause, "b", "x", 7)
+        rules.commit_switchover(rules.merge_topology(a, _promoted(c, 5, 6).charter), a.pause, "b", "x", 7)
 
 
 def test_of_two_promotions_the_later_counts_and_the_other_goes_back() -> None:
     a, b, c = _regions("abc")
     b, c = _begun(_promoted(b, 5, 10), "p5"), _begun(_promoted(c, 7, 11), "p7")
-    assert rules.heard(c, b.charter) == c
-    loser = rules.heard(b, c.charter)
+    assert rules.merge_topology(c, b.charter) == c
+    loser = rules.merge_topology(b, c.charter)
     assert loser.follows and loser.last_cut != b.last_cut
-    assert rules.way_back_s(loser, 1) < rules.way_back_s(loser, 0) < 5
+    assert rules.failback_time_s(loser, 1) < rules.failback_time_s(loser, 0) < 5
     marks = ("", a.charter.mark, b.charter.mark, c.charter.mark)
-    assert [c.charter.partings_since(each) for each in marks] == [["p7"], ["p7"], None, []]
+    assert [c.charter.divergences_since(each) for each in marks] == [["p7"], ["p7"], None, []]
 
 
 def test_a_promoted_region_that_never_begins_can_be_replaced() -> None:
     a, b = _regions("ab")
-    a = rules.heard(a, _promoted(b, 5, 10).charter)
+    a = rules.merge_topology(a, _promoted(b, 5, 10).charter)
     a = _begun(rules.promoted(a, Progress(), "x", 11), "end")
-    assert (a.charter.reign.term, a.charter.partings_since("")) == (3, ["end"])
+    assert (a.charter.primary_term.term, a.charter.divergences_since("")) == (3, ["end"])
 
 
 @pytest.mark.parametrize(("names", "limit_s"), [("ab", 0), ("abc", 20)])
 def test_the_limit_outlasts_a_promotion_only_if_a_follower_is_left(names: str, limit_s: int) -> None:
     a, b, *_ = _regions(names)
-    assert _promoted(rules.heard(b, rules.limited(a, 20).charter), 5, 6).charter.max_lag_s == limit_s
+    assert _promoted(rules.merge_topology(b, rules.limited(a, 20).charter), 5, 6).charter.max_lag_s == limit_s
 
 
 def test_a_standing_is_stored_and_sent_whole() -> None:
-    standing = _begun(_promoted(_regions("ab")[1], 5, 6), "p")
-    assert decode(encode_changes(State(), State(standing=standing))).standing == standing
-    assert standing_from(standing_message(standing)) == standing
+    region_state = _begun(_promoted(_regions("ab")[1], 5, 6), "p")
+    assert decode(encode_changes(State(), State(standing=region_state))).standing == region_state
+    assert region_state_from(region_state_message(region_state)) == region_state
 
 
 @pytest.mark.parametrize(

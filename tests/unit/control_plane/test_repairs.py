@@ -11,7 +11,7 @@ from control_plane.decisions import rules
 from control_plane.decisions.model import NodeId
 from tests.harness.seeds import seeds
 from tests.simulation.virtual_loop import run
-from tests.unit.control_plane.cluster_model import PATIENCE, Cluster
+from tests.unit.control_plane.cluster_model import TIMEOUTS, Cluster
 from volume.ids import GroupId
 from volume.limits import LEASE_S
 
@@ -65,7 +65,7 @@ def _wipe(cluster: Cluster, *nodes: str) -> None:
 def test_a_node_that_is_gone_is_replaced_and_commits_go_on_all_the_time() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "f")
-        await _pass(cluster, PATIENCE.unreachable_s + 1)
+        await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
         before = cluster.logs[_GROUP].acknowledged
         await _pass(cluster, 1)
@@ -90,7 +90,7 @@ def test_what_a_control_plane_that_was_paused_did_not_hear_makes_no_suspect() ->
         _down(cluster, "e")
         await cluster.round(60.0)
         assert await cluster.describe() == ["a b c d e f"]
-        await _pass(cluster, PATIENCE.unreachable_s + 1)
+        await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e+i f"], "who stays away is"
 
     _with_cluster(story, _NINE)
@@ -99,7 +99,7 @@ def test_what_a_control_plane_that_was_paused_did_not_hear_makes_no_suspect() ->
 def test_a_suspect_that_returns_keeps_its_place_and_the_replacement_goes() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "f")
-        await _pass(cluster, PATIENCE.unreachable_s + 1)
+        await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
         _up(cluster, "f")
         await _pass(cluster, 1)
@@ -113,7 +113,7 @@ def test_a_suspect_that_returns_keeps_its_place_and_the_replacement_goes() -> No
 def test_a_node_that_comes_back_empty_is_filled_again_in_its_own_place() -> None:
     async def story(cluster: Cluster) -> None:
         _wipe(cluster, "f")
-        await _pass(cluster, PATIENCE.failed_s + 1.5)
+        await _pass(cluster, TIMEOUTS.failed_s + 1.5)
         assert await cluster.describe() == ["a b c d e +f"]
         await cluster.until_well()
         assert await cluster.describe() == ["a b c d e f"]
@@ -128,7 +128,7 @@ def test_a_segment_whose_making_nobody_heard_of_is_filled_when_it_is_lost() -> N
         assert cluster.logs[_GROUP].acknowledged > 0
         _wipe(cluster, "e", "f")
         _up(cluster, "a", "b")
-        await _pass(cluster, PATIENCE.failed_s + 2.5)
+        await _pass(cluster, TIMEOUTS.failed_s + 2.5)
         assert "+e" in (await cluster.describe())[0]
         await cluster.until_well()
         assert await cluster.describe() == ["a b c d e f"]
@@ -141,7 +141,7 @@ def test_a_segment_that_its_node_tells_of_is_made() -> None:
         assert [group.created_count for group in await cluster.groups()] == [4]
         await cluster.round()
         assert [group.created_count for group in await cluster.groups()] == [6]
-        await _pass(cluster, PATIENCE.failed_s + 2.5)
+        await _pass(cluster, TIMEOUTS.failed_s + 2.5)
         assert await cluster.describe() == ["a b c d e f"]
 
     _with_cluster(story, _SIX, unheard="ef")
@@ -151,7 +151,7 @@ def test_a_zone_that_is_gone_is_spread_over_the_others_and_comes_back() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "e", "f", "i")
         for _ in range(4):
-            await _pass(cluster, PATIENCE.unreachable_s + LEASE_S)
+            await _pass(cluster, TIMEOUTS.unreachable_s + LEASE_S)
             cluster.gossip()
             cluster.gossip()
         assert await cluster.zones() == [{"az1": 3, "az2": 3}]
@@ -179,7 +179,7 @@ def test_a_drained_node_is_left_by_all_groups() -> None:
 def test_a_replacement_takes_over_the_lease_and_need_not_wait_for_its_end() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "f")
-        await _pass(cluster, PATIENCE.unreachable_s)
+        await _pass(cluster, TIMEOUTS.unreachable_s)
         before_fence_s = cluster.now_s
         for _ in range(4):
             await _pass(cluster, 0.5)
@@ -194,7 +194,7 @@ def test_a_control_plane_that_starts_anew_waits_for_a_lease_that_an_older_node_d
     async def story(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].keeps_lease = False
         _down(cluster, "f")
-        await _pass(cluster, PATIENCE.unreachable_s + 1)
+        await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         cluster.restart_control()
         for _ in range(5):
             cluster.gossip()
@@ -209,7 +209,7 @@ def test_a_control_plane_that_starts_anew_waits_for_a_lease_that_an_older_node_d
 def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "f")
-        await _pass(cluster, PATIENCE.unreachable_s + 1)
+        await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
         # The answer to its creation was lost, and so was its disk.
         (group,) = (await cluster.metadata.volume("main")).groups
@@ -218,7 +218,7 @@ def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot
         replacement = cluster.segment("i", _GROUP)
         assert replacement is not None
         replacement.failed = True
-        await _pass(cluster, PATIENCE.failed_s + 1)
+        await _pass(cluster, TIMEOUTS.failed_s + 1)
         assert await cluster.describe() == ["a b c d e f"]
 
     _with_cluster(story, _NINE)
@@ -319,7 +319,7 @@ def test_a_move_to_a_node_that_cannot_make_it_is_given_up() -> None:
 def test_after_a_start_nothing_is_placed_on_a_node_that_has_not_answered_yet() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "i")
-        await _pass(cluster, PATIENCE.unreachable_s + 1)
+        await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         await cluster.metadata.set_draining(NodeId("f"), True)
         for restarted in (False, True):
             if restarted:
@@ -480,9 +480,9 @@ def test_a_segment_that_nobody_heard_of_is_not_made_anew_while_lost_ones_are_fil
 class Story:
     """Everything that may happen, by dice; what is likely is different in each story."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
-        self._dice = dice
+        self._rng = rng
         likely = {
             "round": 20,
             "write": 20,
@@ -501,18 +501,18 @@ class Story:
             "hide_some": 8,
             "hide_from_control": 2,
         }
-        self._weights = {what: weight * dice.choice([0, 1, 1, 3]) for what, weight in likely.items()}
+        self._weights = {what: weight * rng.choice([0, 1, 1, 3]) for what, weight in likely.items()}
         self._weights["round"] = max(5, self._weights["round"])
-        cluster.unreliable = dice.choice([0.0, 0.0, 0.1, 0.3])
-        cluster.skipped = dice.choice([0.0, 0.0, 0.5])
+        cluster.unreliable = rng.choice([0.0, 0.0, 0.1, 0.3])
+        cluster.skipped = rng.choice([0.0, 0.0, 0.5])
 
     async def go_on(self) -> None:
-        (what,) = self._dice.choices(list(self._weights), list(self._weights.values()))
-        await getattr(self, f"_{what}")(self._dice.choice(sorted(self._cluster.machines)))
+        (what,) = self._rng.choices(list(self._weights), list(self._weights.values()))
+        await getattr(self, f"_{what}")(self._rng.choice(sorted(self._cluster.machines)))
         await self._cluster.check()
 
     async def _round(self, _: NodeId) -> None:
-        await self._cluster.round(self._dice.choice([0.5, 0.5, 2.0]))
+        await self._cluster.round(self._rng.choice([0.5, 0.5, 2.0]))
 
     async def _write(self, _: NodeId) -> None:
         for log in self._cluster.logs.values():
@@ -520,7 +520,7 @@ class Story:
                 self._cluster.write(writer)
 
     async def _gossip(self, _: NodeId) -> None:
-        self._cluster.gossip(self._dice.choice([0.1, 0.5, 1.0]))
+        self._cluster.gossip(self._rng.choice([0.1, 0.5, 1.0]))
 
     async def _up(self, node: NodeId) -> None:
         self._cluster.machines[node].up = True
@@ -544,7 +544,7 @@ class Story:
         await self._cluster.metadata.set_draining(node, False)
 
     async def _begin_opening(self, _: NodeId) -> None:
-        group = self._dice.choice(sorted(self._cluster.logs))
+        group = self._rng.choice(sorted(self._cluster.logs))
         self._hide(self._cluster.logs[group].granted + 1)
         opening = await self._cluster.begin_opening(group)
         self._cluster.openings += [opening] if opening is not None else []
@@ -552,7 +552,7 @@ class Story:
     async def _go_on_opening(self, _: NodeId) -> None:
         openings = self._cluster.openings
         if openings:
-            self._cluster.go_on_opening(openings.pop(self._dice.randrange(len(openings))))
+            self._cluster.go_on_opening(openings.pop(self._rng.randrange(len(openings))))
 
     async def _late(self, _: NodeId) -> None:
         self._cluster.deliver_a_late_one()
@@ -571,19 +571,19 @@ class Story:
     def _hide(self, epoch: int) -> None:
         """The writer of that epoch does not reach some of the nodes."""
         nodes = sorted(self._cluster.machines)
-        self._cluster.hidden_from[epoch] = set(self._dice.sample(nodes, self._dice.choice([0, 1, 2, 3, 4])))
+        self._cluster.hidden_from[epoch] = set(self._rng.sample(nodes, self._rng.choice([0, 1, 2, 3, 4])))
 
     async def _hide_from_control(self, node: NodeId) -> None:
-        self._cluster.hidden_from_control = set() if self._dice.random() < 0.5 else {node}
+        self._cluster.hidden_from_control = set() if self._rng.random() < 0.5 else {node}
 
 
 @pytest.mark.parametrize("seed", seeds(30, by_default=8))
 def test_whatever_happens_nothing_is_lost_and_in_the_end_all_is_well(seed: int) -> None:
-    dice = random.Random(seed)
-    groups = dice.choice([1, 1, 2])
+    rng = random.Random(seed)
+    groups = rng.choice([1, 1, 2])
 
     async def work(cluster: Cluster) -> None:
-        story = Story(cluster, dice)
+        story = Story(cluster, rng)
         for _ in range(150):
             await story.go_on()
         for machine in cluster.machines.values():
@@ -594,5 +594,5 @@ def test_whatever_happens_nothing_is_lost_and_in_the_end_all_is_well(seed: int) 
         await cluster.until_well()
         assert await cluster.zones() == [{"az1": 2, "az2": 2, "az3": 2}] * groups
 
-    unheard = dice.sample(sorted(_NINE), dice.choice([0, 0, 1, 2]))
+    unheard = rng.sample(sorted(_NINE), rng.choice([0, 0, 1, 2]))
     _with_cluster(work, _NINE, groups, seed, unheard)

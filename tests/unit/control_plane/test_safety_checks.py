@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.decisions import memos, profiles, rules
 from control_plane.decisions.deleting import begin_deletion, is_due
-from control_plane.decisions.memos import put_memos
+from control_plane.decisions.memos import put_api_records
 from control_plane.decisions.model import ApiRecord, Node
 from control_plane.decisions.state import State
 from control_plane.decisions.trust import Pki
@@ -39,7 +39,7 @@ PROTECTED = ApiRecord(ARN, '{"DeletionProtection": true}', cluster="dev")
     ],
 )
 def test_a_cluster_that_may_be_protected_is_not_deleted(records):
-    state = put_memos(DEV, records)
+    state = put_api_records(DEV, records)
     with pytest.raises(Protected):
         begin_deletion(state, "dev")
     assert is_due(DEV, "dev", 10) and not is_due(state, "dev", 10)
@@ -47,15 +47,15 @@ def test_a_cluster_that_may_be_protected_is_not_deleted(records):
 
 def test_only_the_clusters_own_record_protects_it():
     others = [replace(PROTECTED, key=key) for key in ("a note:cluster:dev", ARN + "2")]
-    assert begin_deletion(put_memos(DEV, others), "dev").profile("dev").deleting
+    assert begin_deletion(put_api_records(DEV, others), "dev").profile("dev").deleting
 
 
 def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):
-    state = put_memos(DEV, [ApiRecord("a", "1" * 100), ApiRecord("b", "1" * 100)])
+    state = put_api_records(DEV, [ApiRecord("a", "1" * 100), ApiRecord("b", "1" * 100)])
     monkeypatch.setattr(memos, "TOTAL_LENGTH_MAX", 50)
     with pytest.raises(InvalidRequest, match="all API records"):
-        put_memos(state, [ApiRecord("c", "1")])
-    assert put_memos(state, [ApiRecord("a", "", version=1)]).memos.keys() == {"b"}
+        put_api_records(state, [ApiRecord("c", "1")])
+    assert put_api_records(state, [ApiRecord("a", "", version=1)]).memos.keys() == {"b"}
 
 
 async def test_encrypted_metadata_refuses_a_plaintext_value(tmp_path):

@@ -18,7 +18,7 @@ from control_plane.decisions.scaling import (
     set_scaling,
 )
 from control_plane.decisions.state import State
-from endpoints.choice import in_order, readers_or_writer
+from endpoints.choice import rank_targets, readers_or_writer
 from sixfold.autoscale import parse_target
 from sixfold.errors import CommandFailed
 from volume.capacity import Load, Scaling
@@ -96,7 +96,7 @@ def test_a_leaving_reader_ends_after_its_sessions_or_five_minutes_unless_it_is_n
 def test_steps_are_recorded_with_an_event_and_never_hit_the_writer():
     instances = [Instance(id, "az1", f"{id}:1", scaled=True) for id in ("a", "w")]
     state = rules.put_nodes(rules.create_volume(State(), "main", 1), (), instances)
-    state = rules.appoint(state, "main", WriterTerm(1, "w", "", 0))
+    state = rules.promote(state, "main", WriterTerm(1, "w", "", 0))
     new = with_events(state, after(state, "main", Drain("a", "why"), 7), 7)
     assert [each.message for each in new.events.values()] == ["Scaling lets a leave: why"]
     known = profiles.as_configured(new, Instance("a", "az1", "a:1"))
@@ -121,7 +121,7 @@ def test_bad_wishes_are_refused(bad):
 
 def test_a_leaving_reader_is_the_last_choice():
     targets = [Target("a", "", False, True, leaving=True), Target("w", "", True, True)]
-    assert [each.id for each in in_order(Endpoint("reader", ""), targets, {})] == ["w", "a"]
+    assert [each.id for each in rank_targets(Endpoint("reader", ""), targets, {})] == ["w", "a"]
     assert [each.id for each in readers_or_writer(targets)] == ["w"]
 
 

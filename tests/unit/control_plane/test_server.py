@@ -61,17 +61,17 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     metadata = Metadata(SqliteStore(tmp_path / "metadata.db"))
     nodes = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", storage.address) for i in range(6)]
     await metadata.put_nodes(nodes, [Instance("w1", "az1", "127.0.0.1:1")])
-    agents = RpcClients(transport)
-    observer = NodePoller(agents, metadata, RealClock())
-    volumes = Volumes(metadata, agents, observer, RealClock())
+    rpc_clients = RpcClients(transport)
+    observer = NodePoller(rpc_clients, metadata, RealClock())
+    volumes = Volumes(metadata, rpc_clients, observer, RealClock())
     await observer.look(1.0)
     await volumes.create_main(1 << 20)
     own = own_facts("control", "127.0.0.1:0")
     clusters = Clusters(
-        agents, metadata, observer, Forks(metadata, agents, volumes), no_machines(), RealClock()
+        rpc_clients, metadata, observer, Forks(metadata, rpc_clients, volumes), no_machines(), RealClock()
     )
     edge = ControlServer(
-        own, "main", metadata, volumes, observer, agents, clusters, no_machines(), lambda: None
+        own, "main", metadata, volumes, observer, rpc_clients, clusters, no_machines(), lambda: None
     )
     server = await transport.serve("127.0.0.1:0", edge.handlers())
     yield Control(transport, server.address, metadata)

@@ -11,22 +11,22 @@ from cryptography import x509
 
 from clients import sql_certificate
 from clients import trust as trust_client
-from clients.trust import CONTROL_FILE, TRUST, policy_from, with_upkeep
+from clients.trust import CONTROL_FILE, TRUST, policy_from, with_tls_renewal
 from control_plane.decisions.model import Node
 from control_plane.decisions.trust import RegionToken
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.trust import RegionTransport, adopt_authority, certify, is_open_to_all, renewed
+from control_plane.trust import RegionTransport, adopt_ca, certify, is_open_to_all, renewed
 from control_plane.trust_edge import PkiHandlers
 from db_instance.engines.identity import Identity
 from endpoints.gateway.certificate import GatewayTls
 from proto import trust_pb2 as pb
 from runtime.callers import caller
-from runtime.certificates import LIFE_S, found_cluster, make_key, make_request
+from runtime.certificates import LIFETIME_S, found_cluster, make_key, make_request
 from runtime.clock import RealClock
 from runtime.door import AdmissionPolicy
 from runtime.socket_transport import SocketTransport
-from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy, write_whole
+from runtime.tls import Policy, Tls, ca_hash, write_identity, write_policy, write_whole
 from runtime.transport import Handlers
 from volume.database import EngineName
 from volume.errors import InvalidRequest, MachineRemoved, NotTrusted
@@ -49,10 +49,10 @@ class Cluster:
         return server.address
 
     async def start_control(self, tls):
-        await adopt_authority(self.metadata, tls)
+        await adopt_ca(self.metadata, tls)
         transport = self.transport(tls)
         edge = PkiHandlers(self.metadata, transport, RealClock(), is_local=False)
-        self.control = await self.serve(transport, TRUST.answered_by(edge))
+        self.control = await self.serve(transport, TRUST.handlers_of(edge))
 
     async def start_node(self, id, tls):
         node = Node(id, "az1", await self.serve(self.transport(tls), Handlers()))
@@ -150,7 +150,7 @@ async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, 
     monkeypatch.setattr(trust_client, "LOOK_S", 0.01)
     own = await cluster.found()
     tls, _ = await cluster.certificate("host", own), await cluster.certificate("lost", own)
-    old, path = await cluster.age(tls, "host", LIFE_S - 60), tls.folder / "machine.crt"
+    old, path = await cluster.age(tls, "host", LIFETIME_S - 60), tls.folder / "machine.crt"
     write_whole(tls.folder / CONTROL_FILE, cluster.control)
 
     async def service(_stopping):
@@ -158,7 +158,7 @@ async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, 
         await _until(lambda: path.read_text() != old and Tls.load(tls.folder).policy.removed == ("lost",))
         return 7
 
-    assert await with_upkeep(service, tls)(asyncio.Event()) == 7
+    assert await with_tls_renewal(service, tls)(asyncio.Event()) == 7
     state = await cluster.metadata.state()
     assert _hosts(path.read_text()) == {"10.1.2.3", "sixfold"}
     assert renewed(state, path.read_text(), "host", time.time()) == ""
@@ -169,7 +169,7 @@ async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, 
 async def test_the_control_plane_takes_the_key_and_mends_its_own_certificate(cluster):
     own = await cluster.found()
     assert not (own.folder / "authority.key").exists()
-    await cluster.age(own, "m1", 2 * LIFE_S)
+    await cluster.age(own, "m1", 2 * LIFETIME_S)
     await cluster.start_control(own)
     assert not (await cluster.ask(own, pb.GetPolicyRequest(), pb.Policy)).accepts_plain
     found_cluster(cluster.folder / "other", "m1", [])
@@ -185,9 +185,7 @@ async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, mo
     async def reload():
         reloaded.set()
 
-    tasks = [
-        asyncio.create_task(identity.keep_certified(cluster.transport(tls), cluster.control, RealClock()))
-    ]
+    tasks = [asyncio.create_task(identity.renew_loop(cluster.transport(tls), cluster.control, RealClock()))]
     await identity.is_ready.wait()
     identity.write(files.__setitem__)
     tasks.append(asyncio.create_task(identity.keep_written(files.__setitem__, reload)))
@@ -203,7 +201,7 @@ async def test_a_gateway_shows_the_names_of_an_engine(cluster):
     tls = await cluster.found()
     write_policy(tls.folder, Policy(hosts=("10.0.0.2",)))
     gateway = GatewayTls(tls)
-    certifying = asyncio.create_task(gateway.keep_certified(cluster.transport(tls), cluster.control))
+    certifying = asyncio.create_task(gateway.renew_loop(cluster.transport(tls), cluster.control))
     await asyncio.sleep(0)
     await gateway._signed.is_ready.wait()
     context = await gateway.for_clients(EngineName.POSTGRES, None)
@@ -228,15 +226,17 @@ async def test_another_region_is_called_with_its_token(cluster):
     found_cluster(cluster.folder / "west", "m1", [])
     west, handlers = Tls.load(cluster.folder / "west"), Handlers({"who": token_of_caller})
     keeper = AdmissionPolicy()
-    keeper.admits_strangers = True
+    keeper.admits_unauthenticated = True
     with_tls = await cluster.serve(cluster.transport(west), handlers, keeper=keeper)
-    abroad, token = RegionTransport(cluster.metadata), f"secret.{authority_hash(west.authority)}"
-    cluster.stack.push_async_callback(abroad.close)
+    region_transport, token = RegionTransport(cluster.metadata), f"secret.{ca_hash(west.authority)}"
+    cluster.stack.push_async_callback(region_transport.close)
     with pytest.raises(NotTrusted, match="accepts only TLS"):
-        await abroad.call(with_tls, "who", b"", timeout_s=20)
+        await region_transport.call(with_tls, "who", b"", timeout_s=20)
     await cluster.metadata.change(lambda state: replace(state, region_tokens=(RegionToken(with_tls, token),)))
-    assert await abroad.call(with_tls, "who", b"", timeout_s=20) == token.encode()
+    assert await region_transport.call(with_tls, "who", b"", timeout_s=20) == token.encode()
     assert (
-        await abroad.call(await cluster.serve(cluster.transport(None), handlers), "who", b"", timeout_s=20)
+        await region_transport.call(
+            await cluster.serve(cluster.transport(None), handlers), "who", b"", timeout_s=20
+        )
         == b""
     )

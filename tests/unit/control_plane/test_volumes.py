@@ -85,9 +85,9 @@ class Cluster:
         self.clock = StandingClock()
         self.storage = StorageNodes()
         self.metadata = Metadata(SqliteStore(path))
-        agents = RpcClients(self.storage)
-        self.observer = NodePoller(agents, self.metadata, RealClock())
-        self.volumes = Volumes(self.metadata, agents, self.observer, self.clock)
+        rpc_clients = RpcClients(self.storage)
+        self.observer = NodePoller(rpc_clients, self.metadata, RealClock())
+        self.volumes = Volumes(self.metadata, rpc_clients, self.observer, self.clock)
 
     async def begin(self) -> None:
         await self.metadata.put_nodes(NODES, [])
@@ -182,13 +182,13 @@ async def test_a_writer_that_is_replaced_while_segments_are_made_gets_no_epoch(c
     cluster.storage.down = {"h:3", "h:4", "h:5"}
     await cluster.begin()
     cluster.storage.down, cluster.storage.slow = set(), {"h:3", "h:4", "h:5"}
-    await cluster.metadata.appoint("main", WriterTerm(1, "w1", "the first writer", 0.0))
+    await cluster.metadata.promote("main", WriterTerm(1, "w1", "the first writer", 0.0))
     opening = asyncio.create_task(cluster.volumes.open("main", "w1"))
     main = (await cluster.metadata.volume("main")).id
     async with asyncio.timeout(10):
         while not cluster.volumes.is_asking(main, GroupId(0), NodeId("s4")):
             await asyncio.sleep(0)
-    await cluster.metadata.appoint("main", WriterTerm(2, "w2", "w1 is lost", 0.0))
+    await cluster.metadata.promote("main", WriterTerm(2, "w2", "w1 is lost", 0.0))
     cluster.storage.hurry.set()
     with pytest.raises(StaleEpoch, match="w2 writes it, not w1"):
         await opening

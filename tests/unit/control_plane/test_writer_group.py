@@ -91,7 +91,7 @@ def test_nobody_is_admitted_while_the_group_has_not_noticed_an_ended_engine(gone
 
 def _group():
     state = rules.create_volume(State(), "main", 1 << 20)
-    state = rules.appoint(state, "main", WriterTerm(1, "db2", "the first writer", 0.0, 1.0))
+    state = rules.promote(state, "main", WriterTerm(1, "db2", "the first writer", 0.0, 1.0))
     state = group_rules.put_members(state, _ADDRESSES, 2.0)
     for member in state.writer_group.members[::2]:
         state = group_rules.give_volume(
@@ -102,7 +102,7 @@ def _group():
 
 def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
     state = group_rules.note_founding(_group(), GroupBootstrap("run", (("db2", "text"),)))
-    found = [(each.volume, each.counts) for each in state.seated()]
+    found = [(each.volume, each.counts) for each in state.members_with_volume()]
     assert found == [("main@db1", False), ("main", True), ("main@db3", False)]
     assert state.writer_group.generation > 1  # instances ignore orders of an older term
     assert group_rules.put_members(decode(encode_changes(State(), state)), _ADDRESSES, 9.0) == state
@@ -111,9 +111,9 @@ def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
 
 def test_a_time_means_the_volume_of_a_member_that_answered_then():
     state = rules.note_served(_group(), "main@db3", 3, 5.0)
-    _, db2, db3 = state.seated()
-    state = group_rules.note_absence(state, db2, "killed", 10.0)
-    state = group_rules.note_absence(state, db3, "killed", 20.0)
+    _, db2, db3 = state.members_with_volume()
+    state = group_rules.begin_term(state, db2, "killed", 10.0)
+    state = group_rules.begin_term(state, db3, "killed", 20.0)
     state = rules.note_served(state, "main", 4, 30.0)
     found = [group_rules.volume_in_use(state, time_s) for time_s in (3, 7, 15, 25, 35)]
     assert found == ["main", "main", "main@db3", "main@db3", "main"]
@@ -121,8 +121,10 @@ def test_a_time_means_the_volume_of_a_member_that_answered_then():
 
 def test_a_backtrack_replaces_every_volume_and_begins_a_generation():
     state = before = group_rules.note_founding(_group(), _FOUNDED)
-    for member in state.seated():
+    for member in state.members_with_volume():
         state = rules.create_volume(state, f"fork {member.id}", 1 << 20)
-    state = group_rules.go_back(state, [(each, f"fork {each.id}") for each in state.seated()], "back", 50)
+    state = group_rules.go_back(
+        state, [(each, f"fork {each.id}") for each in state.members_with_volume()], "back", 50
+    )
     assert [each.cluster for each in state.past()] == ["main", "main@db1", "main@db3"]
     assert state.writer_group == replace(before.writer_group, begun_s=50, generation=3, founding=None)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from archive.recipes import recipe_at
+from archive.recipes import plan_restore
 from control_plane.decisions.clock_history import PROBATION_S, ClockHistory, stored_history, with_history
 from control_plane.decisions.fork_points import ANY_LSN, Bound
 from control_plane.decisions.model import ClusterSpec
@@ -44,7 +44,7 @@ async def _check(it: BackedUp, wanted: dict[int, int]) -> None:
     index = await it.archive.index()
     for time_us, lsn in wanted.items():
         assert (await it.world.forks.find("main", Bound(ANY_LSN, time_us))).point.lsn == lsn
-        assert (await recipe_at(it.archive, index, time_us, _now_us())).mark.lsn == lsn
+        assert (await plan_restore(it.archive, index, time_us, _now_us())).mark.lsn == lsn
 
 
 @pytest.mark.parametrize("wrong_by", [MONTH, -MONTH])
@@ -60,7 +60,7 @@ def test_times_before_and_after_a_wrong_clock_are_found_and_those_between_are_re
         with pytest.raises(InvalidRequest, match="the clock was wrong"):
             await it.world.forks.find("main", Bound(ANY_LSN, between_us))
         with pytest.raises(NotRestorable, match="the clock was wrong"):
-            await recipe_at(it.archive, await it.archive.index(), between_us, _now_us())
+            await plan_restore(it.archive, await it.archive.index(), between_us, _now_us())
         assert 0 <= (await it.status()).behind_s < 10
 
     backed_up(scene)()
@@ -104,7 +104,7 @@ def test_history_outlives_a_jump_and_expires_after_a_retention_period_of_running
             return segments[0].window_from, (await it.archive.index()).bases[0].lsn
 
         await it.world.metadata.set_window("main", 200)
-        it.backups.parts = replace(it.backups.parts, pace=replace(it.backups.parts.pace, tidy_s=10))
+        it.backups.parts = replace(it.backups.parts, pace=replace(it.backups.parts.pace, prune_s=10))
         await it.backups.turn_on("main", PLACE, keep_s=200)
         for _ in range(3):
             await it.write(12)

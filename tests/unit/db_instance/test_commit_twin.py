@@ -73,76 +73,76 @@ def _sync(unique: int, ino: int, flags: int = 1) -> bytes:
 _NODES_ANSWER: Final = fuse_request(Operation.LSEEK, 1, _OTHER)
 
 
-def _content(dice: random.Random, size: int) -> bytes:
+def _content(rng: random.Random, size: int) -> bytes:
     """Often the same as before, or with zeros at its end."""
-    start = dice.choice([0, 0, dice.randrange(PAGE)])
-    return _NOISE[start : start + dice.choice([size, size, dice.randint(0, size), 0])].ljust(size, b"\0")
+    start = rng.choice([0, 0, rng.randrange(PAGE)])
+    return _NOISE[start : start + rng.choice([size, size, rng.randint(0, size), 0])].ljust(size, b"\0")
 
 
-def _window(dice: random.Random, ino: int) -> Window:
-    pages = [100 * ino + index for index in dice.sample(range(100), dice.choice([1, 4, 8, 8, 64]))]
-    offset, grows = dice.choice([0, 2 * PAGE, 2**40]), dice.random() < 0.5
-    size = offset + (dice.choice([0, PAGE, dice.randrange(2 * PAGE)]) if grows else (len(pages) + 1) * PAGE)
+def _window(rng: random.Random, ino: int) -> Window:
+    pages = [100 * ino + index for index in rng.sample(range(100), rng.choice([1, 4, 8, 8, 64]))]
+    offset, grows = rng.choice([0, 2 * PAGE, 2**40]), rng.random() < 0.5
+    size = offset + (rng.choice([0, PAGE, rng.randrange(2 * PAGE)]) if grows else (len(pages) + 1) * PAGE)
     known = []
     for page in (*pages[: -(-(size - offset) // PAGE)][:3], *[ino] * grows):
-        if dice.random() < 0.9:
-            lsn, committed = dice.choice([(0, None), (0, ZERO_PAGE), *[(900, _content(dice, PAGE))] * 8])
-            written = _content(dice, PAGE) if page != ino and dice.random() < 0.2 else None
+        if rng.random() < 0.9:
+            lsn, committed = rng.choice([(0, None), (0, ZERO_PAGE), *[(900, _content(rng, PAGE))] * 8])
+            written = _content(rng, PAGE) if page != ino and rng.random() < 0.2 else None
             known.append(KnownPage(page, lsn, committed, written))
-    committed_size = dice.choice([size, offset]) if grows else size
-    return Window(ino, offset, pages, known, size, committed_size, _content(dice, PAGE) if grows else None)
+    committed_size = rng.choice([size, offset]) if grows else size
+    return Window(ino, offset, pages, known, size, committed_size, _content(rng, PAGE) if grows else None)
 
 
-def _requests(dice: random.Random, windows: list[Window], fault_rate: float) -> list[bytes]:
+def _requests(rng: random.Random, windows: list[Window], fault_rate: float) -> list[bytes]:
     found, ends = [], {each.ino: each.size if each.inode else each.offset for each in windows}
-    for unique in range(2, dice.randint(3, 16)):
-        window = dice.choice(windows)
-        ino, unit = window.ino, dice.choice([1, 512, PAGE, 2 * PAGE] if window.inode else [512, 2 * PAGE])
+    for unique in range(2, rng.randint(3, 16)):
+        window = rng.choice(windows)
+        ino, unit = window.ino, rng.choice([1, 512, PAGE, 2 * PAGE] if window.inode else [512, 2 * PAGE])
         offset = max(window.offset, ends[ino] // unit * unit)
-        if dice.random() < fault_rate:
+        if rng.random() < fault_rate:
             window_end = window.offset + len(window.pages) * PAGE
             offset = (
-                dice.choice([offset - 1, offset + 1, offset + PAGE, window_end - 1, window_end, -1]) % 2**64
+                rng.choice([offset - 1, offset + 1, offset + PAGE, window_end - 1, window_end, -1]) % 2**64
             )
-        kind = dice.choice(["write"] * 4 + ["sync"] * 3 + ["read", "attributes"])
+        kind = rng.choice(["write"] * 4 + ["sync"] * 3 + ["read", "attributes"])
         if kind == "write":
-            size = dice.randint(1, 300) if unit == 1 else unit
-            ends[ino] = max(ends[ino], min(offset, ends[ino]) + dice.choice([size, size // 4]))
-            request = _write(unique, ino, offset, _content(dice, size))
+            size = rng.randint(1, 300) if unit == 1 else unit
+            ends[ino] = max(ends[ino], min(offset, ends[ino]) + rng.choice([size, size // 4]))
+            request = _write(unique, ino, offset, _content(rng, size))
         elif kind == "sync":
-            request = _sync(unique, ino, dice.choice([0, 2, 3]) if dice.random() < fault_rate else 1)
+            request = _sync(unique, ino, rng.choice([0, 2, 3]) if rng.random() < fault_rate else 1)
         elif kind == "read":
-            offset = offset if dice.random() < fault_rate else window.offset
-            body = protocol.READ.pack(0, offset, dice.choice([1, PAGE, PAGE, 2 * PAGE, any_number(dice, 32)]))
+            offset = offset if rng.random() < fault_rate else window.offset
+            body = protocol.READ.pack(0, offset, rng.choice([1, PAGE, PAGE, 2 * PAGE, any_number(rng, 32)]))
             request = fuse_request(Operation.READ, unique, ino, body)
         else:
-            operation = dice.randrange(50) if dice.random() < fault_rate else Operation.GETATTR
-            request = fuse_request(operation, unique, ino, bytes(dice.choice([0, 16, 40])))
-        found.append(damaged(dice, request) or b"\0" if dice.random() < fault_rate else request)
-        found += [_NODES_ANSWER] * (dice.random() < (0.9 if kind == "sync" else 0.3))
+            operation = rng.randrange(50) if rng.random() < fault_rate else Operation.GETATTR
+            request = fuse_request(operation, unique, ino, bytes(rng.choice([0, 16, 40])))
+        found.append(damaged(rng, request) or b"\0" if rng.random() < fault_rate else request)
+        found += [_NODES_ANSWER] * (rng.random() < (0.9 if kind == "sync" else 0.3))
     return found
 
 
 def _case(seed: int) -> Case:
-    dice = random.Random(seed)
-    fault_rate = dice.choice([0, 0.02, 0.1])
-    windows = [_window(dice, ino) for ino in _LOGS[: dice.randint(1, 2)]]
-    last_lsn = 1000 + any_number(dice, 62)
+    rng = random.Random(seed)
+    fault_rate = rng.choice([0, 0.02, 0.1])
+    windows = [_window(rng, ino) for ino in _LOGS[: rng.randint(1, 2)]]
+    last_lsn = 1000 + any_number(rng, 62)
     end = LogEnd(
-        *(any_number(dice, 64), any_number(dice, 64), any_number(dice, 32), last_lsn + dice.choice([1, 9])),
-        *(last_lsn, dice.choice([0, last_lsn]), _END.stamp, 0, any_number(dice, 32)),
+        *(any_number(rng, 64), any_number(rng, 64), any_number(rng, 32), last_lsn + rng.choice([1, 9])),
+        *(last_lsn, rng.choice([0, last_lsn]), _END.stamp, 0, any_number(rng, 32)),
     )
     grant = CommitGrant(
         *(
-            LogGrant(end, (), (), 0.0 if dice.random() < 0.05 else 60.0, dice.choice([0.0, 60.0])),
+            LogGrant(end, (), (), 0.0 if rng.random() < 0.05 else 60.0, rng.choice([0.0, 60.0])),
             windows,
-            dice.choice([0, 2 * PAGE]),
+            rng.choice([0, 2 * PAGE]),
         ),
-        *(dice.choice([2, 15, 15, 15]), dice.choice([dice.randrange(9000), 2**17, 2**17])),
+        *(rng.choice([2, 15, 15, 15]), rng.choice([rng.randrange(9000), 2**17, 2**17])),
     )
-    attributes = tuple(None if dice.random() < 0.1 else dice.randbytes(104) for _ in windows)
-    links = tuple(Link.any(dice, fault_rate / 2) for _ in range(4))
-    return Case(grant, _requests(dice, windows, fault_rate), attributes, links, seed, fault_rate)
+    attributes = tuple(None if rng.random() < 0.1 else rng.randbytes(104) for _ in windows)
+    links = tuple(Link.any(rng, fault_rate / 2) for _ in range(4))
+    return Case(grant, _requests(rng, windows, fault_rate), attributes, links, seed, fault_rate)
 
 
 class _Machine:
@@ -157,7 +157,7 @@ class _Machine:
         self.nodes = [Wire(stack, link, partial(self._on_call, at)) for at, link in enumerate(case.links)]
         self.loop = EventLoop(stack, [*self.nodes, self.device])
         self._case = case
-        self._dice = random.Random(case.seed)
+        self._rng = random.Random(case.seed)
         for request in case.requests[1:]:
             self.device.feed(request)
         self.device.far.shutdown(socket.SHUT_WR)
@@ -168,15 +168,15 @@ class _Machine:
         self.calls.append((*what, len(self.answers)))
 
     def serve_other(self) -> int:
-        dice = self._dice
+        rng = self._rng
         self._on_call("other", bytes(self.buffer[: protocol.HEADER_BYTES]))
         for node, received in zip(self.nodes, self.received, strict=True):
             received += (new := node.sent())
             if new and (log := read_log(new[-1][HEAD.size :])):
                 node.feed(self._acknowledgement(log[0][-1][0].last_lsn))
-            elif dice.random() < self._case.fault_rate:
+            elif rng.random() < self._case.fault_rate:
                 node.feed(self._acknowledgement(self._case.grant.log.end.last_lsn))
-        fault = dice.choice(["work", "raise", *Outcome]) if dice.random() < self._case.fault_rate else None
+        fault = rng.choice(["work", "raise", *Outcome]) if rng.random() < self._case.fault_rate else None
         if fault == "raise":
             raise LookupError
         if fault == "work":
@@ -184,15 +184,15 @@ class _Machine:
         return fault if isinstance(fault, Outcome) else Outcome.DONE
 
     def _acknowledgement(self, scl: int) -> bytes:
-        dice, group = self._dice, self._case.grant.log.end.group
+        rng, group = self._rng, self._case.grant.log.end.group
         usual = encode_ack(group, scl)
-        if dice.random() >= 2 * self._case.fault_rate:
+        if rng.random() >= 2 * self._case.fault_rate:
             return packet(usual)
         older, padded = encode_ack(group, scl - 1), varint(scl, padding=1)
         others = [older, encode_ack(group, scl + 1), encode_ack(group ^ 1, scl), usual + b"\x18\x01"]
         others.append(encode_ack(group, 0)[:-2] + bytes([len(padded)]) + padded)
         both = [packet(older) + packet(usual), packet(usual) + packet(older)]
-        return dice.choice([b"", *both, *map(packet, others), *(odd_packet(dice, usual) for _ in range(4))])
+        return rng.choice([b"", *both, *map(packet, others), *(odd_packet(rng, usual) for _ in range(4))])
 
 
 def _in_c(case: Case, machine: _Machine) -> Any:

@@ -25,7 +25,7 @@ class Run:
         self._sleeps = asyncio.Queue()
         self.governor = CapacityController(find=lambda: ParentCgroup(folder, 2, has_memory=True))
         self.governor.take(Capacity(min_acu=0.5, max_acu=4))
-        self.task = asyncio.create_task(self.governor.govern(lambda: self.serves, self))
+        self.task = asyncio.create_task(self.governor.adjust_capacity(lambda: self.serves, self))
 
     def monotonic(self):
         return self._now_s

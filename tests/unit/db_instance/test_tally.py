@@ -17,9 +17,9 @@ class SteppedClock(RealClock):
 @pytest.mark.parametrize(("connections", "cores", "measured"), [(0, 0.001, 4), (1, 0.001, 20), (0, 0.5, 20)])
 def test_only_an_idle_instance_measures_rarely(connections, cores, measured):
     clock, seen = SteppedClock(), set()
-    tally = UsageCounters(clock, lambda: cores * clock.now_s)
+    usage_counters = UsageCounters(clock, lambda: cores * clock.now_s)
     for _ in range(20):
         clock.now_s += 2
-        tally.take(None, Activity(connections, 0), follows=False)
-        seen.add(tally.counts.cpu_s)
+        usage_counters.take(None, Activity(connections, 0), follows=False)
+        seen.add(usage_counters.counts.cpu_s)
     assert len(seen) == measured

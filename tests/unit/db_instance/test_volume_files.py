@@ -58,9 +58,9 @@ def test_a_read_that_waits_sees_a_write_that_overtakes_it(
         await files.call(files.tree.write, ino, 0, 4 * old)
         await files.flush()
         view = await ReadSnapshot.open(
-            world.control_of("r")[0], SimClock(), world.dice, volume.read_point(), "az1", 1 << 20
+            world.control_of("r")[0], SimClock(), world.rng, volume.read_point(), "az1", 1 << 20
         )
-        local = LocalCache(SimCacheFiles(world.dice, fault_rate=0.0), 1 << 26)
+        local = LocalCache(SimCacheFiles(world.rng, fault_rate=0.0), 1 << 26)
         view.use(local)
         await until_checked(local)
         layer = LocalOverlay(view, tmp_path)

@@ -22,7 +22,7 @@ from volume_client.local.cache import LocalCache
 
 
 def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
-    site = Site(world.dice, lambda _one, _other: True, lambda _task: None)
+    site = Site(world.rng, lambda _one, _other: True, lambda _task: None)
     config = InstanceConfig(
         id="w1",
         az="az1",
@@ -40,22 +40,22 @@ def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
     )
     process = Process("w1")
     host, lease = world.network.host("w1", process), LeaseFile(tmp_path / "lease")
-    around = InstanceContext(
+    context = InstanceContext(
         config,
         host,
         SimClock(),
-        world.dice,
+        world.rng,
         site.kind._replace(new=server),
         site,
         site.mount,
         lease,
-        LocalCache(SimCacheFiles(world.dice), 1 << 20),
+        LocalCache(SimCacheFiles(world.rng), 1 << 20),
         UsageCounters(SimClock(), lambda: 0.0),
         lambda: None,
         ParameterApplier(lambda _: None, SimClock(), lambda: None),
     )  # type: ignore[arg-type]
-    orders = Assignment(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))
-    process.spawn(Writer(around, orders).run)
+    assignment = Assignment(1, "w1", "w1:1", "w1:2", alone=True, database=Database(VOLUME))
+    process.spawn(Writer(context, assignment).run)
     return process
 
 

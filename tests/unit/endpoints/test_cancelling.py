@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from endpoints.cancelling import UNEVEN_MAX, Session, StartupParser, awaited_first
+from endpoints.cancelling import UNEVEN_MAX, Session, StartupParser, prefer_awaited
 from volume.endpoint import Target
 
 _TLS = struct.pack("!II", 8, 80877103)
@@ -49,4 +49,4 @@ def test_only_a_cancel_request_is_held_back(
 )
 def test_the_guess(sessions: list[Session], first: str) -> None:
     targets = [Target(id, "", writes=False, serves=True) for id in ("db2", "db3")]
-    assert awaited_first(targets, sessions)[0].id == first
+    assert prefer_awaited(targets, sessions)[0].id == first

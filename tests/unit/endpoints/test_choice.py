@@ -2,7 +2,7 @@
 
 import pytest
 
-from endpoints.choice import in_order
+from endpoints.choice import rank_targets
 from volume.endpoint import BalancingPolicy, Endpoint, Target
 
 _ALL = (
@@ -41,11 +41,13 @@ _ANY = Endpoint("reader", "")
 def test_order(
     why: str, endpoint: Endpoint, targets: list[Target], connections: dict[str, int], expected: list[str]
 ) -> None:
-    assert [each.id for each in in_order(endpoint, targets, connections)] == expected
+    assert [each.id for each in rank_targets(endpoint, targets, connections)] == expected
 
 
 def test_several_writers_share_the_connections_and_one_that_is_out_gets_none() -> None:
     endpoint = Endpoint("~writer", "h:1")
     writers = [Target(id, "", writes=True, serves=id != "db2") for id in ("db1", "db2", "db3")]
-    assert [each.id for each in in_order(endpoint, writers, {"db1": 1})] == ["db3", "db1"]
-    assert not in_order(endpoint, [Target(each.id, "", writes=True, serves=False) for each in writers], {})
+    assert [each.id for each in rank_targets(endpoint, writers, {"db1": 1})] == ["db3", "db1"]
+    assert not rank_targets(
+        endpoint, [Target(each.id, "", writes=True, serves=False) for each in writers], {}
+    )

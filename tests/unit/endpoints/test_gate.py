@@ -42,8 +42,8 @@ async def test_the_same_volume_or_an_older_control_plane_keeps_sessions(gateways
 async def test_a_session_does_not_return_after_its_endpoint_was_gone(gateways):
     """The cluster was deleted, or its region has followed another one."""
     gateways.take(_routes(7))
-    gate = gateways.gates["main"]
+    proxy = gateways.gates["main"]
     gateways.take(Routes(2, [], []))
     gateways.take(_routes(7))
     with pytest.raises(NoWriter):
-        await gate.writer("psql", 7)
+        await proxy.writer("psql", 7)

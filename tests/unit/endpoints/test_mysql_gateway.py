@@ -13,13 +13,13 @@ from endpoints.gateway.mysql.packets import (
     PAYLOAD_BYTES_MAX,
     Command,
     header,
+    mysql_error,
     ok,
     packet,
-    refusal,
 )
 from endpoints.gateway.mysql.prepared import PreparedStatements, for_server
 
-COLUMN, ROW, ERROR = b"\x03def" + bytes(20), b"\x01a", refusal(1317, "70100", "interrupted").payload
+COLUMN, ROW, ERROR = b"\x03def" + bytes(20), b"\x01a", mysql_error(1317, "70100", "interrupted").payload
 HELLO = HandshakeResponse(handshake.OFFERED, 1 << 24, 255, b"jane", b"shop", b"\x0cprogram_name\x05mysql")
 
 
@@ -125,7 +125,7 @@ def test_questions_about_the_last_statement_are_recognised():
         b"SELECT 1 /* not ROW_COUNT() */ -- nor FOUND_ROWS()",
         b"SELECT `ROW_COUNT()` FROM v",
     )
-    assert all(map(texts.looks_back, asking)) and not any(map(texts.looks_back, others))
+    assert all(map(texts.reads_diagnostics, asking)) and not any(map(texts.reads_diagnostics, others))
 
 
 @pytest.mark.parametrize(

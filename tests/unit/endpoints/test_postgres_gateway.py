@@ -10,7 +10,7 @@ from endpoints.gateway.postgres.exchange import ProtocolState
 from endpoints.gateway.postgres.failed import FailedTransaction
 from endpoints.gateway.postgres.messages import SYNC, BadMessage, error, fatal, field, message, parse, ready
 from endpoints.gateway.postgres.scram import BOUND, PLAIN, ScramServer
-from endpoints.gateway.wire import wire_to
+from endpoints.gateway.wire import connect_to_engine
 
 _USE = message(b"B", bytes(8)) + message(b"E", bytes(5))
 
@@ -78,29 +78,29 @@ def test_a_sync_during_copy_gets_no_answer():
 
 def test_the_client_does_not_see_a_shutdown():
     exchange, row = ProtocolState(), message(b"D", b"1")
-    assert exchange.received(row + fatal("57P01", "bye")) == len(row) and exchange.farewell
+    assert exchange.received(row + fatal("57P01", "bye")) == len(row) and exchange.fatal_error
 
 
 def test_clues():
-    clues = SqlHints()
-    clues.read(
+    hints = SqlHints()
+    hints.read(
         b"""SET SESSION "App".tenant = 1; SELECT t.a, set_config('b.c', '', false); UPDATE t SET seeds = 1"""
     )
-    assert clues.names == {b"app.tenant", b"b.c"} and not clues.is_beyond_asking
-    clues.read(b"SET seed TO 0.5")
-    assert clues.is_beyond_asking
+    assert hints.names == {b"app.tenant", b"b.c"} and not hints.is_beyond_asking
+    hints.read(b"SET seed TO 0.5")
+    assert hints.is_beyond_asking
 
 
 def test_comments_neither_hide_nor_fake_clues():
-    clues = SqlHints()
-    clues.read(
+    hints = SqlHints()
+    hints.read(
         b"SET /* who */ app.tenant = 1 /* ; DISCARD ALL */; SELECT '; discard all', $a$;discard all$a$"
     )
-    assert b"app.tenant" in clues.names and not (clues.discards_sequences or clues.is_beyond_asking)
-    clues.read(b"/* it's /* nested */ */ DISCARD -- what?\n ALL")
-    assert clues.discards_sequences
-    clues.read(b"-- first\nLOAD 'auto_explain'")
-    assert clues.is_beyond_asking
+    assert b"app.tenant" in hints.names and not (hints.discards_sequences or hints.is_beyond_asking)
+    hints.read(b"/* it's /* nested */ */ DISCARD -- what?\n ALL")
+    assert hints.discards_sequences
+    hints.read(b"-- first\nLOAD 'auto_explain'")
+    assert hints.is_beyond_asking
 
 
 @pytest.mark.parametrize("text", [b"/* app='x' */ ROLLBACK", b"ROLLBACK; -- it's over", b"abort /**/ work"])
@@ -140,4 +140,4 @@ def test_channel_binding_cannot_be_stripped(mechanism, flag):
 
 async def test_a_remote_client_never_reaches_loopback():
     with pytest.raises(PermissionError):
-        await wire_to("127.0.0.1:1", "10.0.0.7")
+        await connect_to_engine("127.0.0.1:1", "10.0.0.7")

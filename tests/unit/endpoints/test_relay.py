@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import uvloop
 
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
-from endpoints.sockets import host_of, keep_probing
+from endpoints.sockets import enable_fast_keepalive, host_of
 from volume.endpoint import Target
 
 _RELAY = "127.0.0.1:23456"
@@ -193,7 +193,7 @@ def test_a_connection_that_has_ended_takes_questions_and_options() -> None:
         transport, _ = await loop.create_connection(Ending, *server.sockets[0].getsockname())
         transport.abort()
         await ended.wait()
-        keep_probing(transport)
+        enable_fast_keepalive(transport)
         assert host_of(asyncio.BaseTransport({"peername": None}), "peername") == ""
         server.close()
 

@@ -263,7 +263,7 @@ async def test_what_the_command_line_wrote_is_done_too(world: World) -> None:
 async def test_all_end_instances_first_and_none_starts_again(world: World) -> None:
     world.local.step()
     await world.local.set_wanted("s2", DesiredState.PAUSED)
-    await world.local.end_all()
+    await world.local.stop_all()
     assert all(facts.pid is None for facts in world.local.facts())
     world.local.step()
     assert all(facts.pid is None for facts in world.local.facts())
@@ -294,7 +294,7 @@ async def test_a_process_deaf_to_sigterm_is_killed(world: World, monkeypatch: py
     world.programs["s1"] = STUBBORN
     world.local.step()
     await world.until(lambda: world.folder.stderr_file("s1").read_text() == "deaf\n")
-    await world.local.end_all()
+    await world.local.stop_all()
     assert all(facts.pid is None for facts in world.local.facts())
 
 
@@ -350,7 +350,7 @@ class _Idle:
 
     async def act(self) -> None: ...
 
-    async def forget_ended(self) -> None: ...
+    async def drop_expired(self) -> None: ...
 
     @property
     def windows(self) -> "_Idle":

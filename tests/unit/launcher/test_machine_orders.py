@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from launcher.command_lines import command_line
 from launcher.local_cluster import DataDirectory, DeploymentSpec, MachineSpec, Stage
-from launcher.machine_orders import as_ordered, must_end
+from launcher.machine_orders import must_end, with_assignment
 from launcher.plan import DesiredState
 from proto import machines_pb2 as pb
 from sixfold.layout import cluster_spec
@@ -15,38 +15,38 @@ FOUNDING = replace(cluster_spec(), machine=MachineSpec("m1", "az1", "10.0.0.1", 
 
 def _orders(**ports: int) -> pb.ReportReply:
     roles = {"s": "storage", "d": "instance"}
-    orders = pb.ReportReply(settings=pb.Settings(name="main", base_port=5440))
+    assignment = pb.ReportReply(settings=pb.Settings(name="main", base_port=5440))
     for id, port in ports.items():
-        orders.process.add(id=id, role=roles.get(id[0], id), address=f"10.0.0.1:{port}", wanted="running")
-    return orders
+        assignment.process.add(id=id, role=roles.get(id[0], id), address=f"10.0.0.1:{port}", wanted="running")
+    return assignment
 
 
 def test_the_first_answer_moves_all_but_the_api_off_loopback() -> None:
-    after = as_ordered(FOUNDING, _orders(control=5450, s1=5451, api=5457))
+    after = with_assignment(FOUNDING, _orders(control=5450, s1=5451, api=5457))
     assert [each.address for each in after.processes] == ["10.0.0.1:5450", "10.0.0.1:5451", "127.0.0.1:5457"]
     assert after.machine.stage is Stage.MEMBER and "control" not in must_end(FOUNDING, after)
 
 
 def test_only_what_goes_stops_or_moves_is_ended() -> None:
-    before = as_ordered(FOUNDING, _orders(s1=5451, s2=5452, s3=5453, s4=5454, db1=5482))
-    orders = _orders(s1=5451, s2=5490, s4=5454, db1=5482)
-    orders.process[2].wanted, orders.process[3].wanted = "killed", "stopped"
-    assert must_end(before, as_ordered(before, orders)) == ["s2", "s3", "db1"]
+    before = with_assignment(FOUNDING, _orders(s1=5451, s2=5452, s3=5453, s4=5454, db1=5482))
+    assignment = _orders(s1=5451, s2=5490, s4=5454, db1=5482)
+    assignment.process[2].wanted, assignment.process[3].wanted = "killed", "stopped"
+    assert must_end(before, with_assignment(before, assignment)) == ["s2", "s3", "db1"]
 
 
 def test_an_answer_does_not_undo_the_pause_of_a_control_plane() -> None:
     paused = FOUNDING.with_wanted({"control"}, DesiredState.PAUSED)
-    assert as_ordered(paused, _orders(control=5450)).control.wanted is DesiredState.PAUSED
+    assert with_assignment(paused, _orders(control=5450)).control.wanted is DesiredState.PAUSED
 
 
 def test_no_instance_of_a_machine_listens_on_loopback(tmp_path) -> None:
-    spec = as_ordered(FOUNDING, _orders(db1=5482))
+    spec = with_assignment(FOUNDING, _orders(db1=5482))
     words = command_line(DataDirectory(tmp_path), spec, spec.process("db1"))
     assert "--endpoint" not in words and "--keep-password" in words and "--tls" in words
 
 
 def test_a_machine_without_a_control_plane_is_stored() -> None:
-    spec = as_ordered(FOUNDING, _orders(s1=5451))
+    spec = with_assignment(FOUNDING, _orders(s1=5451))
     assert DeploymentSpec.from_json(spec.to_json()) == spec
 
 

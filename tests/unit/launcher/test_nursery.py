@@ -16,18 +16,18 @@ _ENDPOINTS = [sys.executable, "-P", "-m", "endpoints"]
 
 class World:
     def __init__(self, folder: Path) -> None:
-        self.nursery = ForkServer()
+        self.fork_server = ForkServer()
         self.folder = folder
         self.output = folder / "output"
         self.until_ready()
 
     def until_ready(self) -> None:
-        while not self.nursery.is_ready():
-            self.nursery.hear(60.0)
+        while not self.fork_server.is_ready():
+            self.fork_server.hear(60.0)
 
     def run(self, *words: str) -> ForkedProcess:
         with self.output.open("ab") as output:
-            return self.nursery.run(list(words), self.folder, output.fileno())
+            return self.fork_server.run(list(words), self.folder, output.fileno())
 
     def serve(self) -> ForkedProcess:
         """Start a process that goes on until it is killed."""
@@ -38,7 +38,7 @@ class World:
 def world(tmp_path: Path) -> Iterator[World]:
     world = World(tmp_path)
     yield world
-    world.nursery.close()
+    world.fork_server.close()
 
 
 def test_a_fork_is_what_its_words_say(world: World) -> None:
@@ -65,8 +65,8 @@ def test_other_programs_can_be_started_as_well(world: World) -> None:
 
 def test_when_it_is_killed_another_one_takes_its_place(world: World) -> None:
     serving = world.serve()
-    os.kill(world.nursery.pid, signal.SIGKILL)
-    while serving.poll() is None and not pids.has_ended(world.nursery.pid):
+    os.kill(world.fork_server.pid, signal.SIGKILL)
+    while serving.poll() is None and not pids.has_ended(world.fork_server.pid):
         pass
     world.until_ready()
     assert world.run(*_ENDPOINTS, "--help").wait() == 0

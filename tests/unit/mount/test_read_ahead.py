@@ -39,8 +39,8 @@ def test_what_is_ahead_of_many_scans_fits_into_the_cache() -> None:
 
 
 def test_what_is_read_here_and_there_fetches_nothing_more() -> None:
-    ahead, dice = ReadAhead(CACHE_BYTES), random.Random(1)
-    places = dice.sample(range(0, 1 << 40, 4 * MIB), 1000)
+    ahead, rng = ReadAhead(CACHE_BYTES), random.Random(1)
+    places = rng.sample(range(0, 1 << 40, 4 * MIB), 1000)
     assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in places)
 
 
@@ -57,6 +57,6 @@ def test_a_part_is_read_ahead_however_small_the_cache_is() -> None:
 
 
 def test_reads_by_key_in_a_small_table_are_no_scan() -> None:
-    ahead, dice = ReadAhead(CACHE_BYTES), random.Random(1)
-    places = dice.sample(range(0, 100 * MIB, 8 * KIB), 2000)
+    ahead, rng = ReadAhead(CACHE_BYTES), random.Random(1)
+    places = rng.sample(range(0, 100 * MIB, 8 * KIB), 2000)
     assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in places)

@@ -14,8 +14,8 @@ from runtime.aws_signature import (
     SignatureScope,
     check_request,
     check_token,
-    ensure_key_pair,
-    read_key_pair,
+    ensure_access_key,
+    read_access_key,
 )
 
 KEYS = AccessKey("SIXFEXAMPLE", "a secret")
@@ -72,12 +72,12 @@ def test_a_token_is_for_one_user_and_a_quarter_of_an_hour():
 
 def test_the_key_pair_is_private_and_stays(tmp_path):
     file = tmp_path / "api/credentials"
-    ensure_key_pair(file)
-    keys = read_key_pair(file)
-    ensure_key_pair(file)
-    assert (read_key_pair(file), file.stat().st_mode & 0o777) == (keys, 0o600)
+    ensure_access_key(file)
+    keys = read_access_key(file)
+    ensure_access_key(file)
+    assert (read_access_key(file), file.stat().st_mode & 0o777) == (keys, 0o600)
     assert keys.secret not in repr(keys)
     file.write_text(keys.secret)
     with pytest.raises(ValueError, match="delete the file") as raised:
-        read_key_pair(file)
+        read_access_key(file)
     assert keys.secret not in str(raised.value)

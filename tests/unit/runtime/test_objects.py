@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from archive.store import BackupStore
-from runtime.certificates import make_authority, make_key, make_request, sign
+from runtime.certificates import make_ca, make_key, make_request, sign
 from runtime.keyring import KEYS_FILE, Keyring
 from runtime.object_access import ObjectStoreAccess, access_from_environment
 from runtime.objects import open_objects
@@ -110,8 +110,8 @@ async def test_a_conflict_is_no_proof_that_an_object_exists(s3, bucket) -> None:
 @contextmanager
 def _s3_with_private_ca(folder, host="127.0.0.1", age_s=0):
     """Yields the server's variables. The file of AWS_CA_BUNDLE also holds the CA's key."""
-    authority, key = make_authority("store", time.time() - age_s), make_key()
-    certificate = sign(authority, make_request(key), "store", [host], time.time() - age_s, life_s=600)
+    authority, key = make_ca("store", time.time() - age_s), make_key()
+    certificate = sign(authority, make_request(key), "store", [host], time.time() - age_s, lifetime_s=600)
     (folder / "server.pem").write_text(certificate + key)
     (folder / "ca.pem").write_text(authority.key + authority.certificate)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

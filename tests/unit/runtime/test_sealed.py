@@ -25,15 +25,15 @@ TEXT = b"a row of a table. " * 3000
 
 
 def test_a_file_reads_back_at_any_place(tmp_path) -> None:
-    dice, file = random.Random(1), EncryptedDisk(RealDisk(tmp_path), KEY).open("f", create=True)
+    rng, file = random.Random(1), EncryptedDisk(RealDisk(tmp_path), KEY).open("f", create=True)
     while file.size < len(TEXT):
-        file.append(TEXT[file.size : file.size + dice.randrange(1, 999)])
+        file.append(TEXT[file.size : file.size + rng.randrange(1, 999)])
         file.write_zeros_ahead()
-        assert file.read(at := dice.randrange(file.size), 1) == TEXT[at : at + 1]
+        assert file.read(at := rng.randrange(file.size), 1) == TEXT[at : at + 1]
     file.close()
     assert b"table" not in (tmp_path / "f").read_bytes()
     again = EncryptedDisk(RealDisk(tmp_path), KEY).open("f")
-    for at in [0, *dice.sample(range(len(TEXT)), 200)]:
+    for at in [0, *rng.sample(range(len(TEXT)), 200)]:
         assert again.read(at, 777) == TEXT[at : at + 777]
 
 
@@ -56,8 +56,8 @@ async def test_the_same_content_is_never_stored_alike(tmp_path) -> None:
         disk.remove("f")
         disk.open("f", create=True).append(TEXT)
         stored.add((tmp_path / "f").read_bytes()[HEAD_BYTES:])
-        stored.add((sealer := AeadCipher(KEY)).seal(TEXT))
-        stored.add(sealer.seal(TEXT))
+        stored.add((cipher := AeadCipher(KEY)).seal(TEXT))
+        stored.add(cipher.seal(TEXT))
     assert len(stored) == 8
 
 

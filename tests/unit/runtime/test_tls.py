@@ -11,15 +11,15 @@ import pytest
 
 from runtime import tls as tls_module
 from runtime.callers import caller
-from runtime.certificates import LIFE_S, make_authority, make_key, make_request, renew, sign
+from runtime.certificates import LIFETIME_S, make_ca, make_key, make_request, renew, sign
 from runtime.door import AdmissionPolicy
 from runtime.socket_transport import SocketTransport
-from runtime.tls import Policy, Tls, authority_hash, write_identity, write_policy
+from runtime.tls import Policy, Tls, ca_hash, write_identity, write_policy
 from runtime.transport import Handlers
 from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable
 
-OURS, THEIRS = make_authority("ours", time.time()), make_authority("theirs", time.time())
-TOKEN = f"secret.{authority_hash(OURS.certificate)}"
+OURS, THEIRS = make_ca("ours", time.time()), make_ca("theirs", time.time())
+TOKEN = f"secret.{ca_hash(OURS.certificate)}"
 WHO = "/test.Test/Who"
 
 
@@ -49,10 +49,10 @@ class World:
         self.stack.push_async_callback(transport.close)
         return transport
 
-    async def serve(self, tls, admits_strangers=False):
+    async def serve(self, tls, admits_unauthenticated=False):
         keeper = AdmissionPolicy()
-        keeper.admits_strangers = admits_strangers
-        keeper.turn_away = lambda who, reason: self.refusals.append((who.host, reason))
+        keeper.admits_unauthenticated = admits_unauthenticated
+        keeper.reject = lambda who, reason: self.refusals.append((who.host, reason))
         server = await SocketTransport(tls).serve(
             "127.0.0.1:0", Handlers({WHO: _who}, {"echo": _echo}), keeper
         )
@@ -70,7 +70,7 @@ async def world(tmp_path):
 
 
 async def test_a_handler_learns_its_caller(world):
-    address, me = await world.serve(world.machine("m1"), admits_strangers=True), os.getuid()
+    address, me = await world.serve(world.machine("m1"), admits_unauthenticated=True), os.getuid()
     assert await world.ask(address, world.machine("m2")) == f"m2||True|{me}"
     assert await world.ask(address, token=f" {TOKEN}\n") == f"|{TOKEN}|True|{me}"
     assert await world.ask(await world.serve(None), token="secret.") == f"|secret.|False|{me}"
@@ -89,16 +89,16 @@ async def test_messages_of_every_size_arrive(world):
     ("options", "told", "noted"),
     [
         ({"signer": THEIRS}, "our certificate is not of its cluster", "not of this cluster"),
-        ({"age_s": LIFE_S + 60}, "our certificate has expired", "has expired"),
+        ({"age_s": LIFETIME_S + 60}, "our certificate has expired", "has expired"),
         ({"is_engine": True}, "unsupported certificate", "not that of a machine"),
         ({"name": "gone"}, "gone was removed", "gone was removed"),
         (None, "accepts only TLS", "accepts only TLS"),
     ],
 )
-@pytest.mark.parametrize("admits_strangers", [False, True])
-async def test_a_refused_client_is_told_why(world, options, told, noted, admits_strangers):
+@pytest.mark.parametrize("admits_unauthenticated", [False, True])
+async def test_a_refused_client_is_told_why(world, options, told, noted, admits_unauthenticated):
     server = world.machine("m1", policy=Policy(removed=("gone",)))
-    address = await world.serve(server, admits_strangers=admits_strangers)
+    address = await world.serve(server, admits_unauthenticated=admits_unauthenticated)
     with pytest.raises(NotTrusted, match=told):
         await world.ask(address, options and world.machine(**{"name": "m2", **options}))
     while not world.refusals:
@@ -111,7 +111,7 @@ async def test_a_refused_client_is_told_why(world, options, told, noted, admits_
     ("options", "told"),
     [
         ({"name": "m1", "signer": THEIRS}, "not of this cluster"),
-        ({"name": "m1", "age_s": LIFE_S + 60}, "has expired"),
+        ({"name": "m1", "age_s": LIFETIME_S + 60}, "has expired"),
         ({"name": "sixfold", "is_engine": True}, "not that of a machine"),
         ({"name": "gone"}, "gone was removed"),
     ],
@@ -130,7 +130,7 @@ async def test_a_certificate_that_a_wrong_clock_has_dated_a_month_ahead_is_accep
 
 def test_a_certificate_that_is_not_valid_yet_is_renewed_once():
     now = time.time()
-    future = sign(OURS, make_request(make_key()), "m1", [], now + 3 * LIFE_S)
+    future = sign(OURS, make_request(make_key()), "m1", [], now + 3 * LIFETIME_S)
     successor = renew(OURS, future, "m1", now)
     assert successor and not renew(OURS, successor, "m1", now)
 
@@ -138,11 +138,13 @@ def test_a_certificate_that_is_not_valid_yet_is_renewed_once():
 async def test_a_token_opens_only_the_control_port_of_its_own_cluster(world):
     with pytest.raises(NotTrusted, match="demands a certificate"):
         await world.ask(await world.serve(world.machine("m1")), token=TOKEN)
-    address = await world.serve(world.machine("m1"), admits_strangers=True)
+    address = await world.serve(world.machine("m1"), admits_unauthenticated=True)
     with pytest.raises(NotTrusted, match="another cluster than the token"):
-        await world.ask(address, token=f"secret.{authority_hash(THEIRS.certificate)}")
+        await world.ask(address, token=f"secret.{ca_hash(THEIRS.certificate)}")
     with pytest.raises(NotTrusted, match="not of this cluster"):  # it only names our authority
-        await world.ask(await world.serve(world.machine("m3", THEIRS), admits_strangers=True), token=TOKEN)
+        await world.ask(
+            await world.serve(world.machine("m3", THEIRS), admits_unauthenticated=True), token=TOKEN
+        )
     with pytest.raises(InvalidRequest, match="one word"):
         SocketTransport(token="two words")
 
@@ -174,7 +176,7 @@ async def test_open_streams_end_when_the_policy_refuses_them(world, monkeypatch,
 
 
 async def test_new_files_count_without_a_restart_and_damaged_ones_do_not(world):
-    address, client = await world.serve(world.machine("m1", age_s=LIFE_S + 60)), world.machine("m2")
+    address, client = await world.serve(world.machine("m1", age_s=LIFETIME_S + 60)), world.machine("m2")
     world.machine("m1")
     assert await world.ask(address, client)
     (world.folder / "m1/machine.crt").write_text("damaged")
@@ -201,7 +203,7 @@ async def test_removed_machines_stay_refused_when_the_policy_cannot_be_read(worl
 
 async def test_grpc_clients_show_a_certificate_or_a_token(world):
     server = world.machine("m1", policy=Policy(removed=("gone",)))
-    address = await world.serve(server, admits_strangers=True)
+    address = await world.serve(server, admits_unauthenticated=True)
 
     async def ask(name, metadata=()):
         files = []

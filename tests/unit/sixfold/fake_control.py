@@ -36,7 +36,7 @@ class FakeControl:
         self.cluster = cluster
         return ClusterStatus(**_next(self.statuses))
 
-    def until_news(self) -> None:
+    def wait_for_change(self) -> None:
         pass
 
     def endpoints(self) -> Routes:

@@ -17,7 +17,7 @@ def _adapted(script: bytes, chunk_bytes: int = 1000) -> bytes:
 
 
 @pytest.mark.parametrize(
-    "around",
+    "context",
     [
         b"COPY t (a) FROM stdin;\nit's \xff\\\\.\n%s\\.\n",
         b"copy t\r\nfrom STDIN; -- it's\r\n%s\\.\r\n",
@@ -36,8 +36,8 @@ def _adapted(script: bytes, chunk_bytes: int = 1000) -> bytes:
         b"\\echo it's\nSELECT -- it's\n'%s' \\gset",
     ],
 )
-def test_data_stays_and_the_next_statement_is_found(around: bytes) -> None:
-    script = _DUMP + around % b";\nCREATE ROLE sixfold;\nCREATE TABLESPACE t LOCATION $x$/x$x$;\n"
+def test_data_stays_and_the_next_statement_is_found(context: bytes) -> None:
+    script = _DUMP + context % b";\nCREATE ROLE sixfold;\nCREATE TABLESPACE t LOCATION $x$/x$x$;\n"
     for chunk_bytes in (1, 7, 1000):
         assert _adapted(script + _ELSEWHERE, chunk_bytes) == script + _ELSEWHERE.replace(b"/x", b"")
 

@@ -80,11 +80,11 @@ def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, o
 
 def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
     objects, new = DirectoryObjectStore(tmp_path / "backup"), KeySource(str(tmp_path / "new.key"))
-    sealing = BackupEncryption(cluster_key(folder.encryption_file))
-    asyncio.run(sealing.claim(objects, "identity", "main"))
+    encryption = BackupEncryption(cluster_key(folder.encryption_file))
+    asyncio.run(encryption.claim(objects, "identity", "main"))
     access = backup_access(objects.url, old)
     change_key(tmp_path / "new.key", old_key_file=tmp_path / "old.key", backup=objects.url)
-    asyncio.run(sealing.claim(objects, "identity", "main"))  # as a machine with the old key does
+    asyncio.run(encryption.claim(objects, "identity", "main"))  # as a machine with the old key does
     assert backup_access(objects.url, new) == access
     with pytest.raises(InvalidRequest, match="wrong master key"):
         backup_access(objects.url, old)

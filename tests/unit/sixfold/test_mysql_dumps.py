@@ -27,7 +27,7 @@ def test_the_log_stays_on_and_lines_keep_their_numbers() -> None:
 
 
 @pytest.mark.parametrize(
-    "around",
+    "context",
     [
         b"SELECT 'it''s \\' %s\\\\';",
         b'SELECT "it\'s \\" %s";',
@@ -39,8 +39,8 @@ def test_the_log_stays_on_and_lines_keep_their_numbers() -> None:
         b"SELECT _binary '\xff\x00\\\n%s';",
     ],
 )
-def test_data_stays_and_the_next_statement_is_found(around: bytes) -> None:
-    script = around % (b"\n" + _LOG_OFF + b"CREATE DEFINER=`root`@`%` \n") + b"\n"
+def test_data_stays_and_the_next_statement_is_found(context: bytes) -> None:
+    script = context % (b"\n" + _LOG_OFF + b"CREATE DEFINER=`root`@`%` \n") + b"\n"
     for chunk_bytes in (1, 7, 1000):
         assert _adapted(script + _LOG_OFF, chunk_bytes) == script + b"\n"
 

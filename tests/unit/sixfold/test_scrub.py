@@ -7,7 +7,7 @@ from rich.console import Console
 from proto.control_pb2 import NodeScrub
 from sixfold import scrub as module
 from sixfold.errors import CommandFailed
-from sixfold.scrub import is_sound, lines, scrub, summary
+from sixfold.scrub import is_intact, lines, scrub, summary
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable
 
@@ -109,5 +109,5 @@ def test_what_the_control_plane_refuses_fails_the_command(run: Any) -> None:
 def test_the_summary_counts() -> None:
     replies = {"s1": reply(found=["x"], mended=["x"], bytes_total=3 << 30, layers=1, frames=1)}
     assert summary(replies) == "scrubbed 1 layer, 1 frame, 3.0 GiB on 1 node: 1 corrupt, 1 repaired"
-    assert is_sound(replies)
+    assert is_intact(replies)
     assert lines(replies) == ["s1  corrupt   x", "s1  repaired  x"]

@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sixfold.errors import CommandFailed
-from sixfold.times import length_in_words, parse_length, parse_time
+from sixfold.times import format_duration, parse_duration, parse_time
 
 _HERE = timezone(timedelta(hours=1))
 _SUMMER = timezone(timedelta(hours=2))
@@ -66,14 +66,14 @@ def test_yesterday_may_have_had_another_utc_offset() -> None:
 
 
 def test_a_length_of_time() -> None:
-    assert parse_length("3 days") == timedelta(days=3)
+    assert parse_duration("3 days") == timedelta(days=3)
     with pytest.raises(CommandFailed, match="12 hours"):
-        parse_length("3")
+        parse_duration("3")
 
 
 def test_a_length_is_told_in_its_largest_unit() -> None:
     for text in ("1 day", "3 days", "36 hours", "90 minutes", "61 seconds"):
-        assert length_in_words(int(parse_length(text).total_seconds())) == text
+        assert format_duration(int(parse_duration(text).total_seconds())) == text
 
 
 @pytest.mark.parametrize(
@@ -139,6 +139,6 @@ def test_any_text_is_a_past_time_or_is_refused(pieces: list[str]) -> None:
 
 
 def test_long_lengths() -> None:
-    assert parse_length("a year 1 month 2 weeks") == timedelta(days=409)
+    assert parse_duration("a year 1 month 2 weeks") == timedelta(days=409)
     with pytest.raises(CommandFailed, match="too long"):
-        parse_length("9999999999999 days")
+        parse_duration("9999999999999 days")

@@ -40,7 +40,7 @@ class Branch:
             records = [log.write(len(log.records) * 5 % len(_PAGES) + 1) for _ in range(pages)]
             segment.offer(*framed(records, log.timeline.epoch))
             segment.on_synced(segment.chain.scl)
-            segment.hear_writer(log.timeline.epoch, log.end, log.end)
+            segment.on_writer_message(log.timeline.epoch, log.end, log.end)
             await segment.flush()
 
     async def fork(self, back: int = 0) -> "Branch":

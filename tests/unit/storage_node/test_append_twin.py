@@ -56,53 +56,53 @@ def _frame(body: bytes = b"body", **changes: Any) -> bytes:
     return head + struct.pack("<I", checksum(head + body)) + body
 
 
-def _next_frame(dice: random.Random, writer: GrantedWriter, scls: dict[int, int], fault_rate: float) -> bytes:
-    group = dice.choice(list(scls))
+def _next_frame(rng: random.Random, writer: GrantedWriter, scls: dict[int, int], fault_rate: float) -> bytes:
+    group = rng.choice(list(scls))
     prev = scls[group]
-    first = prev + dice.choice([1, 1, 300])
-    last = scls[group] = first + dice.choice([0, 0, 5])
-    fields = {"volume": writer.volume, "group": group, "epoch": writer.epoch, "records": any_number(dice, 32)}
-    fields |= {"prev": prev, "first": first, "last": last, "body": dice.randbytes(dice.randint(1, 130))}
-    if dice.random() < fault_rate:
-        faults = [{name: fields[name] ^ 1 << dice.choice([0, 40])} for name in ("volume", "epoch", "prev")]
+    first = prev + rng.choice([1, 1, 300])
+    last = scls[group] = first + rng.choice([0, 0, 5])
+    fields = {"volume": writer.volume, "group": group, "epoch": writer.epoch, "records": any_number(rng, 32)}
+    fields |= {"prev": prev, "first": first, "last": last, "body": rng.randbytes(rng.randint(1, 130))}
+    if rng.random() < fault_rate:
+        faults = [{name: fields[name] ^ 1 << rng.choice([0, 40])} for name in ("volume", "epoch", "prev")]
         faults += [{"group": group ^ 1 << 30}, {"first": prev}, {"last": first - 1}, {"size": 2**32 - 1}]
         faults += [{"magic": b"SXFr"}, {"format": FRAME_FORMAT + 1}, {"reserved": 256}, {"body": b""}]
-        fields |= dice.choice([*faults, {"body": bytes(928)}, {"body": bytes(929)}])
+        fields |= rng.choice([*faults, {"body": bytes(928)}, {"body": bytes(929)}])
     return _frame(**fields)
 
 
-def _next_message(dice: random.Random, next_frame: Callable[[], bytes], fault_rate: float) -> bytes:
-    frames = b"".join(next_frame() for _ in range(dice.choice([1, 1, 3])))
-    fields = [bytes([key << 3]) + varint(any_number(dice, 64)) for key in range(1, 5) if dice.random() < 0.9]
+def _next_message(rng: random.Random, next_frame: Callable[[], bytes], fault_rate: float) -> bytes:
+    frames = b"".join(next_frame() for _ in range(rng.choice([1, 1, 3])))
+    fields = [bytes([key << 3]) + varint(any_number(rng, 64)) for key in range(1, 5) if rng.random() < 0.9]
     fields.append(b"\x2a" + varint(len(frames)) + frames)
-    if dice.random() < fault_rate:
-        beat, rest = b"\x30\x01", fields[-1]
+    if rng.random() < fault_rate:
+        heartbeat, rest = b"\x30\x01", fields[-1]
         faults = [[b"\x18" + varint(5, padding=1), rest], [b"\x18" + varint(2**64), rest], [b"\x2a\x00"], []]
-        faults += [[b"\x2a" + varint(len(frames), padding=1) + frames], [*fields, beat], fields[::-1]]
-        fields = dice.choice(faults)
+        faults += [[b"\x2a" + varint(len(frames), padding=1) + frames], [*fields, heartbeat], fields[::-1]]
+        fields = rng.choice(faults)
     return b"".join(fields)
 
 
 def _case(seed: int) -> Case:
-    dice = random.Random(seed)
-    fault_rate = dice.choice([0, 0.02, 0.1])
+    rng = random.Random(seed)
+    fault_rate = rng.choice([0, 0.02, 0.1])
     writers, pieces, first = [], [], b""
-    for index in range(dice.choice([1, 1, 2, 3, WRITERS_MAX if seed % 8 == 0 else 1])):
-        groups = [any_number(dice, 32) for _ in range(dice.choice([1, 2, 40]))]
-        scls = {group: any_number(dice, 63) for group in list(dict.fromkeys(groups))[:SEGMENTS_MAX]}
-        writers.append(GrantedWriter(None, any_number(dice, 64), any_number(dice, 64), list(scls.items())))
-        next_frame = partial(_next_frame, dice, writers[-1], scls, fault_rate)
-        first = first if index else _next_message(dice, next_frame, fault_rate)
-        pieces.append([b""] * dice.randint(0, 4))
+    for index in range(rng.choice([1, 1, 2, 3, WRITERS_MAX if seed % 8 == 0 else 1])):
+        groups = [any_number(rng, 32) for _ in range(rng.choice([1, 2, 40]))]
+        scls = {group: any_number(rng, 63) for group in list(dict.fromkeys(groups))[:SEGMENTS_MAX]}
+        writers.append(GrantedWriter(None, any_number(rng, 64), any_number(rng, 64), list(scls.items())))
+        next_frame = partial(_next_frame, rng, writers[-1], scls, fault_rate)
+        first = first if index else _next_message(rng, next_frame, fault_rate)
+        pieces.append([b""] * rng.randint(0, 4))
         for turn in range(len(pieces[-1])):
-            for _ in range(dice.choice([1, 1, 2])):
-                message = _next_message(dice, next_frame, fault_rate)
-                is_odd = message and dice.random() < 2 * fault_rate
-                pieces[-1][turn] += odd_packet(dice, message) if is_odd else packet(message)
-    case = Case(writers, [Link.any(dice, fault_rate) for _ in writers], first, pieces)
-    limits = [{"room": dice.randint(70, 1500)}, {"slow_sync_s": 0.0}, {"loop_has_work": True}]
+            for _ in range(rng.choice([1, 1, 2])):
+                message = _next_message(rng, next_frame, fault_rate)
+                is_odd = message and rng.random() < 2 * fault_rate
+                pieces[-1][turn] += odd_packet(rng, message) if is_odd else packet(message)
+    case = Case(writers, [Link.any(rng, fault_rate) for _ in writers], first, pieces)
+    limits = [{"room": rng.randint(70, 1500)}, {"slow_sync_s": 0.0}, {"loop_has_work": True}]
     files = [{"file": each} for each in ("raises", "refuses_writes", "refuses_syncs", *["encrypted"] * 4)]
-    return case._replace(**dice.choice([*limits, *files, *[{}] * 10]))
+    return case._replace(**rng.choice([*limits, *files, *[{}] * 10]))
 
 
 def _in_c(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> Any:

@@ -43,7 +43,7 @@ def test_a_bad_sector_can_be_mended_after_any_operation_that_meets_it(
             await _append(node, log, [1, 1, 1])
             await node.flusher.flush(segment)
         if segment.failed is None:
-            with pytest.raises(CorruptPage), segment.noticing_damage():
+            with pytest.raises(CorruptPage), segment.detecting_corruption():
                 read(segment, 1, log.end, LSN_ZERO)
         assert segment.failed is not None
         assert segment.condition.health is SegmentHealth.DAMAGED, segment.failed

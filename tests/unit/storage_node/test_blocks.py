@@ -34,7 +34,7 @@ async def _compacted(new_peers: str) -> Wired:
         await writer.tell(pages=(1, 2, 3, 5, 6, 9))
         await writer.hear()
         await wired.segment.flush()
-    wired.segment.hear_peer(wired.log.lsn)
+    wired.segment.on_peer_status(wired.log.lsn)
     await asyncio.sleep(60)  # simulated: compaction waits for more deltas
     await wired.node.compactor.compact(wired.segment)
     await writer.tell(pages=(3,))

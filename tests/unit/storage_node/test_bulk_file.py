@@ -83,7 +83,7 @@ def test_nodes_learn_the_formats_of_their_peers_and_write_a_load_once() -> None:
     async def scene(world: World) -> None:
         volume = await world.open("w1")
         await asyncio.sleep(10)
-        pages = {page: world.dice.randbytes(4096) for page in range(100, 0, -1)}
+        pages = {page: world.rng.randbytes(4096) for page in range(100, 0, -1)}
         await volume.durable(volume.commit(pages))
         await asyncio.sleep(1)
         node = world.nodes["a"]
@@ -107,7 +107,7 @@ def test_a_load_is_not_rewritten_until(until: str, monkeypatch: pytest.MonkeyPat
         for first in range(1, 120, 20):
             await loaded.write(range(first, first + 20))
             await loaded.flush()
-        segment.hear_writer(loaded.log.timeline.epoch, loaded.log.end, loaded.log.end)
+        segment.on_writer_message(loaded.log.timeline.epoch, loaded.log.end, loaded.log.end)
         await asyncio.sleep(PIN_S)
         loaded.check()
         assert not await node.compactor.compact_all()

@@ -38,8 +38,8 @@ def _compressed(original: bytes, cold: set[int]) -> bytes:
 @settings(max_examples=60, deadline=None)
 @given(st.integers(1, 1500), st.sets(st.integers(0, 5)), st.integers(0, 1600), st.integers(0, 900))
 def test_every_range_reads_as_in_the_original(length: int, cold: set[int], offset: int, size: int) -> None:
-    dice = random.Random(length)
-    original = (base64.b16encode(dice.randbytes(300)) + dice.randbytes(600) + bytes(300))[:length]
+    rng = random.Random(length)
+    original = (base64.b16encode(rng.randbytes(300)) + rng.randbytes(600) + bytes(300))[:length]
     file = CompressedFile(_file(_compressed(original, cold)), "layer")
     assert (file.size, file.read(offset, size)) == (length, original[offset : offset + size])
     assert (

@@ -155,7 +155,7 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
 
     async def story(world: World) -> None:
         async def load(numbers: range) -> dict[int, bytes]:
-            pages = {page: base64.b64encode(world.dice.randbytes(3072)) for page in numbers}
+            pages = {page: base64.b64encode(world.rng.randbytes(3072)) for page in numbers}
             await volume.durable(volume.commit(pages))
             await asyncio.sleep(0.5)
             for each in nodes:

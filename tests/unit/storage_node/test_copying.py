@@ -38,12 +38,12 @@ class Seven:
     """A group on A to F, all of which have the same: two layers, and more in memory. G has nothing."""
 
     def __init__(self, seed: int = 1) -> None:
-        self.dice = random.Random(seed)
-        self.network = Network(self.dice)
+        self.rng = random.Random(seed)
+        self.network = Network(self.rng)
         self.log = GroupLog()
         self.keyring = Keyring(None)
         self.nodes: dict[str, StorageNode] = {}
-        self.disks = {name: SimDisk(self.dice) for name in "abcdefg"}
+        self.disks = {name: SimDisk(self.rng) for name in "abcdefg"}
 
     async def start(self) -> None:
         for slot, name in enumerate("abcdefg"):
@@ -61,7 +61,7 @@ class Seven:
     async def start_node(self, name: str) -> StorageNode:
         host = self.network.host(name, Process(name))
         node = self.nodes[name] = StorageNode(
-            name, "az1", self.disks[name], host, SimClock(), self.dice, self.keyring
+            name, "az1", self.disks[name], host, SimClock(), self.rng, self.keyring
         )
         await node.open()
         await host.serve(f"{name}:1", StorageService(node).handlers())

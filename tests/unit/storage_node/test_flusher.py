@@ -13,7 +13,7 @@ def test_a_segment_flushes_when_its_writer_rests() -> None:
         volume, flusher = await world.open("w1"), next(iter(world.nodes.values())).flusher
         for first in range(1, 1200, 100):
             await volume.durable(
-                volume.commit({page: world.dice.randbytes(4096) for page in range(first, first + 100)})
+                volume.commit({page: world.rng.randbytes(4096) for page in range(first, first + 100)})
             )
         await asyncio.sleep(2)
         assert flusher.hot_bytes > 4 * MIB

@@ -10,7 +10,7 @@ import pytest
 import uvloop
 
 from proto import storage_pb2 as pb
-from runtime.certificates import make_authority, make_key, make_request, sign
+from runtime.certificates import make_ca, make_key, make_request, sign
 from runtime.clock import RealClock
 from runtime.disk import RealDisk
 from runtime.log_messages import encode_log
@@ -44,7 +44,7 @@ class Site:
     def __init__(self, folder, secure):
         self.folder, self.key, self.tls = folder, Key.random() if secure else None, None
         if secure:
-            authority, key = make_authority("ours", time.time()), make_key()
+            authority, key = make_ca("ours", time.time()), make_key()
             certificate = sign(authority, make_request(key), "m1", ["localhost"], time.time())
             write_identity(folder / "tls", authority.certificate, certificate, key)
             write_policy(folder / "tls", Policy())
@@ -118,12 +118,12 @@ def site(request, tmp_path):
 
 def test_two_writers_mix_both_paths_and_the_log_is_read_back_whole(site):
     async def work(writer):
-        dice = random.Random(writer.volume)
+        rng = random.Random(writer.volume)
         for _ in range(120):
-            for _ in range(dice.choice((1, 1, 1, 3))):
-                records = dice.choice((1, 2, 5, 300)) if dice.random() < 0.98 else 1200
-                await writer.stream.send(writer.message(dice.choice(GROUPS), records))
-                if dice.random() < 0.1:
+            for _ in range(rng.choice((1, 1, 1, 3))):
+                records = rng.choice((1, 2, 5, 300)) if rng.random() < 0.98 else 1200
+                await writer.stream.send(writer.message(rng.choice(GROUPS), records))
+                if rng.random() < 0.1:
                     await writer.introduce()
             await writer.until_acknowledged()
 

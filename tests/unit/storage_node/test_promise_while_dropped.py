@@ -22,10 +22,10 @@ from volume.ids import LSN_ZERO, Epoch, SegmentId
 
 def test_a_segment_dropped_while_its_tail_is_read_tells_of_no_empty_one() -> None:
     async def main() -> None:
-        dice, log = random.Random(1), GroupLog()
-        disk: Disk = SimDisk(dice)
-        host = Network(dice).host("a", Process("a"))
-        node = StorageNode("a", "az1", disk, host, SimClock(), dice)
+        rng, log = random.Random(1), GroupLog()
+        disk: Disk = SimDisk(rng)
+        host = Network(rng).host("a", Process("a"))
+        node = StorageNode("a", "az1", disk, host, SimClock(), rng)
         await node.open()
         await node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("a b c d e f"))
         segment = node.host.segment(VOLUME, GROUP)

@@ -34,7 +34,7 @@ class RestoredGroup(Seven):
 
     def __init__(self) -> None:
         super().__init__()
-        self.objects = SimObjects(self.dice)
+        self.objects = SimObjects(self.rng)
         self.keyring = Keyring(None, lambda _: self.objects)
         self.client = self.network.host("client", Process("client"))
 
@@ -48,8 +48,8 @@ class RestoredGroup(Seven):
             data = self.objects.stored[f"log/{first}"] = frame_of(self.log.records[first : first + 5])
             sections.append(Section(f"log/{first}", 0, len(data), checksum(data)))
         self.log.truncate(68)
-        recipe = GroupRestorePlan(tuple(layers), source.complete_lsn, self.log.end, tuple(sections))
-        self.origin = BackupOrigin(self.objects.url, recipe, self.log.end, self.log.timeline)
+        restore_plan = GroupRestorePlan(tuple(layers), source.complete_lsn, self.log.end, tuple(sections))
+        self.origin = BackupOrigin(self.objects.url, restore_plan, self.log.end, self.log.timeline)
         for name in "abcdef":
             await self.nodes[name].drop_segment(VOLUME, GROUP, 2)
         for slot, name in enumerate("abcdef"):
@@ -159,9 +159,9 @@ async def test_a_damaged_layer_is_neither_served_nor_stored(group: RestoredGroup
 
 @_restored
 async def test_log_with_a_gap_makes_no_segment(group: RestoredGroup) -> None:
-    recipe = group.origin.recipe
-    for sections in (recipe.sections[::2], recipe.sections[:2]):
-        origin = replace(group.origin, recipe=replace(recipe, sections=sections))
+    restore_plan = group.origin.recipe
+    for sections in (restore_plan.sections[::2], restore_plan.sections[:2]):
+        origin = replace(group.origin, recipe=replace(restore_plan, sections=sections))
         with pytest.raises(ArchiveDamaged, match="lacks log"):
             await group.a.restorer.make(VolumeId(9), SegmentId(GROUP, 0), _MEMBERS, origin)
         assert not group.disks["a"].list("segments/9-0")

@@ -35,11 +35,11 @@ class Six:
     """A group on six nodes that all have the same."""
 
     def __init__(self, seed: int = 1) -> None:
-        self.dice = random.Random(seed)
-        self.network = Network(self.dice)
+        self.rng = random.Random(seed)
+        self.network = Network(self.rng)
         self.log = GroupLog()
         self.nodes: dict[str, StorageNode] = {}
-        self.disks = {name: SimDisk(self.dice) for name in _NAMES}
+        self.disks = {name: SimDisk(self.rng) for name in _NAMES}
 
     async def start(self) -> None:
         for slot, name in enumerate(_NAMES):
@@ -50,7 +50,7 @@ class Six:
 
     async def start_node(self, name: str) -> StorageNode:
         host = self.network.host(name, Process(name))
-        node = StorageNode(name, "az1", self.disks[name], host, SimClock(), self.dice)
+        node = StorageNode(name, "az1", self.disks[name], host, SimClock(), self.rng)
         await node.open()
         await host.serve(f"{name}:1", StorageService(node).handlers())
         node.start()
@@ -130,7 +130,7 @@ def test_a_scrub_of_sound_disks_reads_everything_and_finds_nothing() -> None:
 @pytest.mark.parametrize("kind", [".layer", ".log", "manifest", "node"])
 def test_a_flipped_bit_is_found_told_and_mended(kind: str, seed: int) -> None:
     async def work(six: Six) -> None:
-        path = six.dice.choice(six.files("s1", kind))
+        path = six.rng.choice(six.files("s1", kind))
         six.disks["s1"].flip_bit(path)
         report = await six.scrubbed("s1")
         assert len(report.found) == len(report.mended) == 1, report
@@ -277,8 +277,8 @@ def test_nothing_that_is_being_written_is_taken_for_damage(
     async def work(six: Six) -> None:
         async def load() -> None:
             for _ in range(40):
-                await six.append(*six.dice.sample(range(1, _PAGES + 1), 5))
-                if six.dice.random() < 0.3:
+                await six.append(*six.rng.sample(range(1, _PAGES + 1), 5))
+                if six.rng.random() < 0.3:
                     for node in six.nodes.values():
                         await node.flusher.flush(node.host.segment(VOLUME, GROUP))
                         node.flusher.release_log()

@@ -489,8 +489,8 @@ def test_damaged_layers_are_replaced_by_a_peers(
         for _ in range(more):
             peer.offer(*framed([log.write(1)], log.timeline.epoch))
         await peer.flush()
-        mended = await layer_changes.repair(ours, await _copied(peer, other, ours), reach_of(peer))
-        if not mended:
+        repaired = await layer_changes.repair(ours, await _copied(peer, other, ours), reach_of(peer))
+        if not repaired:
             assert timeline == "cut", "only what was annulled makes it wait"
             assert ours.failed is not None
             return
@@ -601,11 +601,11 @@ def test_a_segment_that_fails_while_it_is_mended_stays_failed() -> None:
         await peer.flush()
         ours.fail("a bit flipped", SegmentHealth.DAMAGED)
         copied = await _copied(peer, disk, ours)
-        mending = asyncio.create_task(layer_changes.repair(ours, copied, reach_of(peer)))
+        repairing = asyncio.create_task(layer_changes.repair(ours, copied, reach_of(peer)))
         await asyncio.sleep(0)
-        assert not mending.done()
+        assert not repairing.done()
         ours.fail("its hot log")
-        assert not await mending
+        assert not await repairing
         assert ours.failed == "its hot log"
 
     _with_store(work)

@@ -46,13 +46,13 @@ class Wired:
     """A node that hosts slot 0 of two groups, and a host that asks it."""
 
     def __init__(self) -> None:
-        dice = random.Random(1)
-        self.network = Network(dice)
+        rng = random.Random(1)
+        self.network = Network(rng)
         self.log = GroupLog()
-        self.disk = SimDisk(dice)
+        self.disk = SimDisk(rng)
         self._server = self.network.host("n", Process("n"))
         self._client = self.network.host("w", Process("w"))
-        self.node = StorageNode("n", "az1", self.disk, self._server, SimClock(), dice)
+        self.node = StorageNode("n", "az1", self.disk, self._server, SimClock(), rng)
         self._epoch = 1
 
     async def start(self) -> None:
@@ -752,9 +752,9 @@ def test_a_node_that_was_away_catches_up_at_once_in_however_many_segments(
     groups = [GroupId(group) for group in range(2, 22)]
 
     async def work(wired: Wired, writer: Writer) -> None:
-        dice = random.Random(1)
+        rng = random.Random(1)
         host = wired.network.host("b", Process("b"))
-        away = StorageNode("b", "az1", SimDisk(dice), host, SimClock(), dice)
+        away = StorageNode("b", "az1", SimDisk(rng), host, SimClock(), rng)
         await away.open()
         for slot, node in enumerate((wired.node, away)):
             for group in groups:

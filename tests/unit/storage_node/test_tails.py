@@ -21,38 +21,38 @@ _PAGES = 3
 
 
 class _Story:
-    def __init__(self, dice: random.Random, disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
-        self._dice = dice
+    def __init__(self, rng: random.Random, disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
+        self._rng = rng
         self._disk = disk
         self._log = log
         self._store = store
         self._epoch = 1
 
     async def round(self) -> None:
-        dice, log = self._dice, self._log
-        new = [log.write(dice.randint(1, _PAGES)) for _ in range(dice.randint(2, 12))]
-        await self._take(new[: dice.randint(0, len(new))])
+        rng, log = self._rng, self._log
+        new = [log.write(rng.randint(1, _PAGES)) for _ in range(rng.randint(2, 12))]
+        await self._take(new[: rng.randint(0, len(new))])
         self._judge()
         old, end = log.timeline, log.lsn
         known = max(self._store.chain.known_vdl, new[0].group_prev_lsn)
         vdls = [known, *(record.lsn for record in new)]
-        if dice.random() < 0.8:  # an opening that reaches nobody else
+        if rng.random() < 0.8:  # an opening that reaches nobody else
             self._epoch += 1
-            timeline = old.annul(Epoch(self._epoch), Lsn(dice.choice(vdls)), Lsn(end + 5))
+            timeline = old.annul(Epoch(self._epoch), Lsn(rng.choice(vdls)), Lsn(end + 5))
             await self._store.install(timeline, LSN_ZERO)
             await self._background()
         self._epoch += 1
-        vdl, log.lsn = Lsn(dice.choice(vdls)), Lsn(end + 10)
+        vdl, log.lsn = Lsn(rng.choice(vdls)), Lsn(end + 10)
         log.timeline = old.annul(Epoch(self._epoch), vdl, log.lsn)
         await self._store.install(log.timeline, LSN_ZERO)
         await self._take(self._missing())
-        if dice.random() < 0.5:
+        if rng.random() < 0.5:
             store = self._store
             store.chain.known_vdl = Lsn(max(store.chain.known_vdl, min(vdl, store.chain.scl)))
             store.retention.read_floor = store.chain.known_vdl
             await self._compact()
         self._judge()
-        if dice.random() < 0.3:
+        if rng.random() < 0.3:
             self._store = await SegmentStore.load(self._disk, _NODE, _FOLDER)
             assert self._store.failed is None
             await self._take(self._missing())
@@ -63,7 +63,7 @@ class _Story:
     async def _take(self, records: Sequence[RedoRecord]) -> None:
         """They come in parts, with work of the background in between."""
         while records:
-            count = self._dice.randint(1, 4)
+            count = self._rng.randint(1, 4)
             self._store.offer(*framed(records[:count], epoch=self._epoch))
             self._store.chain.on_synced(self._store.chain.scl)
             records = records[count:]
@@ -71,9 +71,9 @@ class _Story:
             self._judge()
 
     async def _background(self) -> None:
-        if self._dice.random() < 0.5:
+        if self._rng.random() < 0.5:
             await self._store.flush()
-        if self._dice.random() < 0.2:
+        if self._rng.random() < 0.2:
             await self._compact()
 
     async def _compact(self) -> None:
@@ -91,7 +91,7 @@ class _Story:
         counted = [record.lsn for record in log.chain if record.lsn <= scl]
         assert scl == (counted[-1] if counted else 0)
         for page in range(1, _PAGES + 1):
-            for lsn in {scl, *self._dice.sample(counted, min(2, len(counted)))}:
+            for lsn in {scl, *self._rng.sample(counted, min(2, len(counted)))}:
                 if lsn >= store.layers.retained_from:
                     assert read(store, page, lsn, scl) == log.page_at(page, lsn)
         told = [lsn for first, last in store.report().runs for lsn in range(first, last + 1)]

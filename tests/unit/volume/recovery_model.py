@@ -76,8 +76,8 @@ class ModelSegment:
 
 
 class ModelVolume:
-    def __init__(self, dice: random.Random, groups: int) -> None:
-        self.dice = dice
+    def __init__(self, rng: random.Random, groups: int) -> None:
+        self.rng = rng
         self.groups = [GroupId(group) for group in range(groups)]
         self.segments = {
             group: [ModelSegment(group, slot) for slot in range(COPIES)] for group in self.groups
@@ -98,7 +98,7 @@ class ModelVolume:
 
     def commit(self) -> list[Given]:
         """One mini-transaction of one to five records; its last one is in group 0."""
-        groups = [self.dice.choice(self.groups) for _ in range(self.dice.randrange(5))] + [GroupId(0)]
+        groups = [self.rng.choice(self.groups) for _ in range(self.rng.randrange(5))] + [GroupId(0)]
         cpl = Lsn(self._next + len(groups) - 1)
         records = []
         for group in groups:
@@ -114,12 +114,12 @@ class ModelVolume:
         """Each record to each of its segments by dice; then acknowledgements, by dice."""
         for record in records:
             for segment in self.segments[record.group]:
-                if segment.promised == self.epoch == segment.timeline.epoch and self.dice.random() < reach:
+                if segment.promised == self.epoch == segment.timeline.epoch and self.rng.random() < reach:
                     segment.take(record)
-                    if self.dice.random() < 0.3:
+                    if self.rng.random() < 0.3:
                         segment.known_vdl = max(segment.known_vdl, self.vdl)
         for segment in self._all():
-            if segment.promised == self.epoch and self.dice.random() < 0.7:
+            if segment.promised == self.epoch and self.rng.random() < 0.7:
                 self._acknowledged[segment.group, segment.slot] = segment.scl
         self._announce()
 
@@ -144,7 +144,7 @@ class ModelVolume:
     # The segments among themselves.
 
     def gossip(self) -> None:
-        asker, peer = self.dice.sample(self.segments[self.dice.choice(self.groups)], 2)
+        asker, peer = self.rng.sample(self.segments[self.rng.choice(self.groups)], 2)
         asker.adopt(peer.timeline)
         for record in peer.held.values():
             asker.take(record)
@@ -157,9 +157,9 @@ class ModelVolume:
         self.epoch = Epoch(self.epoch + 1)
         answering = []
         for group in self.groups:
-            count = self.dice.choice([3, 3, 3, 4, 5, 6])
+            count = self.rng.choice([3, 3, 3, 4, 5, 6])
             assert count >= READ_QUORUM
-            answering += self.dice.sample(self.segments[group], count)
+            answering += self.rng.sample(self.segments[group], count)
         for segment in answering:
             segment.promised = self.epoch
         recovered = recover([segment.tail() for segment in answering], self.groups, self.epoch)
@@ -171,10 +171,10 @@ class ModelVolume:
         return recovered
 
     def _install(self, recovered: RecoveryResult) -> bool:
-        enough = self.dice.random() < 0.7
+        enough = self.rng.random() < 0.7
         for group in self.groups:
-            count = self.dice.randint(WRITE_QUORUM, COPIES) if enough else self.dice.randint(0, COPIES)
-            for segment in self.dice.sample(self.segments[group], count):
+            count = self.rng.randint(WRITE_QUORUM, COPIES) if enough else self.rng.randint(0, COPIES)
+            for segment in self.rng.sample(self.segments[group], count):
                 segment.promised = self.epoch
                 segment.adopt(recovered.timeline)
                 segment.known_vdl = max(segment.known_vdl, recovered.known_vdl)
@@ -184,7 +184,7 @@ class ModelVolume:
         for _ in range(200):
             if all(self._holders(group, end) >= WRITE_QUORUM for group, end in recovered.group_ends.items()):
                 return True
-            if self.dice.random() < 0.01:
+            if self.rng.random() < 0.01:
                 return False
             self.gossip()
         return False

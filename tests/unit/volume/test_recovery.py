@@ -142,21 +142,21 @@ def test_any_three_tell_of_what_four_hold() -> None:
 
 def _live_through(seed: int) -> ModelVolume:
     """Several writers in a row, each with commits, losses, gossip and openings that are broken off."""
-    dice = random.Random(seed)
-    volume = ModelVolume(dice, groups=dice.randint(1, 3))
-    for _ in range(dice.randint(2, 6)):
+    rng = random.Random(seed)
+    volume = ModelVolume(rng, groups=rng.randint(1, 3))
+    for _ in range(rng.randint(2, 6)):
         if volume.open() is None:
-            for _ in range(dice.choice([0, 0, 3])):
+            for _ in range(rng.choice([0, 0, 3])):
                 volume.gossip()
             continue
-        reach = dice.choice([0.3, 0.6, 0.9, 1.0])
+        reach = rng.choice([0.3, 0.6, 0.9, 1.0])
         waiting = []
-        for _ in range(dice.randint(0, 8)):
+        for _ in range(rng.randint(0, 8)):
             waiting += volume.commit()
             volume.deliver(waiting, reach)
-            if dice.random() < 0.5:
+            if rng.random() < 0.5:
                 waiting = []
-            if dice.random() < 0.3:
+            if rng.random() < 0.3:
                 volume.gossip()
     return volume
 

@@ -27,7 +27,7 @@ from volume_client.volume import Volume
 
 async def _view(world: World, volume: Volume) -> ReadSnapshot:
     control, _ = world.control_of("r")
-    return await ReadSnapshot.open(control, SimClock(), world.dice, volume.read_point(), "az2", 64 * MIB)
+    return await ReadSnapshot.open(control, SimClock(), world.rng, volume.read_point(), "az2", 64 * MIB)
 
 
 def test_a_node_that_is_gone_is_asked_last() -> None:

@@ -57,7 +57,7 @@ def test_writers_views_and_the_local_cache_tell_high_pages_apart(
         await first.grow(TOP)
         await first.durable(first.commit(old))
         view = await ReadSnapshot.open(
-            world.control_of("r")[0], SimClock(), world.dice, first.read_point(), "az1", 0
+            world.control_of("r")[0], SimClock(), world.rng, first.read_point(), "az1", 0
         )
         await first.close()
         assert await read_with_cache(world) == ([old[TOP - 1], old[TOP]], 0)

@@ -12,7 +12,7 @@ def test_an_unused_read_stream_is_closed_and_the_next_read_opens_another():
         volume = await world.open("w")
         await world.commit(volume)
         control, _ = world.control_of("r")
-        view = await ReadSnapshot.open(control, SimClock(), world.dice, volume.read_point(), "az2", 0)
+        view = await ReadSnapshot.open(control, SimClock(), world.rng, volume.read_point(), "az2", 0)
 
         def streams():
             return [each for each in world.network._connections if each.client.name == "r"]

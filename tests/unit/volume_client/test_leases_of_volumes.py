@@ -8,7 +8,7 @@ from tests.simulation.sim_clock import SimClock
 from tests.unit.volume.quorum_model import quorum_set as members_of
 from tests.unit.volume_client.volume_world import GROUP, World, holds, in_world, members, soon
 from volume.errors import StaleEpoch
-from volume.limits import BEAT_S, BUSY_BEAT_S, LEASE_S, STANDSTILL_S
+from volume.limits import BUSY_HEARTBEAT_S, HEARTBEAT_S, LEASE_S, STANDSTILL_S
 
 
 def test_a_writer_that_is_cut_off_answers_no_more_and_goes_on_when_it_is_back() -> None:
@@ -102,9 +102,9 @@ def test_a_newer_writer_is_alone_when_the_older_one_answers_no_more(confirmed_by
     in_world(story)
 
 
-@pytest.mark.parametrize(("commits", "beat_s"), [(True, BUSY_BEAT_S), (False, BEAT_S)])
+@pytest.mark.parametrize(("commits", "heartbeat_s"), [(True, BUSY_HEARTBEAT_S), (False, HEARTBEAT_S)])
 def test_a_lease_outlasts_a_standstill_and_a_newer_writer_waits_no_longer(
-    commits: bool, beat_s: float
+    commits: bool, heartbeat_s: float
 ) -> None:
     async def story(world: World) -> None:
         old, left_s = await world.open("w"), []
@@ -118,7 +118,7 @@ def test_a_lease_outlasts_a_standstill_and_a_newer_writer_waits_no_longer(
         lost_s = SimClock().monotonic()
         new = await world.open("w2")
         assert not holds(old)
-        assert SimClock().monotonic() - lost_s < STANDSTILL_S + beat_s + 0.05
+        assert SimClock().monotonic() - lost_s < STANDSTILL_S + heartbeat_s + 0.05
         await old.close()
         await new.close()
 

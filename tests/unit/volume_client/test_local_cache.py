@@ -138,7 +138,7 @@ def test_a_reader_that_becomes_the_writer_keeps_its_cache() -> None:
         cache = LocalCache(await _filled(world), MIB)
         writer = await world.open("w", alone=False)
         view = await ReadSnapshot.open(
-            world.control_of("r")[0], SimClock(), world.dice, writer.read_point(), "az1", 0
+            world.control_of("r")[0], SimClock(), world.rng, writer.read_point(), "az1", 0
         )
         view.use(cache)
         await until_checked(cache)

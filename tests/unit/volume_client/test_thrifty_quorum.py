@@ -56,7 +56,7 @@ def test_a_large_commit_goes_to_all_nodes_behind_the_deferred_ones() -> None:
         volume = await idle_volume(world)
         for _ in range(3):
             await world.commit(volume)
-        pages = {PageNumber(number): world.dice.randbytes(len(page(""))) for number in range(2, 30)}
+        pages = {PageNumber(number): world.rng.randbytes(len(page(""))) for number in range(2, 30)}
         await volume.durable(volume.commit(pages))
         await asyncio.sleep(4 * LATENCY_S)
         assert len(holders(world, volume)) == 6

@@ -20,7 +20,7 @@ FAR = PageNumber(5000)
 
 async def view(world: World, at: ReadPoint, instance: str = "r") -> ReadSnapshot:
     control, _ = world.control_of(instance)
-    return await ReadSnapshot.open(control, SimClock(), world.dice, at, "az2", 64 * MIB)
+    return await ReadSnapshot.open(control, SimClock(), world.rng, at, "az2", 64 * MIB)
 
 
 def test_a_view_does_not_change_when_the_volume_does() -> None:

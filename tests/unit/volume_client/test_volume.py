@@ -18,7 +18,7 @@ from tests.unit.volume_client.volume_world import (
 )
 from volume.errors import PeerUnavailable, StaleEpoch
 from volume.ids import PageNumber
-from volume.limits import BEAT_S
+from volume.limits import HEARTBEAT_S
 from volume.page import ZERO_PAGE
 
 TWO, FAR = PageNumber(2), PageNumber(5000)
@@ -196,7 +196,7 @@ def test_the_writer_learns_that_disks_are_nearly_full() -> None:
         volume = await world.open("w")
         for name, lacks_room in (("a", False), ("b", False), ("c", True)):
             world.disks[name].faults.full = True
-            await asyncio.sleep(1 + 3 * BEAT_S)  # an idle node looks at its disk once a second
+            await asyncio.sleep(1 + 3 * HEARTBEAT_S)  # an idle node looks at its disk once a second
             assert volume.lacks_room == lacks_room, name
         world.disks["a"].faults.full = False
         await soon(lambda: not volume.lacks_room)

@@ -44,8 +44,8 @@ SEGMENT_BYTES = 1 << 24
 
 class World:
     def __init__(self) -> None:
-        self.dice = random.Random(1)
-        self.network = Network(self.dice)
+        self.rng = random.Random(1)
+        self.network = Network(self.rng)
         self.nodes: dict[str, StorageNode] = {}
         self.disks: dict[str, SimDisk] = {}
         self.metadata = Metadata(SqliteStore(Path(":memory:")))
@@ -57,24 +57,26 @@ class World:
 
     async def start(self) -> None:
         for name, az in ZONES.items():
-            self.disks[name] = SimDisk(self.dice)
+            self.disks[name] = SimDisk(self.rng)
             await self.start_node(name, az)
         host = self.network.host("control", Process("control"))
         everybody = [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()]
         await self.metadata.put_nodes(everybody[:6], [])
-        self.agents = RpcClients(host)
-        observer = self.observer = NodePoller(self.agents, self.metadata, SimClock())
-        self.volumes = Volumes(self.metadata, self.agents, observer, SimClock())
-        self.forks = Forks(self.metadata, self.agents, self.volumes)
+        self.rpc_clients = RpcClients(host)
+        observer = self.observer = NodePoller(self.rpc_clients, self.metadata, SimClock())
+        self.volumes = Volumes(self.metadata, self.rpc_clients, observer, SimClock())
+        self.forks = Forks(self.metadata, self.rpc_clients, self.volumes)
         own = own_facts("control", CONTROL)
-        self.clusters = Clusters(self.agents, self.metadata, observer, self.forks, no_machines(), SimClock())
+        self.clusters = Clusters(
+            self.rpc_clients, self.metadata, observer, self.forks, no_machines(), SimClock()
+        )
         edge = ControlServer(
             own,
             "w",
             self.metadata,
             self.volumes,
             observer,
-            self.agents,
+            self.rpc_clients,
             self.clusters,
             no_machines(),
             lambda: None,
@@ -88,7 +90,7 @@ class World:
 
     async def start_node(self, name: str, az: str, host: str = "") -> None:
         where = self.network.host(host or name, Process(name))
-        node = self.nodes[name] = StorageNode(name, az, self.disks[name], where, SimClock(), self.dice)
+        node = self.nodes[name] = StorageNode(name, az, self.disks[name], where, SimClock(), self.rng)
         await node.open()
         await where.serve(f"{host or name}:1", StorageService(node).handlers())
         node.start()
@@ -119,7 +121,7 @@ class World:
         """`alone`: wait until older writers' leases are over."""
         control, _ = self.control_of(instance, volume)
         settings = VolumeSettings(az="az1", cache_bytes=cache_bytes)
-        opened = await Volume.open(control, SimClock(), self.dice, settings)
+        opened = await Volume.open(control, SimClock(), self.rng, settings)
         if alone:
             await opened.alone()
         return opened
@@ -167,7 +169,7 @@ class World:
         await asyncio.gather(*(self._tell(volume, group, member, by_id) for member in asked))
 
     async def _tell(self, volume, group: Group, member: SlotHolder, nodes: dict[NodeId, Node]) -> None:  # type: ignore[no-untyped-def]
-        await self.agents.set_membership(volume, group, member, nodes, Epoch(0))
+        await self.rpc_clients.set_membership(volume, group, member, nodes, Epoch(0))
 
 
 def in_world(work: Callable[[World], Awaitable[None]]) -> None:

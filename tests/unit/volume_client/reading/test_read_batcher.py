@@ -24,25 +24,25 @@ _SMALL = 4
 class Storage:
     """Knows every version, and gives back what was durable when it was asked, later."""
 
-    def __init__(self, dice: random.Random, pages_per_group: int) -> None:
+    def __init__(self, rng: random.Random, pages_per_group: int) -> None:
         self.versions: dict[PageNumber, list[Version]] = {}
         self.vdl = Lsn(0)
         self.asked: list[list[PageNumber]] = []
-        self._dice = dice
+        self._rng = rng
         self._pages_per_group = pages_per_group
 
     async def fetch(self, group: GroupId, pages: list[PageNumber]) -> Versions:
         assert {group_of(page, self._pages_per_group) for page in pages} == {group}
         self.asked.append(pages)
         found = [self.newest(page, self.vdl) for page in pages]
-        await asyncio.sleep(self._dice.random())
+        await asyncio.sleep(self._rng.random())
         return Versions.of(found)
 
     def begin_fetch(self, group: GroupId, pages: list[PageNumber], done) -> None:
         found = Versions.of(self.newest(page, self.vdl) for page in pages)
-        answer = self._dice.choice([found, found, PeerUnavailable("try again")])
+        answer = self._rng.choice([found, found, PeerUnavailable("try again")])
         self.asked += [pages] if answer is found else []
-        asyncio.get_running_loop().call_later(self._dice.random(), done, answer)
+        asyncio.get_running_loop().call_later(self._rng.random(), done, answer)
 
     def newest(self, page: PageNumber, lsn: Lsn) -> Version:
         known = [version for version in self.versions.get(page, ()) if version.lsn <= lsn]
@@ -64,8 +64,8 @@ others = st.tuples(st.sampled_from(["durable", "pass", "give up"]), st.integers(
 )
 def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_pages: int, seed: int) -> None:
     async def main() -> None:
-        dice = random.Random(seed)
-        storage, lifetime = Storage(dice, _SMALL), Lifetime(dice, StaleEpoch)
+        rng = random.Random(seed)
+        storage, lifetime = Storage(rng, _SMALL), Lifetime(rng, StaleEpoch)
         cache = PageCache(cached_pages * page_cache.BYTES_PER_PAGE, Lsn(0))
         pages = ReadBatcher(cache, _SMALL, storage.fetch, storage.begin_fetch, lifetime)
         last = Lsn(0)
@@ -126,8 +126,8 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
 
 def test_reads_of_one_turn_share_requests_for_neighbouring_pages() -> None:
     async def main() -> None:
-        dice, geometry = random.Random(1), 10_000
-        storage, lifetime = Storage(dice, geometry), Lifetime(dice, StaleEpoch)
+        rng, geometry = random.Random(1), 10_000
+        storage, lifetime = Storage(rng, geometry), Lifetime(rng, StaleEpoch)
         pages = ReadBatcher(
             PageCache(1 << 22, Lsn(0)), geometry, storage.fetch, storage.begin_fetch, lifetime
         )
@@ -147,8 +147,8 @@ def test_reads_of_one_turn_share_requests_for_neighbouring_pages() -> None:
 
 
 def _batcher(cached_pages: int) -> tuple[ReadBatcher, Storage, Lifetime]:
-    dice = random.Random(1)
-    storage, lifetime = Storage(dice, 1000), Lifetime(dice, StaleEpoch)
+    rng = random.Random(1)
+    storage, lifetime = Storage(rng, 1000), Lifetime(rng, StaleEpoch)
     cache = PageCache(cached_pages * page_cache.BYTES_PER_PAGE, Lsn(0))
     return ReadBatcher(cache, 1000, storage.fetch, storage.begin_fetch, lifetime), storage, lifetime
 

@@ -16,16 +16,16 @@ _S: Final = 1_000_000
 """Beats carry microseconds."""
 
 
-def _after(beats: str, words: str = "a b c d e f") -> Lease:
+def _after(heartbeats: str, words: str = "a b c d e f") -> Lease:
     """`a3 b4`: A has confirmed what was sent in second 3, then B what was sent in second 4."""
     lease = Lease()
-    for beat in beats.split():
-        lease.on_confirmed(beat[0], int((float(beat[1:]) + LEASE_S) * _S), quorum_set(words))
+    for heartbeat in heartbeats.split():
+        lease.on_confirmed(heartbeat[0], int((float(heartbeat[1:]) + LEASE_S) * _S), quorum_set(words))
     return lease
 
 
 @pytest.mark.parametrize(
-    ("why", "words", "beats", "until"),
+    ("why", "words", "heartbeats", "until"),
     [
         ("nobody has confirmed anything", "a b c d e f", "", 0),
         ("three are too few", "a b c d e f", "a5 b5 c5", 0),
@@ -41,8 +41,8 @@ def _after(beats: str, words: str = "a b c d e f") -> Lease:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_storage_confirms(why: str, words: str, beats: str, until: int) -> None:
-    assert _after(beats, words).until_s == (until + LEASE_S if until else 0)
+def test_storage_confirms(why: str, words: str, heartbeats: str, until: int) -> None:
+    assert _after(heartbeats, words).until_s == (until + LEASE_S if until else 0)
 
 
 def test_a_lease_begins_when_the_beat_is_sent() -> None:
@@ -90,7 +90,7 @@ class Storage:
     promised: int = 1
     lease_until_s: float = 0.0
 
-    def on_beat(self, epoch: int, now_s: float) -> bool:
+    def on_heartbeat(self, epoch: int, now_s: float) -> bool:
         if epoch < self.promised:
             return False
         self.lease_until_s = now_s + LEASE_S
@@ -110,11 +110,11 @@ class World:
     coming: list[tuple[str, int]] = field(default_factory=list)
     """Confirmations on their way back: they may arrive at any time."""
 
-    def send_beat(self, heard_by: set[str], on_the_way_s: float) -> None:
+    def send_heartbeat(self, heard_by: set[str], on_the_way_s: float) -> None:
         end_us = int((self.now_s + LEASE_S) * _S)
         self.now_s += on_the_way_s
         for node in sorted(heard_by):
-            if self.storage[node].on_beat(1, self.now_s):
+            if self.storage[node].on_heartbeat(1, self.now_s):
                 self.coming.append((node, end_us))
 
     def arrive(self, of: set[str]) -> None:
@@ -129,11 +129,11 @@ class World:
 
 
 some_nodes = st.sets(st.sampled_from("abcdef"))
-beats = st.lists(st.tuples(some_nodes, some_nodes, st.floats(0.0, LEASE_S)), max_size=12)
+heartbeats = st.lists(st.tuples(some_nodes, some_nodes, st.floats(0.0, LEASE_S)), max_size=12)
 
 
 @settings(max_examples=150, deadline=None)
-@given(beats, beats, st.permutations("abcdef"))
+@given(heartbeats, heartbeats, st.permutations("abcdef"))
 def test_once_a_newer_writer_has_waited_the_older_one_reads_no_more(
     before: list[tuple[set[str], set[str], float]],
     after: list[tuple[set[str], set[str], float]],
@@ -142,10 +142,10 @@ def test_once_a_newer_writer_has_waited_the_older_one_reads_no_more(
     """Whichever three have promised, and however late any answer comes."""
     world = World()
 
-    def go_on(beats: list[tuple[set[str], set[str], float]]) -> None:
-        for heard_by, answers_of, on_the_way_s in beats:
-            world.send_beat(heard_by, on_the_way_s)
-            world.arrive(answers_of)
+    def go_on(heartbeats: list[tuple[set[str], set[str], float]]) -> None:
+        for heard_by, gather_responses, on_the_way_s in heartbeats:
+            world.send_heartbeat(heard_by, on_the_way_s)
+            world.arrive(gather_responses)
 
     go_on(before)
     waits_until_s = world.open_by_a_newer_writer(asked[:READ_QUORUM])
