@@ -14,7 +14,7 @@ def _token(own):
     return own.rds.generate_db_auth_token(found["Endpoint"], found["Port"], "jane")
 
 
-def test_a_restore_into_a_new_folder_keeps_master_user_parameters_and_tokens(cluster, rds, tmp_path):
+def test_a_restore_into_a_new_directory_keeps_master_user_parameters_and_tokens(cluster, rds, tmp_path):
     backup, elsewhere = str(tmp_path / "backup"), Cluster(tmp_path)
     with own_cluster(cluster, rds, "saved", "aurora-postgresql", "aurora-postgresql17", instances=1) as own:
         own.sql("CREATE ROLE jane LOGIN PASSWORD 'her-password' IN ROLE rds_iam")

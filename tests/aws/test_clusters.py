@@ -225,7 +225,7 @@ def test_each_paginator_answers_or_says_that_the_operation_is_missing(rds):
                 list(pages)
 
 
-def test_only_the_key_pair_opens_the_api(aws):
+def test_only_the_access_key_opens_the_api(aws):
     with refused("SignatureDoesNotMatch"):
         aws("rds", aws_secret_access_key="wrong").describe_db_clusters()
     with refused("InvalidClientTokenId", "sixfold up"):

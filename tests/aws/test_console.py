@@ -186,7 +186,7 @@ def test_text_stays_text(page):
     assert not page.all("main img, dialog img")
 
 
-def test_copies_and_the_way_back(cluster, page):
+def test_copies_and_the_failback(cluster, page):
     page.press("Clone")
     assert not page.confirm("console-dev")
     choose(page, "console-dev")
@@ -263,7 +263,7 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
 
 
 @pytest.mark.usefixtures("mended")
-def test_it_goes_on_after_the_control_plane_was_away(cluster, page):
+def test_it_continues_after_the_control_plane_was_away(cluster, page):
     cluster.kill("control")
     try:
         page.sees("#notices", "The control plane is not responding")

@@ -260,7 +260,7 @@ async def test_calls_and_transactions_are_bounded(db, cluster):
         await call("/RollbackTransaction", **inside)
 
 
-async def test_a_slow_call_is_cancelled_unless_it_may_go_on(db, cluster):
+async def test_a_slow_call_is_cancelled_unless_it_may_continue(db, cluster):
     async with limited(db, cluster, call_s=2) as call:
         inside = await call("/BeginTransaction")
         slow = await asyncio.gather(

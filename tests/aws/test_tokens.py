@@ -58,7 +58,7 @@ def test_everything_else_is_refused(own, aws):
     assert "made for another user" in logs and "X-Amz-Signature" not in logs
 
 
-def test_a_persons_key_pair_needs_the_right_to_operate(own, cluster, aws):
+def test_a_persons_access_key_needs_the_right_to_operate(own, cluster, aws):
     def token_of(name, right):
         made = json.loads(cluster.must("token", "make", name, "--right", right, "--json"))
         return _token(own, rds=aws("rds", **{key: made[key] for key in made if key.startswith("aws_")}))

@@ -193,7 +193,7 @@ def test_questions_disturb_neither_the_unnamed_statement_nor_notifications(clust
         assert client.send(use) == ["8", "SELECT 1", "I"]
 
 
-def test_a_planned_failover_under_load_costs_no_error(cluster):
+def test_a_switchover_under_load_costs_no_error(cluster):
     stop = threading.Event()
 
     def with_psycopg(who):

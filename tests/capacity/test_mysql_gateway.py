@@ -219,7 +219,7 @@ def test_garbage_and_half_packets_end_only_their_own_connection(cluster):
         assert all(map(is_closed, waiting))
 
 
-def test_a_planned_failover_takes_the_state_along_or_ends_the_session(cluster):
+def test_a_switchover_takes_the_state_along_or_ends_the_session(cluster):
     with ExitStack() as stack:
         sessions = {text: stack.enter_context(cluster.session()) for text in (*_MOVES, *_STAYS)}
         for text, session in sessions.items():
@@ -248,7 +248,7 @@ def test_a_planned_failover_takes_the_state_along_or_ends_the_session(cluster):
         cluster.until(lambda: cluster.counts()["ended"] == ended + len(_STAYS))
 
 
-def test_a_planned_failover_costs_busy_clients_no_error(cluster):
+def test_a_switchover_costs_busy_clients_no_error(cluster):
     def insert(who):
         with cluster.session(autocommit=bool(who % 2)) as session:
             ask(session, f"SET @who = {who}")

@@ -11,7 +11,7 @@ from tests.cluster.real_cluster import Cluster
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 
-def test_both_engines_share_a_folder_and_keep_their_data(tmp_path: Path) -> None:
+def test_both_engines_share_a_directory_and_keep_their_data(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     try:
         cluster.must("up", "--detach", "--base-port", str(cluster.port), "--set", "work_mem=7MB")

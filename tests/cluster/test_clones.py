@@ -46,7 +46,7 @@ def _dsn(cluster: Cluster, name: str) -> str:
     return f"host={host} port={port} user=sixfold dbname=main connect_timeout=5"
 
 
-def test_a_clone_and_its_source_go_on_alone(cluster: Cluster) -> None:
+def test_a_clone_and_its_source_continue_alone(cluster: Cluster) -> None:
     _change(cluster.dsn, "CREATE TABLE t (id int)")
     _change(cluster.dsn, "INSERT INTO t VALUES (1)")
     _change(cluster.dsn, "SELECT pg_create_physical_replication_slot('of_the_source')")

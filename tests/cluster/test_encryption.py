@@ -105,7 +105,7 @@ def clusters(tmp_path: Path, engine: EngineName) -> Iterator[tuple[Cluster, Clus
 
 @pytest.mark.parametrize("encrypted", [True, False], ids=["encrypted", "plain"])
 @pytest.mark.parametrize("engine", list(EngineName))
-def test_text_of_a_table_is_only_in_plain_folders(tmp_path, clusters, engine, encrypted) -> None:
+def test_text_of_a_table_is_only_in_plain_directories(tmp_path, clusters, engine, encrypted) -> None:
     (cluster, restored), backup = clusters, str(tmp_path / "backup")
     key = ["--master-key-file", str(tmp_path / "master.key")] if encrypted else []
     cluster.must(
@@ -154,7 +154,7 @@ def _files(folder: Path) -> dict[Path, bytes]:
 
 
 @pytest.mark.parametrize("engine", [EngineName.POSTGRES])
-def test_keys_are_changed_and_checked_and_damage_is_mended(tmp_path, clusters) -> None:
+def test_keys_are_changed_and_checked_and_damage_is_repaired(tmp_path, clusters) -> None:
     (cluster, other), backup = clusters, str(tmp_path / "backup")
     old, new = (["--master-key-file", str(tmp_path / "old.key")], ["--master-key-command", "cat ../new.key"])
     (tmp_path / "new.key").write_text(secrets.token_hex(32))

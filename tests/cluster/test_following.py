@@ -57,14 +57,14 @@ def test_text_sorts_as_the_chosen_language_does(cluster: Cluster) -> None:
     assert _sql(cluster, "SELECT 'apple' < 'Zebra', 'Zebra' < 'äpple'") == [(True, True)]
 
 
-def test_a_reader_begins_again_when_the_writer_raises_a_limit(cluster: Cluster) -> None:
+def test_a_reader_restarts_when_the_writer_raises_a_limit(cluster: Cluster) -> None:
     _sql(cluster, "ALTER SYSTEM SET max_connections = 550", "COPY (SELECT 1) TO PROGRAM 'kill -9 $PPID'")
     cluster.until(lambda: _sql(cluster, "SHOW max_connections") == [("550",)])
     _until_reader_has(cluster, "raised")
     assert "had to restart" in cluster.must("status")
 
 
-def test_a_reader_begins_again_when_its_wal_is_deleted(cluster: Cluster) -> None:
+def test_a_reader_restarts_when_its_wal_is_deleted(cluster: Cluster) -> None:
     _sql(cluster, "ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()", reader=True)
     cluster.until(lambda: _sql(cluster, "SELECT FROM pg_stat_replication") == [])
     _sql(cluster, *["SELECT pg_switch_wal()", "CHECKPOINT"] * 3)
@@ -105,7 +105,7 @@ def test_a_long_query_is_lag_and_no_fault(cluster: Cluster) -> None:
         assert long.execute("SELECT count(*) > 0 FROM marks").fetchall() == [(True,)]
 
 
-def test_a_planned_failover_tries_the_settings_first_and_keeps_the_statistics(cluster: Cluster) -> None:
+def test_a_switchover_tries_the_settings_first_and_keeps_the_statistics(cluster: Cluster) -> None:
     with cluster.connect() as session:
         session.execute("CREATE UNLOGGED TABLE counted AS SELECT generate_series(1, 30)")
         session.execute("ALTER SYSTEM SET shared_preload_libraries = pg_cronn")
@@ -162,7 +162,7 @@ def test_a_live_subscription_receives_nothing_in_a_clone(cluster: Cluster) -> No
 
 
 @pytest.mark.long
-def test_a_start_that_fails_says_why_and_an_empty_value_mends_it(cluster: Cluster) -> None:
+def test_a_start_that_fails_says_why_and_an_empty_value_repairs_it(cluster: Cluster) -> None:
     _sql(cluster, "ALTER SYSTEM SET shared_preload_libraries = pg_cronn")
     cluster.kill(_instance(cluster, "writer")["id"])
     cluster.until(lambda: "pg_cronn" in cluster.must("status"))

@@ -46,7 +46,7 @@ def test_tables_stop_first_and_no_file_crosses_the_border(
 
 
 @pytest.mark.long
-async def test_a_statement_fails_and_postgresql_goes_on(
+async def test_a_statement_fails_and_postgresql_continues(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _scale_down(monkeypatch, size_mib=200, reserve_mib=130)

@@ -202,7 +202,7 @@ def test_without_a_quorum_fsync_waits_and_the_mount_still_closes(mounted: Mounte
     mounted.crash()
 
 
-def test_fsync_goes_on_when_the_quorum_is_back(mounted: MountedVolume) -> None:
+def test_fsync_continues_when_the_quorum_is_back(mounted: MountedVolume) -> None:
     mounted.call(mounted.storage.lose_the_write_quorum)
     with program(SYNC, mounted.folder / "wal") as waiting:
         wait_for_its_fsync(waiting)
@@ -330,7 +330,9 @@ def test_which_times_an_operation_changes(mounted: MountedVolume) -> None:
     assert changed(folder / "a", lambda: (folder / "a").read_text()) == set()
 
 
-def test_a_folder_is_copied_to_the_volume_without_the_kernel(mounted: MountedVolume, tmp_path: Path) -> None:
+def test_a_directory_is_copied_to_the_volume_without_the_kernel(
+    mounted: MountedVolume, tmp_path: Path
+) -> None:
     source = tmp_path / "source"
     (source / "below").mkdir(parents=True, mode=0o750)
     content = b"a" + bytes(3 * BLOCK * 16) + b"b" * BLOCK + bytes(5)

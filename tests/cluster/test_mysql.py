@@ -172,7 +172,7 @@ def test_a_reader_that_cannot_apply_the_log_restarts(mysql) -> None:
     assert mysql.unequal_readers() == []
 
 
-def test_a_reader_whose_replication_stops_begins_again(mysql) -> None:
+def test_a_reader_whose_replication_stops_restarts(mysql) -> None:
     _as_root(
         mysql, _instance(mysql, "writer")["id"], "SET sql_log_bin = 0", "CREATE TABLE main.unseen (id int)"
     )
@@ -226,7 +226,7 @@ def test_a_clone_has_its_own_uuid_and_runs_no_events(mysql) -> None:
 
 
 @pytest.mark.long
-def test_a_reader_goes_on_with_the_next_writer(mysql) -> None:
+def test_a_reader_continues_with_the_next_writer(mysql) -> None:
     _ask(mysql.connect, "CREATE TABLE f (id int PRIMARY KEY)")
     to = _instance(mysql, "reader")["id"]
     mysql.must("add-reader")

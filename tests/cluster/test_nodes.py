@@ -64,7 +64,7 @@ def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Clus
     cluster.until(lambda: not list(cluster.folder.data_dir("s1").glob("segments/*/manifest")))
 
 
-def test_a_node_is_drained_and_damage_on_another_is_mended(cluster: Cluster, ledger: Ledger) -> None:
+def test_a_node_is_drained_and_damage_on_another_is_repaired(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         stuck = cluster.run("drain", "s4")
         assert (stuck.returncode, "no other node has room" in stuck.stderr) == (1, True), stuck.stdout

@@ -86,7 +86,7 @@ async def test_the_paths_are_the_same_everywhere_and_the_user_is_not_root(host: 
     assert foreign_memory == "0"
 
 
-async def test_text_is_sorted_as_people_expect_and_knows_all_letters(host: EngineHost) -> None:
+async def test_text_is_sorted_as_users_expect_and_knows_all_letters(host: EngineHost) -> None:
     await host.start()
     assert await host.sql("SELECT 'apple' < 'Zebra', lower('ÄÖ')") == [(True, "äö")]
     assert await host.sql("SELECT to_tsvector('german', 'Ärzte') @@ to_tsquery('german', 'ärzte')") == [
@@ -190,7 +190,7 @@ def test_right_settings_are_taken() -> None:
     check_settings(find_binaries(None), {"work_mem": "1MB", "pg_stat_statements.max": "500"})
 
 
-async def test_a_mistake_with_alter_system_is_mended_with_set(host: EngineHost) -> None:
+async def test_a_mistake_with_alter_system_is_repaired_with_set(host: EngineHost) -> None:
     await host.start()
     await host.sql("ALTER SYSTEM SET shared_buffers = '4TB'")
     await host.sql("ALTER SYSTEM SET fsync = off")
@@ -254,7 +254,7 @@ async def test_own_certificate(folder: Path) -> None:
         assert await host.sql("SELECT 1", socket.gethostname(), **checked) == [(1,)]
 
 
-async def test_the_engine_reaches_its_folders_where_only_root_may_enter(
+async def test_the_engine_reaches_its_directories_where_only_root_may_enter(
     host: EngineHost, folder: Path
 ) -> None:
     """At their own paths: PostgreSQL's programs know where they were installed."""

@@ -16,7 +16,7 @@ each_engine = pytest.mark.parametrize("engine", EngineName)
 
 
 @pytest.mark.timeout(300)
-def test_switchover_promotion_and_the_way_back(tmp_path: Path) -> None:
+def test_switchover_promotion_and_the_failback(tmp_path: Path) -> None:
     with global_database(tmp_path, 2) as (one, two):
         two.add(1)  # reaches the primary
         one.must("sql", "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false)")
@@ -148,7 +148,7 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_a_follower_of_mysql_goes_on_after_its_replication_was_stopped_or_blocked(tmp_path: Path) -> None:
+def test_a_secondary_of_mysql_continues_after_its_replication_was_stopped_or_blocked(tmp_path: Path) -> None:
     with global_database(tmp_path, 2, engine=EngineName.MYSQL) as (one, two):
         with pymysql.connect(
             unix_socket=str(two.folder.data_dir("db1") / "mysql/run/mysql.sock"), user="root"

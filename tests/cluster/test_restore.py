@@ -85,7 +85,7 @@ def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, b
 
 
 @pytest.mark.long
-def test_a_restore_goes_on_after_everything_was_killed_while_it_was_prepared(
+def test_a_restore_continues_after_everything_was_killed_while_it_was_prepared(
     empty: Cluster, backup: Path
 ) -> None:
     restore(empty, backup)

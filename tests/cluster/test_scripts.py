@@ -37,7 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         made.down()
 
 
-def test_the_way_back_from_a_backtrack_can_be_copied(cluster: Cluster) -> None:
+def test_the_failback_from_a_backtrack_can_be_copied(cluster: Cluster) -> None:
     command = [sys.executable, "-m", "sixfold", "backtrack", "--dir", cluster.folder.path, "now"]
     printed = subprocess.check_output(command, text=True)
     assert printed.startswith("Requested time: 2")
@@ -72,7 +72,7 @@ def test_an_open_pipe_gets_each_answer_and_an_error_ends_the_command(cluster: Cl
         assert sql.wait() == 1
 
 
-def test_down_stops_a_cluster_whose_folder_was_moved(cluster: Cluster) -> None:
+def test_down_stops_a_cluster_whose_directory_was_moved(cluster: Cluster) -> None:
     """The last test: the cluster is gone afterwards."""
     running, old = cluster.pids().values(), cluster.folder.path
     copy = DataDirectory(old.with_name("copy"))

@@ -69,7 +69,7 @@ def test_the_endpoint_spreads_and_status_tells_all(group):
         assert b"sixfold_writers_reachable 3.0" in page.read()
 
 
-def test_the_group_goes_on_without_the_control_plane(group):
+def test_the_group_continues_without_the_control_plane(group):
     before = group.status()["writer_group"]
     group.kill("control")
     group.must("sql", "INSERT INTO note (text) VALUES ('no control')")
@@ -153,7 +153,7 @@ def test_a_backtrack_takes_all_members_back_and_forward(group):
     assert all(_notes(group.fresh(id)) & {"after", "another history"} == {"after"} for id in MEMBERS)
 
 
-def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_goes_on(group, tmp_path):
+def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(group, tmp_path):
     group.must("backup", str(tmp_path / "backup"), "--wait")
     west = "--dir", str(tmp_path / "west"), "--base-port", str(free_ports(42))
     refused = group.run("follow", group.spec().endpoint, "--from", str(tmp_path / "backup"), *west)

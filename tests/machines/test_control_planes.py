@@ -90,7 +90,7 @@ def test_the_cluster_comes_back_after_all_were_killed_and_one_lost_its_copy(four
     assert not four.pulse.lost()
 
 
-def test_another_machine_takes_the_seat_of_a_leader_that_leaves(four):
+def test_another_machine_takes_the_etcd_member_of_a_leader_that_leaves(four):
     leader = four.until_led("m2")
     others = [name for name in four.hosts if name != leader]
     join(four.hosts[others[0]], four.hosts["m4"], f"az{leader[1]}")  # through one that stands by

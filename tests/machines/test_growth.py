@@ -118,7 +118,7 @@ def _a_second_machine_in_a_zone_takes_over(a, b, c, password):
     )
 
 
-def test_mysql_goes_on_when_a_machine_is_lost_for_good(tmp_path):
+def test_mysql_continues_when_a_machine_is_lost_for_good(tmp_path):
     with hosts(2, logs=tmp_path) as (a, b):
         found(a, "--engine", "mysql")
         a.must("sql", "CREATE TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (1)")

@@ -130,7 +130,7 @@ def test_instances_compete_and_nothing_is_lost(worker: ProcessPoolExecutor, all_
 
 
 @pytest.mark.parametrize("seeds_min", [1, pytest.param(12, marks=pytest.mark.long)])
-def test_backups_are_tidied_and_restore_what_clients_saw(worker: ProcessPoolExecutor, seeds_min: int) -> None:
+def test_backups_are_pruned_and_restore_what_clients_saw(worker: ProcessPoolExecutor, seeds_min: int) -> None:
     met = Counter[str]()
     for seed in range(1, 13):
         met.update(worker.submit(archives.simulate, seed).result())

@@ -78,7 +78,7 @@ def test_a_file_that_was_never_synced_may_vanish_or_not() -> None:
     assert not _on_disk(work).durable_copy().exists("a/b")
 
 
-def test_a_removal_may_come_undone_until_the_folder_is_synced() -> None:
+def test_a_removal_may_come_undone_until_the_directory_is_synced() -> None:
     async def create(disk: SimDisk) -> None:
         disk.open("a/b", create=True).append(b"x")
         await disk.open("a/b").sync()
@@ -171,7 +171,7 @@ def test_what_cannot_be_read_can_be_written() -> None:
     _on_disk(work)
 
 
-def test_listing_names_folders_and_files_once() -> None:
+def test_listing_names_directories_and_files_once() -> None:
     async def work(disk: SimDisk) -> None:
         for path in ("a/1", "a/2", "a/b/3", "c"):
             disk.open(path, create=True)

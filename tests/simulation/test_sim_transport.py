@@ -151,7 +151,7 @@ def test_what_ended_a_stream_is_not_told_through_a_cut() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_cut_stream_goes_on_when_healed_and_breaks_when_not(seed: int) -> None:
+def test_a_cut_stream_continues_when_healed_and_breaks_when_not(seed: int) -> None:
     async def work(network: Network, client: Host, server: Host) -> None:
         await server.serve("server:1", HANDLERS)
         stream = client.open_stream("server:1", "/stream")

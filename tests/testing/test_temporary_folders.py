@@ -5,7 +5,7 @@ import tempfile
 from sixfold.testing.temporary import temporary_folder
 
 
-def test_only_abandoned_folders_are_removed(tmp_path, monkeypatch):
+def test_only_abandoned_directories_are_removed(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     abandoned, other = tmp_path / "sixfold-temporary-abandoned", tmp_path / "sixfold-other"
     with temporary_folder() as in_use:

@@ -78,7 +78,7 @@ def test_alerts_use_metrics_that_exist() -> None:
     assert named and named - {row[0] for row in metric_rows()} == set()
 
 
-def test_the_map_names_every_source_folder_and_only_folders_that_exist() -> None:
+def test_the_map_names_every_source_directory_and_only_directories_that_exist() -> None:
     named = re.findall(r"^\| `([\w/]+)/` \|", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE)
     mapped = {ROOT / name for name in named}
     packages = {file.parent for file in ROOT.glob("*/__init__.py")} - {ROOT / "tests"}

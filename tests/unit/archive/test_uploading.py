@@ -103,7 +103,7 @@ async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain
 
 @pytest.mark.long
 @backed_up
-async def test_bases_go_on_when_their_node_is_replaced(it: BackedUp) -> None:
+async def test_bases_continue_when_their_node_is_replaced(it: BackedUp) -> None:
     await it.turn_on()
     slot = next(each.slot for each in (await it.world.group()).members if each.node == "f")
     await it.world.begin(slot, "g")
@@ -130,7 +130,7 @@ async def _backtrack(it: BackedUp, time_us: int) -> None:
 
 
 @backed_up
-async def test_backtracks_leave_no_gap_even_while_the_store_is_away(it: BackedUp) -> None:
+async def test_backtracks_leave_no_gap_even_while_the_store_is_unreachable(it: BackedUp) -> None:
     await it.turn_on()
     await it.write(8, groups=2)
     times = list(it.ledger)
@@ -181,7 +181,7 @@ async def test_log_that_is_gone_leaves_a_gap_that_is_told(it: BackedUp) -> None:
 
 
 @backed_up
-async def test_the_first_copy_keeps_its_rate_and_goes_on_after_a_kill(it: BackedUp) -> None:
+async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: BackedUp) -> None:
     with pytest.MonkeyPatch.context() as patch:
         for module in ("archive.contents", "archive.store", "control_plane.backup.base_copying"):
             patch.setattr(f"{module}.PART_BYTES", 1000)
@@ -213,7 +213,7 @@ async def test_foreign_and_damaged_places_are_refused_and_stay_as_they_are(it: B
 
 
 @backed_up
-async def test_a_missing_piece_and_the_log_of_a_copied_cluster_hold_the_backup_up(it: BackedUp) -> None:
+async def test_a_missing_chunk_and_the_log_of_a_copied_cluster_hold_the_backup_up(it: BackedUp) -> None:
     await it.turn_on()
     await it.write(3)
     await it.until_caught_up()
@@ -232,7 +232,7 @@ async def test_a_missing_piece_and_the_log_of_a_copied_cluster_hold_the_backup_u
 
 
 @backed_up
-async def test_a_backup_that_vanishes_is_not_called_restorable_and_goes_on_when_it_is_back(
+async def test_a_backup_that_vanishes_is_not_called_restorable_and_continues_when_it_is_back(
     it: BackedUp,
 ) -> None:
     await it.turn_on()
@@ -244,7 +244,7 @@ async def test_a_backup_that_vanishes_is_not_called_restorable_and_goes_on_when_
     await it.check()
 
 
-def test_a_piece_without_one_groups_log_is_refused() -> None:
+def test_a_chunk_without_one_groups_log_is_refused() -> None:
     def frame(group: int, lsn: int, before: int) -> bytes:
         record = encode_record(RedoRecord(lsn, before, 0, 1 + group * GROUP_PAGES, 0, 0, b"x"))
         return seal_frame(1, group, 1, [record], 0)

@@ -116,7 +116,7 @@ async def _with_small_chunks() -> tuple[BackupStore, SimObjects]:
     return archive, store
 
 
-async def test_a_joined_piece_that_got_a_conflict_does_not_enter_the_index() -> None:
+async def test_a_joined_chunk_that_got_a_conflict_does_not_enter_the_index() -> None:
     archive, store = await _with_small_chunks()
     store.faults.conflict = 1.0
     with pytest.raises(StoreUnavailable, match=r"write joined/.* conflict"):
@@ -127,7 +127,7 @@ async def test_a_joined_piece_that_got_a_conflict_does_not_enter_the_index() -> 
     assert await delete_unused(archive, "id") and store.deleted["log"] == 10
 
 
-async def test_small_pieces_stay_while_their_joined_piece_is_missing() -> None:
+async def test_small_chunks_stay_while_their_joined_chunk_is_missing() -> None:
     """An older release wrote this index after a conflict."""
     archive, store = await _with_small_chunks()
     await archive.change("id", lambda index: with_joined(1, 0, 10, index))

@@ -137,7 +137,9 @@ async def test_only_a_machine_relays_and_it_names_an_ip_address(leader):
 
 
 @pytest.mark.parametrize("is_relayed", [False, True])
-async def test_members_get_in_and_stay_while_strangers_crowd_the_port(leader, monkeypatch, is_relayed):
+async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_port(
+    leader, monkeypatch, is_relayed
+):
     monkeypatch.setattr(lobby, "PENDING_MAX", 3)
     monkeypatch.setattr(lobby, "STAY_S_MAX", 600)
     monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 4)
@@ -153,7 +155,7 @@ async def test_members_get_in_and_stay_while_strangers_crowd_the_port(leader, mo
     assert ("", FAR, "refused") in await leader.lines()
 
 
-async def test_a_stranger_stays_only_a_short_time(leader, monkeypatch):
+async def test_an_unauthenticated_client_stays_only_a_short_time(leader, monkeypatch):
     monkeypatch.setattr(lobby, "STAY_S_MAX", 0.2)
     async with asyncio.timeout(20):
         with suppress(ConnectionError, EOFError):  # on a busy machine, its time is over before the welcome
@@ -162,7 +164,7 @@ async def test_a_stranger_stays_only_a_short_time(leader, monkeypatch):
     assert line.address == FAR and "no certificate or valid token in time" in line.reason
 
 
-async def test_a_grpc_client_is_a_stranger_until_it_shows_a_token(leader, monkeypatch):
+async def test_a_grpc_client_is_an_unauthenticated_client_until_it_shows_a_token(leader, monkeypatch):
     monkeypatch.setattr(lobby, "PENDING_MAX", 1)
     files = grpc.ssl_channel_credentials(OURS.certificate.encode())
     options = [("grpc.ssl_target_name_override", "sixfold"), ("grpc.enable_http_proxy", 0)]

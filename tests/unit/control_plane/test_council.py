@@ -56,7 +56,7 @@ class World:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_three_machines_of_different_zones_get_the_seats(crashes):
+def test_three_machines_of_different_zones_get_the_etcd_members(crashes):
     world = World(1, 1, 2, crashes=crashes)
     assert world.settle() == "m1 m2 m3"
     world.join(2)
@@ -71,7 +71,7 @@ def test_etcd_begins_with_the_third_machine():
     assert rules.is_due(state) and not rules.is_due(change_machine(state, "m3", arrived=False))
 
 
-def test_a_silent_machine_keeps_its_seat_until_it_is_removed():
+def test_a_silent_machine_keeps_its_etcd_member_until_it_is_removed():
     world = World(1, 2, 3, 3)
     world.settle()
     world.silent.add("m3")
@@ -80,13 +80,13 @@ def test_a_silent_machine_keeps_its_seat_until_it_is_removed():
     assert world.settle() == "m1 m2 m4"
 
 
-def test_a_silent_machine_gets_no_seat():
+def test_a_silent_machine_gets_no_etcd_member():
     world = World(1, 2, 3, 2)
     world.silent.add("m3")
     assert world.settle() == "m1 m2 m4"
 
 
-def test_the_council_shrinks_to_one_machine_and_grows_again():
+def test_the_etcd_cluster_shrinks_to_one_machine_and_grows_again():
     world = World(1, 2, 3)
     world.settle()
     world.change("m1", leaving=True)

@@ -120,7 +120,7 @@ async def test_a_leader_that_was_paused_answers_nothing_from_memory(etcd_member)
         await metadata.state()
 
 
-async def test_a_new_leader_waits_only_for_leases_that_were_prolonged(etcd_member):
+async def test_a_new_leader_waits_only_for_leases_that_were_extended(etcd_member):
     old, _ = await leader_on(etcd_member)
     metadata = Metadata(old)
     await metadata.change(lambda state: replace(state, council=replace(state.council, in_etcd=True)))
@@ -152,7 +152,7 @@ async def test_old_values_are_compacted(etcd_member):
         await store.client.ask("KV/Compact", pb.CompactionRequest(revision=first + 1), pb.Empty)
 
 
-async def test_both_ports_demand_a_certificate_of_etcds_authority(etcd_member, tmp_path):
+async def test_both_ports_demand_a_certificate_of_etcds_ca(etcd_member, tmp_path):
     of_cluster = certified(certificates.make_ca("cluster", time.time()), etcd_member.name)
     for certificate, key in of_cluster, certified(AUTHORITY, "m2.etcd"):
         with pytest.raises(VolumeBusy):

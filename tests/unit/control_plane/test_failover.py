@@ -262,7 +262,7 @@ async def test_a_control_plane_that_starts_again_leaves_a_writer_that_is_well(cl
     assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
 
 
-async def test_a_failover_goes_on_after_the_control_planes_restart(cluster: Cluster) -> None:
+async def test_a_failover_continues_after_the_control_planes_restart(cluster: Cluster) -> None:
     cluster.network.instances["db2"].can_serve = False
     cluster.network.instances["db1"].die()
     await cluster.until(lambda: cluster.network.instances["db2"].role == "writer")
@@ -301,7 +301,7 @@ async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_
     assert [each.writer for each in await cluster.metadata.appointments(MAIN_VOLUME)] == ["db3", "db1"]
 
 
-async def test_an_operators_failover_does_not_replace_a_writer_appointed_meanwhile(cluster: Cluster) -> None:
+async def test_an_operators_failover_does_not_replace_a_writer_promoted_meanwhile(cluster: Cluster) -> None:
     cluster.network.checkpoints_end.clear()
     asked = asyncio.create_task(cluster.failover.hand_over("db3"))
     await cluster.until(lambda: cluster.network.checkpoints == ["db1"])
@@ -313,7 +313,7 @@ async def test_an_operators_failover_does_not_replace_a_writer_appointed_meanwhi
     assert (await cluster.metadata.appointments(MAIN_VOLUME))[0].writer == "db2"
 
 
-async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_appointed(
+async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_promoted(
     cluster: Cluster,
 ) -> None:
     cluster.network.checkpoints_end.clear()
@@ -327,7 +327,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_ap
     assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
 
 
-async def test_it_goes_on_after_an_error(tmp_path: Path) -> None:
+async def test_it_continues_after_an_error(tmp_path: Path) -> None:
     """Here, the list of processes is missing for a moment."""
     control = ProcessSpec("control", "control", "", "127.0.0.1:1", "127.0.0.1:2")
     folder = DataDirectory(tmp_path)

@@ -59,7 +59,7 @@ async def _supervise(world: World, seconds: float) -> None:
         await world.volumes.windows.act()
 
 
-def test_a_fork_holds_what_the_source_had_and_both_go_on_alone() -> None:
+def test_a_fork_holds_what_the_source_had_and_both_continue_alone() -> None:
     async def scene(world: World) -> None:
         source = await world.open("w1")
         for count in range(20):
@@ -272,7 +272,7 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
     in_world(scene)
 
 
-def test_damage_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_mended_for_all() -> None:
+def test_damage_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_repaired_for_all() -> None:
     async def scene(world: World) -> None:
         await world.metadata.remove_node(NodeId("g"))
         source = await world.open("w1")

@@ -132,7 +132,7 @@ def test_the_first_machine_takes_over_everything_of_a_cluster_on_loopback():
     assert rebalance(state) == state
 
 
-def test_stand_ins_go_when_their_zones_get_machines():
+def test_temporary_nodes_go_when_their_zones_get_machines():
     state = joined(first(readers=1), "az2", "az3")
     assert (shown(state)["m1"].segments_to_move, shown(state)["m1"].instances_to_move) == (16, 1)
     state = settled(state)
@@ -208,7 +208,7 @@ def test_a_machine_leaves_only_if_its_copies_have_a_place():
         assert joined(left, "az3").machines[-1].name != "m3"
 
 
-def test_stand_ins_stay_if_the_new_machine_leaves_before_they_are_drained():
+def test_temporary_nodes_stay_if_the_new_machine_leaves_before_they_are_drained():
     state = settled(joining.leave(joined(first(), "az2"), "m2", stand_ins=True))
     assert state.nodes == first().nodes
 

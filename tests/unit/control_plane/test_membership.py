@@ -362,7 +362,7 @@ _FILLING = "a b c d e f+g"
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
-def test_a_change_goes_on(why: str, seen: Scene, expected: list[str]) -> None:
+def test_a_change_continues(why: str, seen: Scene, expected: list[str]) -> None:
     assert seen.plan() == expected
 
 

@@ -136,12 +136,12 @@ def test_what_was_chosen_for_an_instance_outlives_its_configuration():
     assert (found.tier, found.restarts, found.sql) == (7, 2, "h:1")
 
 
-def test_the_first_instance_after_the_last_one_is_appointed_before_it_answers():
+def test_the_first_instance_after_the_last_one_is_promoted_before_it_answers():
     history = [WriterTerm(1, "gone", "the first writer", 0.0)]
     assert decide(history, [Candidate("new", Liveness.UNKNOWN)], 1.0).writer == "new"
 
 
-def test_memos_need_their_version_and_go_with_what_they_describe():
+def test_api_records_need_their_version_and_go_with_what_they_describe():
     desired = [
         ApiRecord("c", "1", cluster="dev"),
         ApiRecord("i", "2", instance="dev-db1"),

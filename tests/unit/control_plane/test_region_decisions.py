@@ -81,7 +81,7 @@ def test_a_promoted_region_that_never_begins_can_be_replaced() -> None:
 
 
 @pytest.mark.parametrize(("names", "limit_s"), [("ab", 0), ("abc", 20)])
-def test_the_limit_outlasts_a_promotion_only_if_a_follower_is_left(names: str, limit_s: int) -> None:
+def test_the_limit_outlasts_a_promotion_only_if_a_secondary_is_left(names: str, limit_s: int) -> None:
     a, b, *_ = _regions(names)
     assert _promoted(rules.merge_topology(b, rules.limited(a, 20).charter), 5, 6).charter.max_lag_s == limit_s
 
@@ -113,7 +113,7 @@ def test_wrong_urls_are_refused_without_their_password(url: str) -> None:
     assert "secret" not in str(refusal.value)
 
 
-def test_limits_as_people_write_them() -> None:
+def test_limits_as_users_write_them() -> None:
     assert [parse_limit(each) for each in ("20", "20s", "2 minutes", "OFF")] == [20, 20, 120, 0]
     with pytest.raises(CommandFailed):
         parse_limit("0")

@@ -62,7 +62,7 @@ def _wipe(cluster: Cluster, *nodes: str) -> None:
         cluster.machines[NodeId(node)].wipe()
 
 
-def test_a_node_that_is_gone_is_replaced_and_commits_go_on_all_the_time() -> None:
+def test_a_node_that_is_gone_is_replaced_and_commits_continue_all_the_time() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
@@ -403,7 +403,7 @@ def test_one_copy_that_is_left_is_enough_when_the_loss_is_accepted() -> None:
     _with_cluster(story, _SIX | {"g": "az1", "h": "az2", "i": "az3", "j": "az2", "k": "az3"})
 
 
-def test_what_one_of_two_copies_alone_holds_is_not_lost_while_it_is_away_for_a_moment() -> None:
+def test_what_one_of_two_copies_alone_holds_is_not_lost_while_it_is_unreachable_for_a_moment() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "a")
         cluster.write(cluster.logs[_GROUP].writers[-1])

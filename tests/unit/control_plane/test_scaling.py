@@ -125,7 +125,7 @@ def test_a_leaving_reader_is_the_last_choice():
     assert [each.id for each in readers_or_writer(targets)] == ["w"]
 
 
-def test_targets_are_taken_as_people_write_them():
+def test_targets_are_taken_as_users_write_them():
     assert {parse_target(it) for it in ("cpu 60%", "60 % CPU", "cpu=60", "60%")} == {(Load.CPU, 60)}
     assert parse_target("2.5 connections") == parse_target("Connections: 2.5") == (Load.CONNECTIONS, 2.5)
     for text in ("", "60", "cpu", "cpu -5", "connections 5%", "connections 1,000", "memory 5"):

@@ -166,7 +166,7 @@ async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, 
         await cluster.ask(own, pb.RenewRequest(certificate=old), pb.RenewReply)
 
 
-async def test_the_control_plane_takes_the_key_and_mends_its_own_certificate(cluster):
+async def test_the_control_plane_takes_the_key_and_repairs_its_own_certificate(cluster):
     own = await cluster.found()
     assert not (own.folder / "authority.key").exists()
     await cluster.age(own, "m1", 2 * LIFETIME_S)

@@ -62,7 +62,7 @@ def test_a_failed_download_says_why(tmp_path: Path) -> None:
     assert not (tmp_path / "programs").exists()
 
 
-def test_a_folder_with_other_files_is_left_alone(tmp_path: Path) -> None:
+def test_a_directory_with_other_files_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "programs/mine").mkdir(parents=True)
     assert "move it away" in _fetch(tmp_path / "programs").communicate("finish")[0]
     assert (tmp_path / "programs/mine").exists()

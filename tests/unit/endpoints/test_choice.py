@@ -44,7 +44,7 @@ def test_order(
     assert [each.id for each in rank_targets(endpoint, targets, connections)] == expected
 
 
-def test_several_writers_share_the_connections_and_one_that_is_out_gets_none() -> None:
+def test_multiple_writers_share_the_connections_and_one_that_is_out_gets_none() -> None:
     endpoint = Endpoint("~writer", "h:1")
     writers = [Target(id, "", writes=True, serves=id != "db2") for id in ("db1", "db2", "db3")]
     assert [each.id for each in rank_targets(endpoint, writers, {"db1": 1})] == ["db3", "db1"]

@@ -81,7 +81,7 @@ def test_the_client_does_not_see_a_shutdown():
     assert exchange.received(row + fatal("57P01", "bye")) == len(row) and exchange.fatal_error
 
 
-def test_clues():
+def test_hints():
     hints = SqlHints()
     hints.read(
         b"""SET SESSION "App".tenant = 1; SELECT t.a, set_config('b.c', '', false); UPDATE t SET seeds = 1"""
@@ -91,7 +91,7 @@ def test_clues():
     assert hints.is_beyond_asking
 
 
-def test_comments_neither_hide_nor_fake_clues():
+def test_comments_neither_hide_nor_fake_hints():
     hints = SqlHints()
     hints.read(
         b"SET /* who */ app.tenant = 1 /* ; DISCARD ALL */; SELECT '; discard all', $a$;discard all$a$"

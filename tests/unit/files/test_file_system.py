@@ -178,7 +178,7 @@ def test_a_small_sync_passes_a_large_one(machine: Machine) -> None:
     assert machine.volume.commit_all(slow) == 9
 
 
-def test_a_stream_of_odd_writes_is_flushed_while_it_goes_on(machine: Machine) -> None:
+def test_a_stream_of_odd_writes_is_flushed_while_it_continues(machine: Machine) -> None:
     log = machine.do("create", ROOT, b"log", FILE, 0, 0)
     for line in range(500):
         machine.do("write", log, line * 999, b"x" * 999)

@@ -122,7 +122,7 @@ def test_the_high_water_mark_falls() -> None:
     assert space.use() == nothing
 
 
-def test_a_new_instance_goes_on_making_free_pages_empty() -> None:
+def test_a_new_instance_continues_making_free_pages_empty() -> None:
     volume = VolumeInMemory()
     space = free_space(volume, 2 * GROUP_PAGES)
     space.need(100)

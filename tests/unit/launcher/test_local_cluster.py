@@ -55,7 +55,7 @@ def test_one_that_cannot_be_read_is_not_said_to_be_missing(tmp_path: Path) -> No
         folder.load()
 
 
-def test_a_folder_without_a_cluster_says_so(tmp_path: Path) -> None:
+def test_a_directory_without_a_cluster_says_so(tmp_path: Path) -> None:
     with pytest.raises(LocalClusterError, match="no deployment in"):
         DataDirectory(tmp_path).load()
 

@@ -179,7 +179,7 @@ async def test_a_process_whose_pid_file_cannot_be_written_is_none(world: World) 
     await world.until(lambda: world.local.step() or world.facts("s1").pid is not None)
 
 
-async def test_a_process_is_found_whichever_way_the_folder_is_typed(world: World, tmp_path: Path) -> None:
+async def test_a_process_is_found_whichever_way_the_directory_is_typed(world: World, tmp_path: Path) -> None:
     world.local.step()
     await world.until(lambda: pids.find(world.folder, "s1") is not None)  # it shows its name
     (tmp_path / "link").symlink_to(tmp_path)
@@ -225,7 +225,7 @@ async def test_a_killed_process_stays_dead_until_it_is_started(world: World) -> 
     assert world.facts("s1").pid is not None
 
 
-async def test_a_zone_is_paused_and_goes_on(world: World) -> None:
+async def test_a_zone_is_paused_and_continues(world: World) -> None:
     world.local.step()
     before = world.pid("s1")
     assert await world.local.set_wanted("az1", DesiredState.PAUSED) == ["s1", "w1"]
@@ -244,7 +244,7 @@ async def test_what_is_not_there_cannot_be_paused(world: World) -> None:
             await world.local.set_wanted(nobody, DesiredState.KILLED)
 
 
-async def test_a_wish_that_cannot_be_written_down_is_refused_with_the_reason(world: World) -> None:
+async def test_a_request_that_cannot_be_written_down_is_refused_with_the_reason(world: World) -> None:
     world.local.step()
     before = world.pid("s1")
     world.folder.spec_file.with_suffix(".new").mkdir()  # as good as a full disk
@@ -269,7 +269,7 @@ async def test_all_end_instances_first_and_none_starts_again(world: World) -> No
     assert all(facts.pid is None for facts in world.local.facts())
 
 
-async def test_a_shutdown_whose_client_goes_away_goes_on_and_nothing_is_started_meanwhile(
+async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_started_meanwhile(
     world: World,
 ) -> None:
     world.programs["w1"] = STUBBORN
@@ -309,7 +309,7 @@ async def test_a_cluster_file_that_vanished_changes_nothing(world: World) -> Non
 
 
 @pytest.mark.parametrize("damaged", [False, True], ids=["gone", "damaged"])
-async def test_without_the_cluster_file_the_control_plane_goes_on(
+async def test_without_the_cluster_file_the_control_plane_continues(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damaged: bool
 ) -> None:
     monkeypatch.setattr("control_plane.supervisor.CLUSTER_EVERY_S", 0.01)

@@ -70,7 +70,7 @@ def test_a_token_is_for_one_user_and_a_quarter_of_an_hour():
             check_token(KEYS, text, user, at_s)
 
 
-def test_the_key_pair_is_private_and_stays(tmp_path):
+def test_the_access_key_is_private_and_stays(tmp_path):
     file = tmp_path / "api/credentials"
     ensure_access_key(file)
     keys = read_access_key(file)

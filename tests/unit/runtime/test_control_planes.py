@@ -68,7 +68,7 @@ async def test_one_that_stands_by_passes_a_caller_on_once_there_is_a_leader(tran
     await standby.stop()
 
 
-def test_a_list_is_taken_as_people_write_it():
+def test_a_list_is_taken_as_users_write_it():
     assert control_argument("a:1, b:2,") == "a:1,b:2"
     for wrong in "", ",", "a:1,b":
         with pytest.raises(argparse.ArgumentTypeError):

@@ -83,7 +83,7 @@ def test_what_is_not_there_is_not_found(on_disk: OnDisk, read: Callable[[Disk], 
     on_disk(work)
 
 
-def test_replacing_makes_folders_and_leaves_one_file_of_the_new_content(on_disk: OnDisk) -> None:
+def test_replacing_makes_directories_and_leaves_one_file_of_the_new_content(on_disk: OnDisk) -> None:
     async def work(disk: Disk) -> None:
         await disk.replace("x/manifest", b"old and longer")
         await disk.replace("x/manifest", b"new")

@@ -111,7 +111,7 @@ async def test_zeros_ahead_in_an_older_hot_log_are_no_damage(tmp_path) -> None:
     ("written", "opened", "told"),
     [(KEY, None, "no key"), (KEY, Key.random(), "another cluster"), (None, KEY, "not encrypted")],
 )
-async def test_a_node_refuses_a_folder_that_does_not_fit_its_key(
+async def test_a_node_refuses_a_directory_that_does_not_fit_its_key(
     tmp_path, file, written, opened, told
 ) -> None:
     bare = RealDisk(tmp_path)
@@ -133,7 +133,7 @@ async def test_objects_keep_their_ranges_and_sizes(tmp_path) -> None:
     assert await objects.get("b") == bytes(len(TEXT))
 
 
-async def test_cached_pages_are_sealed_anew_and_only_for_their_slot(tmp_path) -> None:
+async def test_cached_pages_are_encrypted_anew_and_only_for_their_slot(tmp_path) -> None:
     files, page = EncryptedCacheFiles(CacheDirectory(tmp_path), KEY), TEXT[:4096]
     await files.open()
     await files.write([(4096, 2 * page)])
@@ -146,7 +146,7 @@ async def test_cached_pages_are_sealed_anew_and_only_for_their_slot(tmp_path) ->
     assert await EncryptedCacheFiles(CacheDirectory(tmp_path), Key.random()).load_index() == b""
 
 
-def test_only_an_encrypted_keyring_takes_the_key_of_an_archive(tmp_path) -> None:
+def test_only_an_encrypted_keyring_takes_the_key_of_a_backup(tmp_path) -> None:
     access = ObjectStoreAccess("/backup", {ARCHIVE_KEY: "ab" * 32})
     with pytest.raises(InvalidRequest, match="this cluster is not"):
         Keyring(tmp_path).remember(access)

@@ -384,7 +384,7 @@ async def test_cancelling_a_stream_wakes_both_ends() -> None:
         await broken.wait()
 
 
-async def test_too_many_connections_are_turned_away(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_too_many_connections_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 1)
     async with _served() as server:
         first = _open(server)

@@ -23,7 +23,7 @@ from tests.harness.ports import free_ports
         ("[::]:8080", "http://[::1]:8080"),
     ],
 )
-def test_an_address_is_taken_as_people_write_it(text, url):
+def test_an_address_is_taken_as_users_write_it(text, url):
     assert url_of(parse_api(text)) == url
 
 

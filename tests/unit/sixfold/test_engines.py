@@ -28,7 +28,7 @@ _MYSQL = Settings(engine=EngineName.MYSQL)
         ("postgres", ["postgres", "PostgreSQL", "aurora-postgresql", "pg", "postgres17"]),
     ],
 )
-def test_names_as_people_write_them(engine: str, names: list[str]) -> None:
+def test_names_as_users_write_them(engine: str, names: list[str]) -> None:
     assert {parse_engine(name) for name in names} == {engine}
 
 
@@ -41,7 +41,7 @@ def test_other_names_are_refused(name: str, message: str) -> None:
         parse_engine(name)
 
 
-def test_a_folder_remembers_its_engine_and_refuses_another(tmp_path: Path) -> None:
+def test_a_directory_remembers_its_engine_and_refuses_another(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     made = prepare(folder, _MYSQL)
     assert (made.engine, made.instances[0].engine, made.endpoint) == ("mysql", "mysql", "127.0.0.1:3340")

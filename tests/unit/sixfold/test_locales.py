@@ -6,7 +6,7 @@ from sixfold.errors import CommandFailed
 from sixfold.locales import parse_locale
 
 
-def test_locales_are_taken_as_people_write_them() -> None:
+def test_locales_are_taken_as_users_write_them() -> None:
     typed = ["de", "en_US.UTF-8", "sv-se", "C.utf8", "und", "zh-hant-tw", "de-u-co-phonebk", "fr-x-icu"]
     assert list(map(parse_locale, typed)) == [
         "de",

@@ -152,7 +152,7 @@ def test_a_drain_that_somebody_undid_ends(control: FakeControl) -> None:
         nodes.drain("s3", control="h:1")
 
 
-def test_a_drain_forgives_a_control_plane_that_is_away_for_a_moment(
+def test_a_drain_forgives_a_control_plane_that_is_unreachable_for_a_moment(
     control: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     control.statuses = [found(1), PeerUnavailable("away"), PeerUnavailable("away"), found(0)]

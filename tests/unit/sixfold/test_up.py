@@ -119,7 +119,7 @@ def test_the_last_lines_of_a_failed_process_are_found(tmp_path: Path) -> None:
     assert last_lines(folder, "s2") == []
 
 
-def test_what_to_type_next_names_the_folder_unless_it_is_the_usual_one(tmp_path: Path) -> None:
+def test_what_to_type_next_names_the_directory_unless_it_is_the_usual_one(tmp_path: Path) -> None:
     spec = cluster_spec(7000)
     assert any(line.endswith(" down") for line in what_next(spec, DataDirectory(Path(".sixfold")), Login()))
     elsewhere = what_next(spec, DataDirectory(tmp_path / "a b"), Login())

@@ -18,7 +18,7 @@ from volume.ids import LSN_ZERO, GroupId, SegmentId
 
 
 @pytest.mark.parametrize("who", ["a read", "compaction", "a flush, and a read after it"])
-def test_a_bad_sector_can_be_mended_after_any_operation_that_meets_it(
+def test_a_bad_sector_can_be_repaired_after_any_operation_that_meets_it(
     who: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 2)

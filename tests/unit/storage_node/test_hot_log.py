@@ -82,7 +82,7 @@ def test_what_synced_promised_survives_a_power_cut(batches: list[int], unsynced:
 
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 5), st.integers(1, 5), st.integers(0, 999))
-def test_a_log_opened_after_a_power_cut_goes_on(before: int, after: int, seed: int) -> None:
+def test_a_log_opened_after_a_power_cut_continues(before: int, after: int, seed: int) -> None:
     frames = _frames(before + 3 + after)
 
     async def first(disk: SimDisk, log: HotLog) -> None:

@@ -402,7 +402,7 @@ def test_what_a_segment_was_it_can_never_be_again(why: str, words: str, epoch: i
     _with_node(work)
 
 
-def test_a_segment_that_can_be_mended_is_not_made_anew() -> None:
+def test_a_segment_that_can_be_repaired_is_not_made_anew() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await _append(node, log, [1])
         segment.fail("a bit flipped", SegmentHealth.DAMAGED)
@@ -413,7 +413,7 @@ def test_a_segment_that_can_be_mended_is_not_made_anew() -> None:
     _with_node(work)
 
 
-def test_a_segment_that_can_be_mended_still_can_when_its_flush_is_refused() -> None:
+def test_a_segment_that_can_be_repaired_still_can_when_its_flush_is_refused() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await _append(node, log, [1])
         segment.fail("a bit flipped", SegmentHealth.DAMAGED)

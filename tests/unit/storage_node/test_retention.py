@@ -76,7 +76,7 @@ def test_the_window_keeps_what_is_in_it_and_no_more() -> None:
     _with_history(work)
 
 
-def test_one_old_pin_keeps_its_moment_and_collection_goes_on_below_and_above() -> None:
+def test_one_old_pin_keeps_its_moment_and_collection_continues_below_and_above() -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         pinned = Lsn(log.end // 2)
         assert node.retention.pin(VOLUME, "reader", pinned) == [GROUP]

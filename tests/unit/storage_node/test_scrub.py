@@ -128,7 +128,7 @@ def test_a_scrub_of_sound_disks_reads_everything_and_finds_nothing() -> None:
 
 @pytest.mark.parametrize("seed", seeds(12, by_default=4))
 @pytest.mark.parametrize("kind", [".layer", ".log", "manifest", "node"])
-def test_a_flipped_bit_is_found_told_and_mended(kind: str, seed: int) -> None:
+def test_a_flipped_bit_is_found_told_and_repaired(kind: str, seed: int) -> None:
     async def work(six: Six) -> None:
         path = six.rng.choice(six.files("s1", kind))
         six.disks["s1"].flip_bit(path)
@@ -256,7 +256,7 @@ def test_damage_is_left_in_service_while_too_few_others_serve(monkeypatch: pytes
     _with_six(work)
 
 
-def test_a_segment_that_cannot_be_mended_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_segment_that_cannot_be_repaired_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(six: Six) -> None:
         six.segment("s1").fail("hot log: [Errno 5] Input/output error")
         report = await six.scrubbed("s1")

@@ -569,7 +569,7 @@ def test_a_disk_that_cannot_name_a_peers_layers_ends_the_segment() -> None:
 
 
 @pytest.mark.parametrize("fault", ["full", "broken"])
-def test_damage_is_not_mended_once_the_disk_has_failed_as_well(fault: str) -> None:
+def test_damage_is_not_repaired_once_the_disk_has_failed_as_well(fault: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
         ours = await _opened(other, log)
@@ -593,7 +593,7 @@ def test_damage_is_not_mended_once_the_disk_has_failed_as_well(fault: str) -> No
     _with_store(work)
 
 
-def test_a_segment_that_fails_while_it_is_mended_stays_failed() -> None:
+def test_a_segment_that_fails_while_it_is_repaired_stays_failed() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
         ours = await _opened(other, log)
@@ -710,7 +710,7 @@ def test_log_of_a_new_timeline_is_taken_once_the_manifest_has_it() -> None:
     _with_store(work)
 
 
-def test_a_copied_layer_that_is_missing_is_mended_under_another_name() -> None:
+def test_a_copied_layer_that_is_missing_is_repaired_under_another_name() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         own_disk = SimDisk(random.Random(2))
         ours = await _opened(own_disk, log)
@@ -729,7 +729,7 @@ def test_a_copied_layer_that_is_missing_is_mended_under_another_name() -> None:
     _with_store(work)
 
 
-def test_a_mended_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> None:
+def test_a_repaired_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         own_disk = SimDisk(random.Random(2))
         ours = await _opened(own_disk, log)

@@ -292,7 +292,7 @@ def test_what_comes_during_a_sync_is_taken_and_shares_the_next_one() -> None:
 # Beats
 
 
-def test_a_beat_is_answered_and_gives_a_lease() -> None:
+def test_a_heartbeat_is_answered_and_gives_a_lease() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         assert wired.node.leases.left_s(VOLUME, Epoch(2)) == 0
         await writer.tell(beat=77)
@@ -336,7 +336,7 @@ def test_a_writer_is_heard_while_it_is_connected_and_has_a_lease() -> None:
     _wired(work)
 
 
-def test_a_beat_of_a_writer_that_a_newer_one_has_fenced_ends_its_stream() -> None:
+def test_a_heartbeat_of_a_writer_that_a_newer_one_has_fenced_ends_its_stream() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.node.host.segment(VOLUME, _SECOND).promise(Epoch(2))
         await writer.tell(beat=77)
@@ -347,7 +347,7 @@ def test_a_beat_of_a_writer_that_a_newer_one_has_fenced_ends_its_stream() -> Non
     _wired(work)
 
 
-def test_a_beat_of_a_writer_that_does_not_know_the_members_is_not_confirmed() -> None:
+def test_a_heartbeat_of_a_writer_that_does_not_know_the_members_is_not_confirmed() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.join("n b c d e f+g", _SECOND)
         await writer.hear()

@@ -105,7 +105,7 @@ async def test_a_promise_that_could_not_be_saved_is_never_given(
     assert (await world.anew()).chain.promised == _ONE
 
 
-async def test_without_a_file_to_begin_the_log_goes_on_in_the_last_one(
+async def test_without_a_file_to_begin_the_log_continues_in_the_last_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hot_log, "_FILE_BYTES", 64)

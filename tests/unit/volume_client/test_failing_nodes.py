@@ -65,7 +65,7 @@ def test_a_node_that_answers_nonsense_does_not_end_the_writer() -> None:
     in_world(story)
 
 
-def test_a_view_whose_pages_are_gone_says_so_while_the_control_plane_is_away() -> None:
+def test_a_view_whose_pages_are_gone_says_so_while_the_control_plane_is_unreachable() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await volume.durable(volume.commit({ONE: page("then")}))

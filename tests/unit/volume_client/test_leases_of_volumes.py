@@ -11,7 +11,7 @@ from volume.errors import StaleEpoch
 from volume.limits import BUSY_HEARTBEAT_S, HEARTBEAT_S, LEASE_S, STANDSTILL_S
 
 
-def test_a_writer_that_is_cut_off_answers_no_more_and_goes_on_when_it_is_back() -> None:
+def test_a_writer_that_is_cut_off_answers_no_more_and_continues_when_it_is_back() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await soon(lambda: holds(volume))

@@ -205,7 +205,7 @@ def test_the_writer_learns_that_disks_are_nearly_full() -> None:
     in_world(story)
 
 
-def test_commits_wait_while_disks_are_full_and_go_on_when_there_is_room() -> None:
+def test_commits_wait_while_disks_are_full_and_continue_when_there_is_room() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)

@@ -45,7 +45,7 @@ def test_storage_confirms(why: str, words: str, heartbeats: str, until: int) -> 
     assert _after(heartbeats, words).until_s == (until + LEASE_S if until else 0)
 
 
-def test_a_lease_begins_when_the_beat_is_sent() -> None:
+def test_a_lease_begins_when_the_heartbeat_is_sent() -> None:
     assert _after("a5 b5 c5 d5.25").until_s == 5 + LEASE_S
 
 
