@@ -1,4 +1,4 @@
-"""Chooses a volume's writer, from its earlier writer terms and the current state of its instances.
+"""Chooses a volume's writer, from its earlier writer terms and the current state of its instances. Pure.
 
     the writer            healthy others   decision
     -------------------   --------------   ------------------------------------------------------------

@@ -4,6 +4,8 @@ etcd starts with one member, on the machine of the first control plane. Every ot
 catches up, and is promoted, so no step depends on a machine that has not shown that it works. A change is
 made in etcd first, and then in the metadata's member list. If the leader dies in between, the next leader
 sees the difference, and completes or reverts the change.
+
+Pure.
 """
 
 from collections.abc import Collection, Sequence

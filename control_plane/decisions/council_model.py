@@ -1,4 +1,4 @@
-"""The stored records of the etcd cluster, whose machines each run etcd and a control plane."""
+"""The stored records of the etcd cluster, whose machines each run etcd and a control plane. Pure."""
 
 from dataclasses import dataclass, field
 from typing import Final

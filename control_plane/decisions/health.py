@@ -1,4 +1,4 @@
-"""Derives the state of processes and the health of storage nodes from the latest observations.
+"""Derives the state of processes and the health of storage nodes from the latest observations. Pure.
 
 A process has one of these states:
   starting      alive, but has not responded since its start

@@ -1,4 +1,4 @@
-"""The stored records of the machines of a deployment that listens beyond loopback."""
+"""The stored records of the machines of a deployment that listens beyond loopback. Pure."""
 
 import re
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The control plane's data model.
+"""The control plane's data model. Pure.
 
 The first half of this file is stored in the metadata. The second half, from `Fill` on, is what nodes and
 instances report about themselves, and is kept only in memory.

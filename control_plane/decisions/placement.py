@@ -1,4 +1,4 @@
-"""Places the six segments of a protection group: two in each of three AZs, each on a different node.
+"""Places the six segments of a protection group: two in each of three AZs, each on a different node. Pure.
 
 Slots 0 and 1 are in the first AZ, 2 and 3 in the second, 4 and 5 in the third. Reachable nodes with a healthy
 disk are preferred, then a zone's second machine, then nodes with fewer segments, then lower names. The choice

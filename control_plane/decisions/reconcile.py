@@ -1,4 +1,4 @@
-"""Finds the segments that must still be created: those in the metadata that no node has confirmed."""
+"""Finds the segments that must still be created: those in the metadata that no node has confirmed. Pure."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

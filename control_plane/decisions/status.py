@@ -1,4 +1,4 @@
-"""Builds a cluster's status from the metadata and the latest reports."""
+"""Builds a cluster's status from the metadata and the latest reports. Pure."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field

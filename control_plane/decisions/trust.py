@@ -1,4 +1,4 @@
-"""The stored records of the deployment's CA. They are in the metadata, so that any leader can sign."""
+"""The stored records of the deployment's CA. They are in the metadata, so that any leader can sign. Pure."""
 
 from dataclasses import dataclass, field
 

@@ -1,6 +1,7 @@
 """The house rules that a machine can check: who may import whom, and which code performs no I/O."""
 
 import ast
+import re
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -25,53 +26,6 @@ _PACKAGES: Final = (
 )
 _SERVICES: Final = {"storage_node", "db_instance", "endpoints", "control_plane"}
 
-PURE: Final = (
-    "volume/",
-    "api/aurora_metrics.py",
-    "api/bill/charges.py",
-    "api/bill/metered.py",
-    "api/data/mysql_types.py",
-    "api/data/parameters.py",
-    "api/data/passwords.py",
-    "api/data/placeholders.py",
-    "api/data/postgres_types.py",
-    "api/data/results.py",
-    "archive/contents.py",
-    "archive/drafts.py",
-    "archive/envelope.py",
-    "archive/pieces.py",
-    "storage_node/segment/",
-    "control_plane/decisions/",
-    "endpoints/choice.py",
-    *(
-        f"endpoints/gateway/postgres/{it}.py"
-        for it in ("clues", "exchange", "failed", "messages", "scram", "sql_text", "state")
-    ),
-    *(f"endpoints/gateway/mysql/{it}.py" for it in ("answers", "handshake", "packets", "prepared", "texts")),
-    "launcher/plan.py",
-    "db_instance/capacity/rule.py",
-    "db_instance/files/",
-    "db_instance/load_skipping.py",
-    "db_instance/mount/protocol.py",
-    "db_instance/mount/read_ahead.py",
-    "db_instance/mount/requests.py",
-    "db_instance/engines/postgres/settings.py",
-    "db_instance/engines/postgres/access.py",
-    "db_instance/engines/postgres/copies.py",
-    "db_instance/engines/mysql/settings.py",
-    "db_instance/engines/mysql/gtids.py",
-    "volume_client/writing/durable_frontier.py",
-    "volume_client/writing/durable_waits.py",
-    "volume_client/writing/frames.py",
-    "volume_client/writing/lease.py",
-    "volume_client/page_cache.py",
-    "volume_client/run_cache.py",
-    "volume_client/versions.py",
-    "volume_client/local/index.py",
-    "volume_client/reading/read_plan.py",
-    "volume_client/writing/redo.py",
-    "volume_client/writing/send_queue.py",
-)
 IO_MODULES: Final = {
     *("asyncio", "threading", "concurrent", "multiprocessing", "subprocess", "signal", "select", "selectors"),
     *("socket", "ssl", "http", "urllib", "grpc", "uvloop", "psycopg", "aiomysql"),
@@ -80,6 +34,8 @@ IO_MODULES: Final = {
     *("clients", "google", "greenlet", "runtime"),
 }
 """google_crc32c and lz4 are arithmetic."""
+_PARSERS: Final = ("urllib.parse.", "runtime.addresses.")
+"""These parts of IO_MODULES only parse text."""
 
 PROTO_EDGES: Final = {
     "storage_node/server.py",
@@ -217,13 +173,24 @@ def _imports(file: str) -> list[tuple[int, str]]:
     return found
 
 
+@cache
+def _claims_purity(file: Path) -> bool:
+    return bool(re.search(r"\bPure\b", ast.get_docstring(ast.parse(file.read_text())) or ""))
+
+
+def _is_pure(file: str) -> bool:
+    """A module is pure if its docstring says "Pure", or that of its package does."""
+    return _claims_purity(_ROOT / file) or _claims_purity((_ROOT / file).with_name("__init__.py"))
+
+
 _FILES: Final = _files()
+_PURE: Final = [file for file in _FILES if _is_pure(file)]
 
 
-@pytest.mark.parametrize("file", [file for file in _FILES if file.startswith(PURE)])
+@pytest.mark.parametrize("file", _PURE)
 def test_pure_code_performs_no_io(file: str) -> None:
     for line, name in _imports(file):
-        assert name.split(".")[0] not in IO_MODULES, (
+        assert name.split(".")[0] not in IO_MODULES or name.startswith(_PARSERS), (
             f"{file}:{line} imports {name}: pure code is told what happened and answers what to do; "
             "do the I/O in the file that calls it, or pass a value in"
         )
@@ -236,9 +203,12 @@ def test_pure_code_performs_no_io(file: str) -> None:
         ), f"{file}:{node.lineno} opens a file: pass its content in"
 
 
-def test_what_is_called_pure_is_there() -> None:
-    for place in PURE:
-        assert (_ROOT / place).exists(), f"{place} has moved: say in PURE where to"
+def test_claims_of_modules_and_of_packages_are_found() -> None:
+    assert {"volume_client/page_cache.py", "volume/ids.py"} <= set(_PURE)
+    assert "runtime/disk.py" not in _PURE
+
+
+def test_every_listed_rpc_module_uses_generated_code() -> None:
     for file in PROTO_EDGES:
         assert any("proto." in name or name == "proto" for _, name in _imports(file)), (
             f"{file} no longer needs proto: take it out of PROTO_EDGES"
