@@ -9,15 +9,15 @@ import socket
 import sys
 from pathlib import Path
 
-from clients.trust import with_tls_renewal
-from runtime import events
+from clients.pki import with_tls_renewal
+from runtime import logs
 from runtime.addresses import address_argument, host_and_port
 from runtime.aws_signature import KEY_FILE, AccessKey, ensure_access_key, read_access_key
-from runtime.control_planes import control_argument
 from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls, add_tls_option
+from runtime.rpc.leader_discovery import control_argument
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.directory import Tls, add_tls_option
 
 
 async def serve(
@@ -77,7 +77,7 @@ def main() -> int:
     add_tls_option(parser)
     add_deployment_option(parser)
     found = parser.parse_args()
-    events.configure(found.dir / "log" / f"{found.id}.log")
+    logs.configure(found.dir / "log" / f"{found.id}.log")
     try:
         ensure_access_key(found.dir / KEY_FILE)
         keys, listener = read_access_key(found.dir / KEY_FILE), _listen(found.listen)

@@ -21,12 +21,12 @@ from api.errors import ApiError, from_control_error
 from api.plane import Caller, ControlClient
 from api.query import error_xml
 from api.rds import dispatch
-from runtime import events
+from cluster.roles import KEY_HOLDER, Principal, key_id_in
+from runtime import logs
 from runtime.aws_signature import AccessKey, BadSignature, SignatureScope, check_request
 from volume.errors import VolumeError
-from volume.rights import KEY_HOLDER, Principal, key_id_in
 
-log = events.get_logger("api")
+log = logs.get_logger("api")
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 BODY_S_MAX: Final = 30.0

@@ -26,9 +26,9 @@ from api.json_protocol import BadBody, read_json
 from api.plane import ControlClient
 from api.query import QueryCodec
 from api.records import Fields
+from cluster.roles import Action
 from proto.meter_pb2 import GetSeriesReply, GetSeriesRequest
 from runtime.aws_signature import SignatureScope
-from volume.rights import Action
 
 _CODEC: Final = QueryCodec("cloudwatch")
 _QUERIES_MAX: Final = 500

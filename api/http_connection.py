@@ -14,8 +14,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from runtime.addresses import address_at
-from runtime.callers import Caller
-from runtime.lobby import PendingConnections
+from runtime.rpc.callers import Caller
+from runtime.rpc.pending_connections import PendingConnections
 
 _STATE_KEY: Final = "connection"
 

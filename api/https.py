@@ -5,10 +5,10 @@ protocol.
 import asyncio
 from typing import cast
 
-from runtime.door import caller_at
-from runtime.lobby import PendingConnections
-from runtime.tls import Tls
-from runtime.tls_layer import FIRST_BYTE, TlsLayer
+from runtime.rpc.admission import caller_at
+from runtime.rpc.pending_connections import PendingConnections
+from runtime.tls.directory import Tls
+from runtime.tls.layer import FIRST_BYTE, TlsLayer
 
 
 class HttpOrHttps(asyncio.Protocol):

@@ -7,12 +7,12 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
-from clients.rights import RIGHTS, AccessClient
+from clients.access import RIGHTS, AccessClient
 from clients.service import Reply, Service
+from cluster.roles import KEY_HOLDER, Action, Principal, may, why_not
 from proto.rights_pb2 import ActForReply, ActForRequest, Behalf
-from runtime.transport import Transport
+from runtime.rpc.transport import Transport
 from volume.errors import NotAllowed
-from volume.rights import KEY_HOLDER, Action, Principal, may, why_not
 
 ASK_S_MAX: Final = 55.0
 """Stopping a cluster may take almost this long. AWS's clients time out after a minute."""

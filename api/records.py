@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from api.plane import ControlClient
+from cluster.protection import cluster_in_key, cluster_record
 from proto import clusters_pb2 as pb
-from volume.protection import cluster_in_key, cluster_record
 
 Fields = dict[str, Any]
 """A request, a response or a part of one, with AWS's field names. Times are seconds since 1970."""

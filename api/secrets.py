@@ -18,8 +18,8 @@ from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
 from api.plane import ControlClient
 from api.records import ApiRecord, Fields, get_records, put_records
+from cluster.roles import Action
 from runtime.aws_signature import SignatureScope
-from volume.rights import Action
 
 _PREFIX: Final = arn("secret", "", "secretsmanager")
 """A record's key is this prefix and the name. The secret's ARN also has a random suffix."""

@@ -11,8 +11,8 @@ from api.http_connection import HttpConnection, tracking_waits
 from api.https import HttpOrHttps
 from api.plane import ControlClient
 from runtime.aws_signature import AccessKey
-from runtime.lobby import PENDING_MAX, PendingConnections
-from runtime.tls import Tls
+from runtime.rpc.pending_connections import PENDING_MAX, PendingConnections
+from runtime.tls.directory import Tls
 
 REQUESTS_MAX: Final = 512
 """This many handlers can run at once, however many other connections are waiting for their clients."""

@@ -17,9 +17,9 @@ from bench.script import parser_of, report
 from bench.side import PROGRAMS
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.tables import TextTable
+from cluster.capacity import CORES_PER_ACU
 from sixfold.control_client import ControlClient
 from sixfold.options import control_address
-from volume.capacity import CORES_PER_ACU
 
 MAX_ACU: Final = 4
 PHASES: Final = ((5, 0), (15, 2000), (15, 8000), (50, 0), (12, 8000), (43, 500))

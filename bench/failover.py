@@ -23,12 +23,12 @@ from bench.script import parser_of, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.as_json import json_object
+from cluster.engine import Login
 from control_plane.decisions.model import WriterTerm
 from launcher import pids
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.layout import parse_size
-from volume.database import Login
 from volume.errors import VolumeError
 
 CLIENTS: Final = 8

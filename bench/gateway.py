@@ -27,15 +27,15 @@ from bench.side import HOST, PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.clusters import CLUSTERS
+from cluster.engine import Login
+from cluster.processes import DesiredState
 from control_plane.decisions.choosing_writer import STEADY_S
 from launcher import pids
-from launcher.plan import DesiredState
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.options import control_address
 from sixfold.settings import is_taken
-from volume.database import Login
 
 CLIENTS: Final = 4
 WAIT_S_MAX: Final = 60.0

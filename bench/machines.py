@@ -19,13 +19,13 @@ from bench.processes import until_idle
 from bench.rounds import spread
 from bench.script import parser_of, report, say
 from bench.tables import TextTable
+from cluster.engine import EngineName
 from sixfold.layout import parse_size
 from tests.chaos.stage import is_complete
 from tests.machines.chaos import Loss, killed, without_power
 from tests.machines.hosts import DEADLINE_S, Host, connect, until
 from tests.machines.pulse import Pulse
 from tests.machines.three import ThreeMachines
-from volume.database import EngineName
 
 LOOK_S: Final = 0.02
 PARTS: Final = ("join", "loss", "cost")

@@ -32,7 +32,7 @@ from control_plane.repairs import RepairController
 from control_plane.supervisor import CLUSTER_EVERY_S, IDLE_EVERY_S, LOOK_S_MAX, StorageController
 from control_plane.volumes import Volumes
 from proto import storage_pb2 as pb
-from runtime import events
+from runtime import logs
 from volume.errors import PeerUnavailable
 from volume.ids import GroupId
 from volume.limits import SEGMENT_SIZE_BYTES
@@ -141,7 +141,7 @@ async def measure(groups: int, folder: Path) -> list[str]:
 
 
 def measure_all(counts: list[int], table: TextTable, folder: Path) -> None:
-    events.configure(folder / "events.log")
+    logs.configure(folder / "events.log")
     for groups in counts:
         table.add(*asyncio.run(measure(groups, folder)))
 

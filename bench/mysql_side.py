@@ -17,9 +17,9 @@ from bench.lag import Replication
 from bench.sample import ObservedDatabase
 from bench.side import HOST
 from bench.sixfold_side import ANSWER_S_MAX, LOOK_EVERY_S, REPOSITORY, SixfoldSide
+from cluster.engine import Login
 from db_instance.engines import programs
 from runtime.addresses import host_and_port
-from volume.database import Login
 
 Connection = pymysql.connections.Connection
 

@@ -24,7 +24,7 @@ import uvloop
 from bench.errors import BenchFailed
 from bench.one_node import NodeProcess, Pgbench, Writer, node_process, process_cpu_s
 from bench.tables import TextTable
-from runtime.socket_transport import SocketTransport
+from runtime.rpc.socket_transport import SocketTransport
 
 TABLE_PAGES: Final = 32_768
 WAL_PAGES: Final = 8_192

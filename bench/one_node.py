@@ -19,8 +19,8 @@ from typing import Final
 from bench.errors import BenchFailed
 from clients.storage import STORAGE, StorageClient
 from proto import storage_pb2
-from runtime.socket_transport import SocketTransport
-from runtime.transport import Handlers, Stream
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers, Stream
 from storage_node.layers.layer_file import LAYER_FORMAT
 from volume.errors import PeerUnavailable
 from volume.frame import seal_frame

@@ -22,10 +22,10 @@ from bench.lag import Replication
 from bench.processes import ProcessClass
 from bench.sample import Commits
 from bench.side import dsn_of, wal_replication
+from cluster.engine import Login
 from launcher import pids
 from launcher.local_cluster import DataDirectory, ProcessSpec
 from runtime.addresses import host_and_port
-from volume.database import Login
 
 REPOSITORY: Final = Path(__file__).resolve().parent.parent
 BASE_PORT: Final = 26440

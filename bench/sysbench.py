@@ -12,7 +12,7 @@ from bench.mysql_side import MySqlSide
 from bench.rounds import PERCENTILES
 from bench.sample import Run
 from bench.side import HOST
-from volume.database import Login
+from cluster.engine import Login
 
 WRITE_ONLY: Final = "oltp_write_only"
 POINT_SELECT: Final = "oltp_point_select"

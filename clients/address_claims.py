@@ -8,9 +8,9 @@ from typing import Final
 from clients.machines import MACHINES
 from proto import machines_pb2 as pb
 from runtime.addresses import host_and_port
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls, ca_hash
-from runtime.tls_by_token import ca_at
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.tls_by_token import ca_at
+from runtime.tls.directory import Tls, ca_hash
 from volume.errors import VolumeError
 
 _PROBE_S: Final = 2.0

@@ -4,9 +4,9 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 
 from clients.service import Service
+from cluster.capacity import NO_CAPACITY, Capacity, GatewayCounts, Load, Scaling
 from proto import capacity_pb2 as pb
-from runtime.transport import Transport
-from volume.capacity import NO_CAPACITY, Capacity, GatewayCounts, Load, Scaling
+from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
 
 CAPACITIES: Final = Service(pb.DESCRIPTOR)

@@ -3,10 +3,10 @@
 from typing import Final, NamedTuple
 
 from clients.service import Service
+from cluster.endpoint import ClusterRoute, Endpoint, Target, spread_called
+from cluster.engine import EngineName, engine_called
 from proto import control_pb2 as pb
-from runtime.transport import Transport
-from volume.database import EngineName, engine_called
-from volume.endpoint import ClusterRoute, Endpoint, Target, spread_called
+from runtime.rpc.transport import Transport
 
 CONTROL: Final = Service(pb.DESCRIPTOR)
 

@@ -6,16 +6,16 @@ from typing import Final, NamedTuple
 
 from clients.regions import progress_from
 from clients.service import Service
+from cluster.engine import Database, Login, LoginRules
+from cluster.parameters import Admin, ClusterParameters
+from cluster.regions import Progress
+from cluster.writer_group import GroupAssignment, GroupBootstrap, Peer
 from proto import instance_pb2 as pb
 from proto import regions_pb2
-from runtime.transport import Transport
-from volume.database import Database, Login, LoginRules
+from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
-from volume.options import Admin, ClusterParameters
 from volume.read_point import ReadPoint
-from volume.regions import Progress
-from volume.writer_group import GroupAssignment, GroupBootstrap, Peer
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 

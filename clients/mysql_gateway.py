@@ -3,9 +3,9 @@
 from typing import Final
 
 from clients.instance import INSTANCE
+from cluster.engine import SessionDetails
 from proto import instance_pb2 as pb
-from runtime.transport import Transport
-from volume.database import SessionDetails
+from runtime.rpc.transport import Transport
 
 _INSPECT_S: Final = 10.0
 """The timeout is long because the instance inspects one session at a time."""

@@ -6,11 +6,11 @@ from typing import Final
 
 from clients.as_json import json_object
 from clients.service import Service
+from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
 from proto import regions_pb2 as pb
 from runtime.addresses import host_and_port
-from runtime.transport import Transport
+from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
-from volume.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
 
 REGIONS: Final = Service(pb.DESCRIPTOR)
 

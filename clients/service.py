@@ -11,7 +11,7 @@ from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
-from runtime.transport import Handlers, Transport, Unary
+from runtime.rpc.transport import Handlers, Transport, Unary
 from volume.errors import InvalidRequest
 from volume.limits import CALL_TIMEOUT_S
 

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Final
 
-from clients.trust import certify_engine
+from clients.pki import certify_engine
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
 from runtime.installation import module_name
-from runtime.tls import LOOK_S, Tls
-from runtime.transport import Transport
+from runtime.logs import get_logger
+from runtime.rpc.transport import Transport
+from runtime.tls.directory import LOOK_S, Tls
 from volume.errors import VolumeError
 
 events = get_logger("tls")
@@ -39,7 +39,7 @@ class SqlCertificate:
 
         A machine that joins relays clients to this process, so the certificate must name its host too.
         """
-        library = await asyncio.to_thread(import_module, module_name("runtime.certificates"))
+        library = await asyncio.to_thread(import_module, module_name("runtime.tls.certificates"))
         self.key = library.make_key()
         request, named, due_s, complaint = library.make_request(self.key), [""], 0.0, ""
         while True:

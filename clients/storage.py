@@ -6,7 +6,7 @@ from google.protobuf.message import DecodeError, Message
 
 from clients.service import Reply, Service
 from proto import storage_pb2 as pb
-from runtime.transport import Stream, Transport
+from runtime.rpc.transport import Stream, Transport
 from volume.errors import InvalidRequest
 from volume.limits import CALL_TIMEOUT_S
 

@@ -6,15 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from control_plane.decisions.machine_places import endpoint_at, port_of
-from control_plane.decisions.profiles import why_idle
-from control_plane.decisions.rules import put_endpoints
-from control_plane.decisions.state import State
-from control_plane.gateway_watch import GatewayRegistry
-from control_plane.metadata.metadata import Metadata
-from runtime.addresses import address_at, host_and_port
-from runtime.clock import RealClock
-from volume.endpoint import (
+from cluster.endpoint import (
     GATEWAY_ENDPOINT,
     GATEWAY_PORT,
     PRIMARY_REGION,
@@ -24,8 +16,16 @@ from volume.endpoint import (
     Endpoint,
     Target,
 )
+from cluster.regions import GlobalTopology
+from control_plane.decisions.machine_places import endpoint_at, port_of
+from control_plane.decisions.profiles import why_idle
+from control_plane.decisions.rules import put_endpoints
+from control_plane.decisions.state import State
+from control_plane.gateway_watch import GatewayRegistry
+from control_plane.metadata.metadata import Metadata
+from runtime.addresses import address_at, host_and_port
+from runtime.clock import RealClock
 from volume.ids import MAIN_VOLUME
-from volume.regions import GlobalTopology
 
 
 class RoutingTable:

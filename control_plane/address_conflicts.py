@@ -14,10 +14,10 @@ from clients.address_claims import claim_addresses
 from control_plane.decisions.machine_model import CONTROL_PORT
 from control_plane.metadata.metadata import Metadata
 from launcher.conflict_files import ConflictFiles
-from runtime.callers import caller
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
-from runtime.tls import Tls
+from runtime.logs import get_logger
+from runtime.rpc.callers import caller
+from runtime.tls.directory import Tls
 
 events = get_logger("control.addresses")
 

@@ -3,8 +3,8 @@
 import math
 from collections.abc import Mapping, Sequence
 
-from archive.envelope import wrap
-from archive.recipes import RestorePlan
+from backup.envelope import wrap
+from backup.restore_plan import RestorePlan
 from clients.capacity import capacity_message
 from clients.instance import INSTANCE, group_message, options_message
 from clients.regions import region_state_message
@@ -27,9 +27,9 @@ from control_plane.decisions.model import (
 from proto import instance_pb2
 from proto import storage_pb2 as pb
 from proto.archive_pb2 import ObjectAccess
-from runtime.object_access import ObjectStoreAccess
-from runtime.storage_messages import tail_of
-from runtime.transport import Transport
+from runtime.objects.access import ObjectStoreAccess
+from runtime.rpc.storage_messages import tail_of
+from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import CALL_TIMEOUT_S

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, Metric
 
+from cluster.roles import Principal
 from control_plane.decisions.audit_lines import LINES_MAX, AuditCategory, AuditEntry, printable, with_lines
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import VolumeError
-from volume.rights import Principal
 
 events = get_logger("control")
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from clients.capacity import capacity_from, scaling_from
+from cluster.capacity import GatewayCounts
 from control_plane.decisions import pausing
 from control_plane.decisions.profiles import check_runs
 from control_plane.decisions.scaling import set_scaling
@@ -17,7 +18,6 @@ from proto import capacity_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from runtime.clock import Clock
 from runtime.uninterrupted import uninterrupted
-from volume.capacity import GatewayCounts
 from volume.ids import MAIN_VOLUME
 
 

@@ -5,6 +5,11 @@ from collections.abc import Iterable
 from dataclasses import asdict, replace
 
 from clients.capacity import capacity_from
+from cluster.capacity import check_capacity
+from cluster.endpoint import WRITER_ENDPOINT
+from cluster.engine import EngineName, engine_called
+from cluster.parameters import NO_OPTIONS, ClusterParameters, checked_settings, new_admin
+from cluster.passwords import SALT_BYTES
 from control_plane.cluster_report import describe_all
 from control_plane.clusters import Clusters
 from control_plane.decisions import pausing, profiles, rules
@@ -20,14 +25,9 @@ from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.uninterrupted import uninterrupted
-from volume.capacity import check_capacity
-from volume.database import EngineName, engine_called
-from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
-from volume.options import NO_OPTIONS, ClusterParameters, checked_settings, new_admin
-from volume.verifiers import SALT_BYTES
 
 
 class ClusterHandlers:

@@ -4,20 +4,20 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from clients.capacity import capacity_message, scaling_message
-from control_plane.decisions.kept_history import forkable_from, time_of
-from control_plane.decisions.model import Instance, InstanceReport, SegmentReport
-from control_plane.decisions.state import State, VolumeRecord
-from control_plane.observer import NodePoller
-from proto import clusters_pb2 as pb
-from volume.endpoint import (
+from cluster.endpoint import (
     BUILT_IN_ENDPOINTS,
     READER_ENDPOINT,
     SAME_PORT_READER_ENDPOINT,
     WRITER_ENDPOINT,
     Target,
 )
+from cluster.parameters import ClusterParameters
+from control_plane.decisions.kept_history import forkable_from, time_of
+from control_plane.decisions.model import Instance, InstanceReport, SegmentReport
+from control_plane.decisions.state import State, VolumeRecord
+from control_plane.observer import NodePoller
+from proto import clusters_pb2 as pb
 from volume.ids import VolumeId
-from volume.options import ClusterParameters
 from volume.quorum import WRITE_QUORUM
 
 

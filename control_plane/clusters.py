@@ -11,6 +11,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcon
 from typing import Final
 from weakref import WeakValueDictionary
 
+from cluster.engine import EngineName
 from control_plane.address_book import RoutingTable
 from control_plane.agents import RpcClients
 from control_plane.decisions.backups import needed_by_backups
@@ -30,8 +31,7 @@ from control_plane.machines import WITH_WRITER, ClusterStartOptions, Machines, s
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import NodePoller
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
-from runtime.events import get_logger
-from volume.database import EngineName
+from runtime.logs import get_logger
 from volume.errors import InvalidRequest, VolumeError, no_such_cluster
 from volume.ids import MAIN_VOLUME
 

@@ -5,14 +5,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from cluster.engine import EngineName
 from control_plane.decisions.membership import RepairTimeouts
 from control_plane.decisions.model import Instance, Node, NodeId
 from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
 from runtime.deployment import add_deployment_option
-from runtime.master_key import add_encryption_option
-from runtime.tls import Tls, add_tls_option
-from volume.database import EngineName
+from runtime.encryption.master_key import add_encryption_option
+from runtime.tls.directory import Tls, add_tls_option
 from volume.limits import SEGMENT_SIZE_BYTES
 
 

@@ -3,6 +3,8 @@
 from dataclasses import replace
 from typing import NamedTuple
 
+from cluster.endpoint import READER_ENDPOINT, Endpoint
+from cluster.engine import EngineName
 from control_plane.config import Config, instance_of
 from control_plane.decisions.group_rules import put_members
 from control_plane.decisions.joining import found
@@ -16,8 +18,6 @@ from control_plane.own_machine import endpoints_at
 from launcher.local_cluster import DataDirectory, DeploymentSpec
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
-from volume.database import EngineName
-from volume.endpoint import READER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

@@ -9,9 +9,9 @@ from control_plane.decisions.state import State
 from control_plane.leadership import Leadership
 from control_plane.metadata.metadata import Metadata
 from proto import council_pb2 as pb
-from runtime.callers import caller
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
+from runtime.rpc.callers import caller
 from volume.errors import NotAllowed, VolumeBusy, VolumeError
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class EtcdMembershipController:
         elif state.council.seats:
             await self._leadership.move_to_etcd(self._metadata)
         elif rules.is_due(state):
-            from runtime import certificates  # a large import that most deployments never need here
+            from runtime.tls import certificates  # a large import that most deployments never need here
 
             made = certificates.make_ca("etcd", self._clock.now())
             await self._metadata.change(lambda state: rules.bootstrapped(state, made.certificate, made.key))
@@ -137,7 +137,7 @@ class EtcdMembershipController:
 
 
 def _certified(state: State, name: str, request: str, now_s: float) -> pb.TakeSeatReply:
-    from runtime import certificates
+    from runtime.tls import certificates
 
     machine, own_name = state.machine(name), f"{name}.etcd"
     authority = certificates.CertificateAuthority(state.council.authority, state.council.authority_key)

@@ -10,7 +10,7 @@ from control_plane.decisions.clock_history import ClockHistory, stored_history, 
 from control_plane.decisions.model import NodeId
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import RESTING_TICK_S, SKEW_S, Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import VolumeError
 from volume.quorum import READ_QUORUM
 

@@ -1,5 +1,6 @@
 """The RPC handlers for the custom endpoints of any cluster (proto/clusters.proto)."""
 
+from cluster.endpoint import Endpoint, spread_called
 from control_plane.cluster_edge import with_records
 from control_plane.decisions import rules
 from control_plane.decisions.custom_endpoints import check_custom, put_custom
@@ -7,7 +8,6 @@ from control_plane.decisions.state import State
 from control_plane.upkeep import ClusterController
 from proto import clusters_pb2 as pb
 from runtime.uninterrupted import uninterrupted
-from volume.endpoint import Endpoint, spread_called
 
 
 class EndpointHandlers:

@@ -33,7 +33,7 @@ from control_plane.planned_gap import SwitchoverHold
 from control_plane.witnesses import check_writer_lease
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME, VolumeId
 

@@ -11,6 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from cluster.endpoint import Endpoint
+from cluster.processes import DesiredState, ProcessStatus, plan_processes
 from control_plane.decisions import machine_places as places
 from control_plane.decisions.machine_processes import full_name, hold, processes_of, targets_of
 from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance
@@ -19,11 +21,9 @@ from control_plane.metadata.metadata import Metadata
 from launcher.local_cluster import ProcessSpec
 from launcher.local_instances import check_room, next_name
 from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
-from launcher.plan import DesiredState, ProcessStatus, plan_processes
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
-from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 

@@ -11,6 +11,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
+from cluster.engine import EngineName
 from control_plane.agents import RpcClients
 from control_plane.asking import gather_responses
 from control_plane.decisions.fork_points import (
@@ -28,9 +29,8 @@ from control_plane.decisions.state import VolumeRecord
 from control_plane.metadata.metadata import Metadata
 from control_plane.points import RestorePointFinder
 from control_plane.volumes import Volumes
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.commit_stamps import JUMP_S, period_of
-from volume.database import EngineName
 from volume.errors import InvalidRequest, LsnCollected, QuorumLost, VolumeBusy, VolumeError
 from volume.ids import Epoch, GroupId
 from volume.limits import SEGMENT_SIZE_BYTES

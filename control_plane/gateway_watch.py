@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
+from cluster.capacity import GatewayCounts
 from runtime.clock import Clock
-from volume.capacity import GatewayCounts
 
 _SILENT_S: Final = 3.0
 """A gateway polls again as soon as it has its routes.

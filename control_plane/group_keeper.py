@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from cluster.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
 from control_plane.address_book import RoutingTable
 from control_plane.agents import RpcClients
 from control_plane.attendance import InstanceWatch
@@ -36,10 +37,9 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.observer import NodePoller
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME
-from volume.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
 
 events = get_logger("control.writers")
 

@@ -3,7 +3,8 @@
 from functools import partial
 from typing import Final
 
-from clients.rights import RIGHTS
+from clients.access import RIGHTS
+from cluster.roles import CHANGES, KEY_HOLDER, REPEATED, Principal, may, why_not
 from control_plane.audit import AuditedRequest, AuditLog
 from control_plane.decisions.joining import token_of
 from control_plane.decisions.tokens import holder_of_key
@@ -12,12 +13,11 @@ from control_plane.guard_requests import action_of, describe_request, short_name
 from control_plane.metadata.metadata import Metadata
 from control_plane.rights_edge import AccessHandlers
 from proto import rights_pb2 as pb
-from runtime.callers import Caller, caller
 from runtime.clock import Clock
-from runtime.door import AdmissionPolicy
-from runtime.transport import Handlers, Unary
+from runtime.rpc.admission import AdmissionPolicy
+from runtime.rpc.callers import Caller, caller
+from runtime.rpc.transport import Handlers, Unary
 from volume.errors import InvalidRequest, MachineRemoved, NotAllowed, NotTrusted
-from volume.rights import CHANGES, KEY_HOLDER, REPEATED, Principal, may, why_not
 
 _REFUSALS: Final = (NotAllowed, NotTrusted)
 _SHUTDOWN: Final = "Control/Shutdown"

@@ -7,11 +7,11 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from cluster.roles import AccessRole, Principal
 from control_plane.decisions.state import State
 from control_plane.decisions.tokens import holder_of
 from runtime.addresses import host_and_port
-from runtime.callers import Caller
-from volume.rights import AccessRole, Principal
+from runtime.rpc.callers import Caller
 
 _SHOW_TOKEN: Final = (
     "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold token make`"

@@ -7,9 +7,9 @@ from google.protobuf import descriptor_pool
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
+from cluster.roles import METHODS, TOKEN, Action
 from proto.clusters_pb2 import GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
-from volume.rights import METHODS, TOKEN, Action
 
 _SECRETS: Final = "arn:aws:secretsmanager:"
 """The key prefix of the API records of Secrets Manager."""

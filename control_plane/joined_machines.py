@@ -10,13 +10,13 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
+from cluster.endpoint import READER_ENDPOINT, Endpoint
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance
 from launcher.local_instances import check_room, next_name
-from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
-from volume.endpoint import READER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 

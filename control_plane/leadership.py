@@ -19,8 +19,8 @@ from control_plane.metadata.store import Conflict, Store
 from control_plane.standby import Standby
 from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
 from runtime.clock import Clock
-from runtime.events import get_logger
-from runtime.tls import Tls
+from runtime.logs import get_logger
+from runtime.tls.directory import Tls
 from volume.errors import VolumeBusy
 
 if TYPE_CHECKING:

@@ -4,14 +4,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from cluster.endpoint import Target
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.attendance import InstanceWatch, PollResult
 from control_plane.decisions.choosing_writer import Candidate, Liveness
 from control_plane.decisions.model import Instance, InstanceReport
 from control_plane.machines import Machines
 from control_plane.witnesses import LeaseStatus
-from launcher.plan import DesiredState, ProcessStatus
 from runtime.clock import Clock
-from volume.endpoint import Target
 
 _PAUSED_S: Final = 1.5
 """An instance that is frozen (SIGSTOP) for longer counts as lost, although it may continue later."""

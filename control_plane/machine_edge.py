@@ -19,11 +19,11 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.trust import certify, policy_of
 from proto import machines_pb2 as pb
 from runtime.aws_signature import KEY_FILE
-from runtime.callers import caller
 from runtime.clock import Clock, until_tick
-from runtime.master_key import DataKey
+from runtime.encryption.master_key import DataKey
 from runtime.password_file import read_password
-from runtime.tls import ca_hash
+from runtime.rpc.callers import caller
+from runtime.tls.directory import ca_hash
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
 from volume.typed_json import as_json
 

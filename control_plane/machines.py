@@ -6,6 +6,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
+from cluster.endpoint import Endpoint
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.decisions.machine_places import next_node
 from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance, Node
 from control_plane.decisions.profiles import check_instance_name, check_runs, check_tier
@@ -13,9 +15,7 @@ from control_plane.decisions.rules import begin_cluster, put_nodes
 from control_plane.decisions.state import Rule, State, unchanged
 from control_plane.metadata.metadata import Metadata
 from launcher.local_cluster import LocalClusterError
-from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
-from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.limits import TIER_USUAL
 

@@ -12,6 +12,9 @@ from dataclasses import fields, replace
 from functools import lru_cache
 from typing import Final
 
+from cluster.capacity import CORES_PER_ACU, Capacity
+from cluster.engine import EngineName
+from cluster.usage import SCALED, UsageCounts
 from control_plane.decisions.backups import backup_of
 from control_plane.decisions.metering import RESTART_S, Metering, Reading
 from control_plane.decisions.model import Instance, InstanceReport
@@ -21,10 +24,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.meter_history import STEP_S, MeterHistory, Sample, SeriesName
 from control_plane.observer import NodePoller
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
-from volume.capacity import CORES_PER_ACU, Capacity
-from volume.counts import SCALED, UsageCounts
-from volume.database import EngineName
+from runtime.logs import get_logger
 from volume.errors import VolumeError
 from volume.ids import VolumeId
 from volume.typed_json import MALFORMED

@@ -6,6 +6,7 @@ The next leader can continue from any step.
 import asyncio
 from typing import Final
 
+from cluster.processes import DesiredState
 from control_plane.clusters import Clusters
 from control_plane.decisions.growth import instances_to_move, move_instance, rebalance
 from control_plane.decisions.machine_places import machine_for
@@ -14,9 +15,8 @@ from control_plane.decisions.model import Instance
 from control_plane.decisions.state import State
 from control_plane.fleet import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from launcher.plan import DesiredState
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import VolumeBusy, VolumeError
 
 events = get_logger("control.machines")

@@ -5,6 +5,8 @@ import socket
 from collections.abc import Sequence
 from dataclasses import replace
 
+from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from cluster.processes import DesiredState
 from control_plane.config import instance_of
 from control_plane.decisions.model import NO_PROFILE, ClusterSpec, Instance
 from control_plane.decisions.profiles import PORTS
@@ -18,10 +20,8 @@ from launcher.local_instances import (
     next_instance,
 )
 from launcher.local_processes import ProcessSupervisor
-from launcher.plan import DesiredState
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
-from volume.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

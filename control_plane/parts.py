@@ -9,14 +9,14 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
-from archive.contents import ClusterProperties
+from backup.contents import ClusterProperties
 from clients.capacity import CAPACITIES
 from clients.clusters import CLUSTERS
-from clients.council import COUNCIL
+from clients.etcd_membership import COUNCIL
 from clients.machines import MACHINES
 from clients.meter import METER
+from clients.pki import TRUST
 from clients.restores import RESTORES
-from clients.trust import TRUST
 from control_plane.address_conflicts import AddressConflicts
 from control_plane.agents import RpcClients
 from control_plane.backup.backups import BackupController
@@ -60,10 +60,10 @@ from launcher.conflict_files import ConflictFiles
 from launcher.local_cluster import DataDirectory, LocalClusterError
 from runtime.clock import Clock
 from runtime.deployment import ID_LENGTH
-from runtime.keyring import Keyring
-from runtime.socket_transport import SocketTransport
-from runtime.tls import ca_hash
-from runtime.transport import Handlers
+from runtime.objects.keyring import Keyring
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
+from runtime.tls.directory import ca_hash
 from volume.errors import VolumeError
 
 

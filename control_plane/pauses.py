@@ -21,7 +21,7 @@ from control_plane.observer import NodePoller
 from control_plane.upkeep import ClusterController
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from runtime.uninterrupted import uninterrupted
 from volume.errors import VolumeError
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from control_plane.gateway_watch import HOLD_S_MAX, GatewayRegistry
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 
 events = get_logger("control.failover")
 

@@ -19,6 +19,7 @@ from clients.regions import (
     region_state_message,
     topology_from,
 )
+from cluster.regions import Progress, Region, RegionState
 from control_plane.agents import RpcClients
 from control_plane.decisions import regions as rules
 from control_plane.metadata.metadata import Metadata
@@ -26,7 +27,7 @@ from control_plane.region_report import global_status
 from control_plane.regions import SOON_S, RegionController, events
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
-from runtime.transport import Transport
+from runtime.rpc.transport import Transport
 from runtime.uninterrupted import uninterrupted
 from volume.errors import (
     DeadlineExceeded,
@@ -37,7 +38,6 @@ from volume.errors import (
     VolumeError,
 )
 from volume.ids import MAIN_VOLUME
-from volume.regions import Progress, Region, RegionState
 
 _STEP_S: Final = 15.0
 """How long each step of a switchover may take."""

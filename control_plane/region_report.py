@@ -6,11 +6,11 @@ from dataclasses import asdict
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
+from cluster.regions import Region
 from control_plane.decisions.model import PlacedVolume
 from control_plane.regions import LOST, RegionController
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
-from volume.regions import Region
 
 
 def global_status(

@@ -7,13 +7,14 @@ from typing import Final
 
 from clients.instance import login_from, survey
 from clients.regions import meet
+from cluster.regions import Progress, Region, RegionState
 from control_plane.clusters import Clusters
 from control_plane.decisions import regions as rules
 from control_plane.decisions.model import Instance
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
-from runtime.transport import Transport
+from runtime.logs import get_logger
+from runtime.rpc.transport import Transport
 from runtime.uninterrupted import uninterrupted
 from volume.errors import (
     DeadlineExceeded,
@@ -26,7 +27,6 @@ from volume.errors import (
     VolumeError,
 )
 from volume.ids import MAIN_VOLUME
-from volume.regions import Progress, Region, RegionState
 
 events = get_logger("control.regions")
 

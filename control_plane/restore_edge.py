@@ -9,7 +9,7 @@ from control_plane.decisions.state import State
 from control_plane.restores import RestoreController
 from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import RestoreStatus
-from runtime.object_access import ObjectStoreAccess
+from runtime.objects.access import ObjectStoreAccess
 from runtime.uninterrupted import uninterrupted
 
 

@@ -12,10 +12,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from archive.contents import BackupIndex
-from archive.holds import RENEW_S, hold, release
-from archive.recipes import RestorePlan, plan_restore, plan_snapshot_restore
-from archive.store import BackupStore
+from backup.contents import BackupIndex
+from backup.locks import RENEW_S, hold, release
+from backup.restore_plan import RestorePlan, plan_restore, plan_snapshot_restore
+from backup.store import BackupStore
 from control_plane.agents import RpcClients
 from control_plane.asking import gather_responses
 from control_plane.decisions import restoring
@@ -31,9 +31,9 @@ from control_plane.decisions.model import (
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import NodePoller
 from runtime.clock import Clock
-from runtime.events import get_logger
-from runtime.keyring import Keyring
-from runtime.object_access import ObjectStoreAccess
+from runtime.logs import get_logger
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.keyring import Keyring
 from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable, UnknownFormat, VolumeError
 from volume.ids import GroupId, VolumeId
 from volume.quorum import COPIES, WRITE_QUORUM

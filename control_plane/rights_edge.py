@@ -4,14 +4,14 @@ import secrets
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
+from cluster.roles import right_called
 from control_plane.audit import AuditLog
 from control_plane.decisions import tokens
 from control_plane.decisions.state import State
 from control_plane.metadata.metadata import Metadata
 from proto import rights_pb2 as pb
 from runtime.clock import Clock
-from runtime.tls import ca_hash
-from volume.rights import right_called
+from runtime.tls.directory import ca_hash
 
 
 class AccessHandlers:

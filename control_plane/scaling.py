@@ -4,6 +4,7 @@ from collections import deque
 from functools import partial
 from typing import Final
 
+from cluster.capacity import CORES_PER_ACU, Load
 from control_plane.clusters import Clusters
 from control_plane.decisions.model import ClusterSpec, Instance, InstanceReport
 from control_plane.decisions.scaling import Add, InstanceLoad, ScalingPolicy, Step, after
@@ -14,8 +15,7 @@ from control_plane.observer import NodePoller
 from control_plane.upkeep import ClusterController
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
-from volume.capacity import CORES_PER_ACU, Load
+from runtime.logs import get_logger
 from volume.errors import VolumeError
 from volume.limits import TIER_LAST
 

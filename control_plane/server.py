@@ -11,6 +11,8 @@ from clients.as_json import json_object
 from clients.backup import BACKUP
 from clients.control import CONTROL
 from clients.regions import REGIONS
+from cluster.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, spread_called
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.address_conflicts import AddressConflicts
 from control_plane.agents import RpcClients, member_messages
 from control_plane.backup.edge import BackupHandlers
@@ -31,13 +33,11 @@ from control_plane.restore_edge import restore_status
 from control_plane.trust import is_open_to_all
 from control_plane.volume_edge import VolumeHandlers
 from control_plane.volumes import Volumes
-from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClockStatus
-from runtime.master_key import master_id_in
-from runtime.transport import Handlers
+from runtime.encryption.master_key import master_id_in
+from runtime.rpc.transport import Handlers
 from runtime.uninterrupted import uninterrupted
-from volume.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, spread_called
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
 from volume.limits import TIER_LAST

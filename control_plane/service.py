@@ -6,7 +6,7 @@ import sqlite3
 import sys
 from typing import Any
 
-from clients.trust import with_tls_renewal
+from clients.pki import with_tls_renewal
 from control_plane.audit import AuditLog
 from control_plane.config import Config
 from control_plane.configured import record_processes
@@ -25,14 +25,14 @@ from control_plane.upkeep import start_known
 from launcher.local_cluster import DataDirectory, LocalClusterError
 from launcher.nursery import ForkServer
 from launcher.supervisor import SupervisorProcess
-from runtime import events, lifecycle
+from runtime import lifecycle, logs
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, RealClock
-from runtime.master_key import cluster_key
+from runtime.encryption.master_key import cluster_key
 from runtime.metrics import serve_metrics
 from volume.errors import InvalidRequest, VolumeError
 
-log = events.get_logger("control")
+log = logs.get_logger("control")
 
 
 async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Event) -> int:
@@ -107,7 +107,7 @@ async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) 
 
 def run(config: Config, fork_server: ForkServer | None) -> int:
     """Run the control plane. `fork_server` is the fork server for the processes of a loopback deployment."""
-    events.configure(config.dir / "log" / f"{config.id}.log")
+    logs.configure(config.dir / "log" / f"{config.id}.log")
     try:
         return lifecycle.run(with_tls_renewal(lambda stop: serve(config, fork_server, stop), config.tls))
     except (OSError, sqlite3.Error, LocalClusterError, VolumeError) as error:

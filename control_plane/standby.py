@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Final
 
 from runtime.addresses import host_and_port
-from runtime.door import caller_at
-from runtime.lobby import PendingConnections
-from runtime.pipe import PipeEnd
-from runtime.stream_client import open_relay
-from runtime.tls import Tls
+from runtime.rpc.admission import caller_at
+from runtime.rpc.pending_connections import PendingConnections
+from runtime.rpc.pipe import PipeEnd
+from runtime.rpc.stream_client import open_relay
+from runtime.tls.directory import Tls
 from volume.errors import VolumeError
 
 _WAIT_S: Final = 5.0

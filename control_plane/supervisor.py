@@ -17,7 +17,7 @@ from control_plane.repairs import RepairController
 from control_plane.volumes import Volumes
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import VolumeError
 
 events = get_logger("control.supervisor")

@@ -1,6 +1,6 @@
 """The control plane as the deployment's certificate authority (CA).
 
-runtime/certificates.py is imported lazily: it is large, and a loopback deployment never needs it.
+runtime/tls/certificates.py is imported lazily: it is large, and a loopback deployment never needs it.
 """
 
 import time
@@ -11,8 +11,8 @@ from control_plane.decisions.state import State
 from control_plane.decisions.trust import Pki
 from control_plane.metadata.metadata import Metadata
 from runtime.addresses import host_and_port
-from runtime.socket_transport import SocketTransport
-from runtime.tls import AUTHORITY_KEY_FILE, CERTIFICATE_FILE, Policy, Tls, write_policy, write_whole
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.directory import AUTHORITY_KEY_FILE, CERTIFICATE_FILE, Policy, Tls, write_policy, write_whole
 from volume.errors import InvalidRequest
 
 
@@ -40,7 +40,7 @@ async def adopt_ca(metadata: Metadata, tls: Tls | None) -> None:
 
 def name_of(tls: Tls) -> str:
     """Return the name in the certificate of this TLS directory."""
-    from runtime.certificates import name_in
+    from runtime.tls.certificates import name_in
 
     return name_in((tls.folder / CERTIFICATE_FILE).read_text())
 
@@ -73,7 +73,7 @@ def certify(
     state: State, request: str, name: str, hosts: Iterable[str], now: float, *, is_engine: bool = False
 ) -> str:
     """Issue a certificate for the machine or engine of this name. Raises InvalidRequest."""
-    from runtime.certificates import CertificateAuthority, sign
+    from runtime.tls.certificates import CertificateAuthority, sign
 
     trust = pki_of(state)
     return sign(
@@ -83,7 +83,7 @@ def certify(
 
 def renewed(state: State, certificate: str, name: str, now: float) -> str:
     """Return a renewal of the machine's certificate, or "" if none is due yet. Raises InvalidRequest."""
-    from runtime.certificates import CertificateAuthority, renew
+    from runtime.tls.certificates import CertificateAuthority, renew
 
     trust = pki_of(state)
     return renew(CertificateAuthority(trust.authority, trust.key), certificate, name, now)

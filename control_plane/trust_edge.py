@@ -7,18 +7,18 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from clients.trust import policy_message
+from clients.pki import policy_message
 from control_plane.decisions.state import State
 from control_plane.decisions.trust import Pki, RegionToken
 from control_plane.metadata.metadata import Metadata
 from control_plane.trust import certify, name_of, pki_of, policy_of, renewed
 from proto import trust_pb2 as pb
 from runtime.addresses import host_and_port
-from runtime.callers import caller
 from runtime.clock import Clock
-from runtime.socket_transport import SocketTransport
-from runtime.tls import write_policy
-from runtime.tls_by_token import AUTHORITY_METHOD, check_token
+from runtime.rpc.callers import caller
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.tls_by_token import AUTHORITY_METHOD, check_token
+from runtime.tls.directory import write_policy
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -63,7 +63,7 @@ class PkiHandlers:
         return reply
 
     def _with_name(self, state: State, name: str) -> State:
-        from runtime.certificates import make_ca  # a large import
+        from runtime.tls.certificates import make_ca  # a large import
 
         if (trust := state.trust) is None:
             authority = make_ca("cluster", self._clock.now())

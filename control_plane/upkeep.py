@@ -16,7 +16,7 @@ from control_plane.machines import Machines
 from control_plane.metadata.metadata import Metadata
 from launcher.local_cluster import LocalClusterError
 from runtime.clock import RESTING_TICK_S, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError
 
 events = get_logger("control.upkeep")

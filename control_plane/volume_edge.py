@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterable
 
+from cluster.engine import engine_called
 from control_plane.clusters import Clusters
 from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
 from control_plane.decisions.kept_history import VdlSample, forkable_from, time_of
@@ -14,7 +15,6 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.observer import NodePoller
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
-from volume.database import engine_called
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, Lsn
 from volume.quorum import WRITE_QUORUM

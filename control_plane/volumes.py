@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from cluster.engine import EngineName
 from control_plane.agents import RpcClients
 from control_plane.batches import ChangeBatcher
 from control_plane.decisions.kept_history import is_incomplete_fork
@@ -21,8 +22,7 @@ from control_plane.observer import NodePoller
 from control_plane.prolonged_leases import ExtendedLeases
 from control_plane.windows import RetentionController
 from runtime.clock import Clock
-from runtime.events import get_logger
-from volume.database import EngineName
+from runtime.logs import get_logger
 from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES, WRITE_QUORUM

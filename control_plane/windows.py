@@ -18,7 +18,7 @@ from control_plane.decisions.model import NodeId, PlacedVolume, SegmentReport
 from control_plane.metadata.metadata import Metadata
 from control_plane.observer import NodePoller
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 

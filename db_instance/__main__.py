@@ -5,7 +5,7 @@ import random
 import sys
 from typing import Final
 
-from clients.trust import with_tls_renewal
+from clients.pki import with_tls_renewal
 from db_instance.config import InstanceConfig, parse_arguments
 from db_instance.engines.engine import EngineError
 from db_instance.engines.kinds import kind_of
@@ -14,14 +14,14 @@ from db_instance.metrics import registry_of
 from db_instance.mount.mounting import CannotMount, enter_own_namespace
 from db_instance.mount.server import Mount
 from db_instance.server import InstanceService
-from runtime import engine_lock, events
+from runtime import engine_lock, logs
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
+from runtime.encryption.master_key import cluster_key
 from runtime.lifecycle import run
-from runtime.master_key import cluster_key
 from runtime.metrics import serve_metrics
 from runtime.processor_time import family_cpu_s
-from runtime.socket_transport import SocketTransport
+from runtime.rpc.socket_transport import SocketTransport
 from volume.errors import VolumeError
 from volume_client.local.files import CacheDirectory, CacheFiles
 from volume_client.local.sealed_files import EncryptedCacheFiles
@@ -33,7 +33,7 @@ _UNUSED_S: Final = 32.0
 
 
 async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
-    log = events.get_logger("db_instance")
+    log = logs.get_logger("db_instance")
     transport = SocketTransport(config.tls, unused_s=_UNUSED_S, deployment=config.deployment)
     status = 0
     try:
@@ -75,7 +75,7 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
 def main() -> int:
     config = parse_arguments()
     enter_own_namespace()
-    events.configure(config.dir / "log" / f"{config.id}.log")
+    logs.configure(config.dir / "log" / f"{config.id}.log")
     return run(with_tls_renewal(lambda stopping: serve(config, stopping), config.tls))
 
 

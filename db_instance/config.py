@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from cluster.engine import EngineName
 from runtime.addresses import address_argument
-from runtime.control_planes import control_argument
 from runtime.deployment import add_deployment_option
-from runtime.master_key import add_encryption_option
+from runtime.encryption.master_key import add_encryption_option
 from runtime.password_file import read_password
-from runtime.tls import Tls, add_tls_option
-from volume.database import EngineName
+from runtime.rpc.leader_discovery import control_argument
+from runtime.tls.directory import Tls, add_tls_option
 from volume.errors import InvalidRequest
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from cluster.engine import EngineName
 from db_instance.capacity.governor import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, EngineKind
@@ -31,8 +32,7 @@ from db_instance.tuning import ParameterApplier
 from db_instance.writer import Writer
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
-from runtime.transport import Transport
-from volume.database import EngineName
+from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
 from volume_client.local.files import CacheFiles

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from clients.rights import AccessClient
+from clients.access import AccessClient
 from db_instance.capacity.governor import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import (
@@ -30,8 +30,8 @@ from db_instance.tuning import ParameterApplier
 from db_instance.volume_files import PageStore
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
-from runtime.transport import Transport
+from runtime.logs import get_logger
+from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
 

@@ -1,4 +1,4 @@
-"""The life of an instance that is one of several writers (volume/writer_group.py).
+"""The life of an instance that is one of several writers (cluster/writer_group.py).
 
 It owns its volume as any writer does. But each run of its engine begins read-only and waits for orders to found the group
 or to join it. If the run falls out of the group, the engine is killed and starts again.
@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from cluster.writer_group import MemberState, majority_of
 from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
 from db_instance.life import InstanceContext, events
 from db_instance.orders import Assignment
@@ -16,7 +17,6 @@ from db_instance.served_files import ServedFiles
 from db_instance.writer import Writer
 from runtime.clock import until_tick
 from volume.errors import VolumeBusy
-from volume.writer_group import MemberState, majority_of
 
 _LOOK_S: Final = 1.0
 _LOOK_SOON_S: Final = 0.05

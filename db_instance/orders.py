@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
+from cluster.capacity import NO_CAPACITY, Capacity
+from cluster.engine import NO_DATABASE, Database
+from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.writer_group import GroupAssignment
 from db_instance.engines.engine import DesiredParameters
-from volume.capacity import NO_CAPACITY, Capacity
-from volume.database import NO_DATABASE, Database
-from volume.options import NO_OPTIONS, ClusterParameters, Sibling
-from volume.writer_group import GroupAssignment
 
 
 class Role(StrEnum):

@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+from cluster.regions import Progress, RegionState
 from db_instance.engines.engine import Engine, EngineError, LogShipping
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
-from volume.regions import Progress, RegionState
+from runtime.logs import get_logger
 
 events = get_logger("instance")
 

@@ -7,6 +7,10 @@ from contextlib import contextmanager
 from clients.capacity import capacity_from
 from clients.instance import INSTANCE, group_from, options_from
 from clients.regions import region_state_from
+from cluster.engine import Database
+from cluster.parameters import Sibling
+from cluster.regions import Progress
+from cluster.writer_group import MemberState
 from db_instance.engines.engine import (
     AdmitsGateways,
     ChecksTables,
@@ -24,15 +28,11 @@ from db_instance.writer import Writer
 from proto import instance_pb2 as pb
 from proto import regions_pb2
 from runtime.cgroups import usable_cpus
-from runtime.transport import Handlers
-from volume.database import Database
+from runtime.rpc.transport import Handlers
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import VolumeId
 from volume.limits import PAGE_SIZE_BYTES
-from volume.options import Sibling
-from volume.regions import Progress
 from volume.typed_json import as_object
-from volume.writer_group import MemberState
 from volume_client.local.cache import LocalCache
 
 

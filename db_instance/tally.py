@@ -4,9 +4,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from cluster.usage import UsageCounts
 from db_instance.engines.engine import Activity
 from runtime.clock import Clock
-from volume.counts import UsageCounts
 
 _Read = Callable[[], tuple[int, int, int]]
 """Returns the pages read, the writes and the bytes of log."""

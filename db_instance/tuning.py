@@ -1,4 +1,4 @@
-"""Keeps the engine in line with the cluster's options (volume/options.py), and restarts it on order.
+"""Keeps the engine in line with the cluster's options (cluster/parameters.py), and restarts it on order.
 
 A bad setting never keeps the engine from starting. The engine's own check sorts out most of them. If a start fails all the
 same, the next one uses the settings of the last good start, and after that none.
@@ -18,7 +18,7 @@ from db_instance.engines.engine import (
     NotYet,
 )
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 
 events = get_logger("instance")
 

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Final
 
 from clients.control import take_snapshot
+from cluster.engine import EngineUpgrade
 from db_instance.engines.engine import EngineError
 from db_instance.life import InstanceContext, events
-from volume.database import EngineUpgrade
 from volume.errors import InvalidRequest, NotAllowed, VolumeError
 from volume.ids import Lsn
 

@@ -21,7 +21,7 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 from db_instance.files import ROOT, TEMPORARY_FIRST, FileSystem, PagesMissing, Sync, VolumeTooSmall
 from db_instance.files.file_names import FileNames, Purpose
 from runtime.clock import Clock, until_tick
-from runtime.sealed import SEAL_BYTES, AeadCipher, Key
+from runtime.encryption.ciphers import SEAL_BYTES, AeadCipher, Key
 from volume.ids import Lsn, PageNumber
 from volume.limits import MIB, PAGE_SIZE_BYTES
 

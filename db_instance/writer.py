@@ -12,6 +12,7 @@ import asyncio
 from functools import partial
 from typing import Any, Final
 
+from cluster.engine import EngineUpgrade, Login
 from db_instance.emptying import empty_free_pages
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, UpgradesData, Upstream
 from db_instance.life import InstanceContext, InstanceRole, events
@@ -22,7 +23,6 @@ from db_instance.tasks import start, until_first_ends
 from db_instance.upgrading import snapshot_before
 from db_instance.volume_files import VolumeFiles
 from runtime.uninterrupted import ending_in_order
-from volume.database import EngineUpgrade, Login
 from volume.errors import VolumeBusy, VolumeError
 from volume.limits import LEASE_S
 from volume_client.control_client import VolumeControl

@@ -14,29 +14,29 @@ from pathlib import Path
 from typing import Final
 
 from clients.control import endpoints_after
-from clients.trust import with_tls_renewal
+from clients.pki import with_tls_renewal
+from cluster.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
+from cluster.engine import EngineName
 from endpoints.choice import rank_targets
 from endpoints.gateway.gate import WRITER_TIMEOUT_S
 from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.metrics import registry_of
 from endpoints.relay import RegionRelay, Relay
-from runtime import events
+from runtime import logs
 from runtime.addresses import address_argument, address_at, host_and_port
 from runtime.clock import RealClock
-from runtime.control_planes import control_argument
 from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls, add_tls_option
-from runtime.transport import Transport
-from volume.database import EngineName
-from volume.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
+from runtime.rpc.leader_discovery import control_argument
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Transport
+from runtime.tls.directory import Tls, add_tls_option
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
-log = events.get_logger("endpoints")
+log = logs.get_logger("endpoints")
 
 _AGAIN_S: Final = (0.2, 2.0)
 """The initial and the maximum back-off between attempts to reach the control plane."""
@@ -249,7 +249,7 @@ def main() -> int:
     add_tls_option(parser)
     add_deployment_option(parser)
     found = parser.parse_args()
-    events.configure(found.dir / "log" / f"{found.id}.log")
+    logs.configure(found.dir / "log" / f"{found.id}.log")
     return run(
         with_tls_renewal(
             lambda stopping: serve(

@@ -16,7 +16,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
-from volume.endpoint import Target
+from cluster.endpoint import Target
 
 _HEAD: Final = struct.Struct("!II")
 """A client's first packets begin with their size and a code."""

@@ -19,9 +19,9 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
+from cluster.endpoint import Target
 from endpoints.choice import readers_or_writer
 from runtime.addresses import host_and_port
-from volume.endpoint import Target
 
 DOMAIN: Final = "sixfold"
 TTL_S: Final = 5

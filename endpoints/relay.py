@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
+from cluster.endpoint import Target
 from endpoints.cancelling import Session, StartupParser, prefer_awaited
 from endpoints.sockets import enable_fast_keepalive, host_of
 from runtime.addresses import host_and_port, is_loopback
-from runtime.events import get_logger
-from volume.endpoint import Target
+from runtime.logs import get_logger
 from volume.limits import CALL_TIMEOUT_S
 
 events = get_logger("endpoints")

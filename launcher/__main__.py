@@ -12,18 +12,18 @@ from dataclasses import replace
 from pathlib import Path
 
 from clients.control import CONTROL
-from clients.trust import with_tls_renewal
+from clients.pki import with_tls_renewal
+from cluster.engine import EngineName, engine_called
 from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
 from proto import control_pb2 as pb
-from runtime import events, lifecycle
+from runtime import lifecycle, logs
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
-from runtime.control_planes import control_argument
-from runtime.socket_transport import SocketTransport
-from runtime.tls import add_tls_option
-from volume.database import EngineName, engine_called
+from runtime.rpc.leader_discovery import control_argument
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.directory import add_tls_option
 from volume.errors import VolumeError
 from volume.limits import TIER_USUAL
 
@@ -49,7 +49,7 @@ async def _apply_assignments(given: argparse.Namespace, local: ProcessSupervisor
             last_error = ""
         except VolumeError as error:
             if last_error != (last_error := str(error)):
-                events.get_logger("machine").warning("machine.without_orders", reason=last_error)
+                logs.get_logger("machine").warning("machine.without_orders", reason=last_error)
             await asyncio.sleep(random.uniform(0.5, 1.0))
 
 
@@ -115,7 +115,7 @@ def main() -> int:
     given.options += ["--tls", str(given.tls.folder)] if given.tls else []
     if (folder := DataDirectory(given.dir)).exists() and folder.load().of_role("storage"):
         parser.error(f"{given.dir} contains a whole deployment: choose another --dir")
-    events.configure(given.dir / "log" / f"{given.id}.log")
+    logs.configure(given.dir / "log" / f"{given.id}.log")
     return lifecycle.run(with_tls_renewal(lambda stopping: _serve(given, stopping), given.tls))
 
 

@@ -2,6 +2,8 @@
 
 import sys
 
+from cluster.endpoint import GATEWAY_METRICS_PORT
+from cluster.engine import EngineName
 from launcher.local_cluster import (
     CONTROL_PORTS,
     MACHINE,
@@ -13,8 +15,6 @@ from launcher.local_cluster import (
 )
 from runtime.aws_signature import KEY_FILE
 from runtime.installation import module_name
-from volume.database import EngineName
-from volume.endpoint import GATEWAY_METRICS_PORT
 
 
 def machine_command_line(folder: DataDirectory) -> list[str]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from launcher.local_cluster import DataDirectory
-from runtime.objects import write_privately
+from runtime.objects.opening import write_privately
 
 
 class ConflictFiles:

@@ -3,8 +3,8 @@
 import subprocess
 import sys
 
+from cluster.engine import EngineName
 from db_instance.engines import programs
-from volume.database import EngineName
 
 
 class EngineFetches:

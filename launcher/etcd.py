@@ -11,18 +11,19 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from clients.council import COUNCIL
+from clients.etcd_membership import COUNCIL
 from launcher.etcd_folder import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose_program, find_etcd_programs
 from proto import council_pb2 as pb
-from runtime import certificates, events, lifecycle, linux
+from runtime import lifecycle, linux, logs
 from runtime.addresses import host_and_port
-from runtime.control_planes import control_argument
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls
+from runtime.rpc.leader_discovery import control_argument
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls import certificates
+from runtime.tls.directory import Tls
 from volume.errors import VolumeError
 
-log = events.get_logger("etcd")
+log = logs.get_logger("etcd")
 
 _AGAIN_S: Final = 0.5
 _END_S: Final = 3.0
@@ -193,7 +194,7 @@ def main() -> int:
     parser.add_argument("--control", required=True, type=control_argument, metavar="HOST:PORT,...")
     parser.add_argument("--tls", required=True, type=Path, metavar="DIR", help="the machine's certificate")
     given = parser.parse_args()
-    events.configure(given.dir / "log" / f"{given.id}.log")
+    logs.configure(given.dir / "log" / f"{given.id}.log")
     try:
         return lifecycle.run(lambda stopping: _serve(given, stopping))
     except (OSError, VolumeError) as error:

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 
-from runtime.objects import write_privately
+from runtime.objects.opening import write_privately
 from volume.errors import UnknownFormat
 from volume.limits import MIB
 from volume.typed_json import MALFORMED, typed

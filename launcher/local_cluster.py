@@ -30,12 +30,12 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-from launcher.plan import DesiredState
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
 from runtime.addresses import address_at
 from runtime.deployment import ID_LENGTH
-from runtime.master_key import ENCRYPTION_FILE
-from runtime.sealed_disk import is_sealed
-from volume.database import EngineName
+from runtime.encryption.encrypted_disk import is_sealed
+from runtime.encryption.master_key import ENCRYPTION_FILE
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL

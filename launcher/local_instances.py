@@ -8,9 +8,9 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
+from cluster.engine import EngineName
 from launcher.local_cluster import DeploymentSpec, LocalClusterError, ProcessSpec
 from runtime.addresses import host_and_port
-from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
 

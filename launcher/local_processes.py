@@ -1,7 +1,7 @@
 """Supervises the processes of a data directory: starts, freezes, resumes and kills them as cluster.json says.
 
 The processes outlive the control plane. After a restart, the control plane finds them again through their pid
-files. `step` observes all processes, plans the actions (plan.py), and executes them.
+files. `step` observes all processes, plans the actions (cluster/processes.py), and executes them.
 """
 
 import asyncio
@@ -14,11 +14,7 @@ from dataclasses import dataclass
 from signal import SIGKILL, Signals
 from typing import Final
 
-from launcher import pids
-from launcher.command_lines import command_line
-from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError, ProcessSpec
-from launcher.nursery import ForkServer
-from launcher.plan import (
+from cluster.processes import (
     Action,
     DesiredState,
     ProcessStatus,
@@ -26,9 +22,13 @@ from launcher.plan import (
     plan_processes,
     restart_delay_s,
 )
+from launcher import pids
+from launcher.command_lines import command_line
+from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError, ProcessSpec
+from launcher.nursery import ForkServer
 from runtime import engine_lock, linux
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import InvalidRequest, VolumeBusy
 
 events = get_logger("control.processes")

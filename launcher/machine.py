@@ -13,23 +13,23 @@ from typing import Any, Final
 
 from clients.address_claims import claim_addresses
 from clients.machines import MACHINES
-from clients.trust import keep_renewed
+from clients.pki import keep_renewed
 from launcher.conflict_files import ConflictFiles
 from launcher.local_cluster import DataDirectory, LocalClusterError, Stage
 from launcher.machine_orders import running_of, settings_of
 from launcher.machine_processes import MachineProcesses
 from launcher.nursery import ForkServer
 from proto import machines_pb2 as pb
-from runtime import events, lifecycle
+from runtime import lifecycle, logs
 from runtime.clock import until_tick
-from runtime.control_planes import addresses_in
-from runtime.master_key import master_id_in
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Policy, Tls, write_policy
-from runtime.transport import Transport
+from runtime.encryption.master_key import master_id_in
+from runtime.rpc.leader_discovery import addresses_in
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Transport
+from runtime.tls.directory import Policy, Tls, write_policy
 from volume.errors import MachineRemoved, VolumeError
 
-log = events.get_logger("machine")
+log = logs.get_logger("machine")
 
 _ANSWER_S: Final = 4.0
 """The timeout of a report. The control plane responds within a second."""
@@ -176,7 +176,7 @@ def main() -> int:
         "--dir", required=True, type=Path, help="directory of its log, inside the data directory"
     )
     given = parser.parse_args()
-    events.configure(given.dir / "log" / f"{given.id}.log")
+    logs.configure(given.dir / "log" / f"{given.id}.log")
     folder = DataDirectory(given.dir.parent)
     try:
         with folder.lock("machine.lock", wait=False):

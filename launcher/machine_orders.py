@@ -3,10 +3,10 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
+from cluster.engine import engine_called
+from cluster.processes import DesiredState, ProcessStatus
 from launcher.local_cluster import DeploymentSpec, ProcessSpec, Stage
-from launcher.plan import DesiredState, ProcessStatus
 from proto import machines_pb2 as pb
-from volume.database import engine_called
 from volume.ids import MAIN_VOLUME
 
 

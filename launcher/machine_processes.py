@@ -4,15 +4,15 @@ import asyncio
 import random
 from typing import Final
 
+from cluster.engine import EngineName
+from cluster.processes import plan_processes
 from launcher.engine_fetches import EngineFetches
 from launcher.local_cluster import DataDirectory, ProcessSpec, Stage
 from launcher.local_processes import SETTLE_S_MAX, ProcessSupervisor
 from launcher.machine_orders import must_end, with_assignment
 from launcher.nursery import ForkServer
-from launcher.plan import plan_processes
 from proto import machines_pb2 as pb
 from runtime.clock import RealClock
-from volume.database import EngineName
 
 _LAST_WORDS_S: Final = 5.0
 """When the whole deployment stops: how long the leader has to notify all machines and the operator."""

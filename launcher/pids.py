@@ -15,8 +15,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, Protocol
 
+from cluster.processes import Action
 from launcher.local_cluster import DataDirectory
-from launcher.plan import Action
 from runtime.installation import IMPORT_ROOT
 
 SIGNALS: Final = {Action.PAUSE: signal.SIGSTOP, Action.RESUME: signal.SIGCONT, Action.KILL: signal.SIGKILL}

@@ -13,13 +13,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from cluster.processes import Action, plan_processes
 from launcher import pids
 from launcher.command_lines import supervisor_command_line
 from launcher.local_cluster import CONTROL_LOCK, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
-from launcher.plan import Action, plan_processes
-from runtime import events, lifecycle
+from runtime import lifecycle, logs
 from runtime.clock import RealClock
 
 _GRACE_S: Final = 1.0
@@ -88,7 +88,7 @@ def main() -> int:
     parser.add_argument("--id", required=True)
     parser.add_argument("--dir", required=True, type=Path, help="for its log, inside the data directory")
     given = parser.parse_args()
-    events.configure(given.dir / "log" / f"{given.id}.log")
+    logs.configure(given.dir / "log" / f"{given.id}.log")
     return lifecycle.run(lambda stopping: _serve(DataDirectory(given.dir.parent), stopping))
 
 

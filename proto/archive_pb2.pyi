@@ -20,7 +20,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class ObjectAccess(_message.Message):
-    """runtime/object_access.py. Only requests contain it, and nobody logs it."""
+    """runtime/objects/access.py. Only requests contain it, and nobody logs it."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -35,7 +35,7 @@ Global___CapacityReply: _TypeAlias = CapacityReply  # noqa: Y015
 
 @_typing.final
 class Capacity(_message.Message):
-    """volume/capacity.py explains these fields. In a request, what is not set stays as it is."""
+    """cluster/capacity.py explains these fields. In a request, what is not set stays as it is."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -102,7 +102,7 @@ Global___Capacity: _TypeAlias = Capacity  # noqa: Y015
 
 @_typing.final
 class Scaling(_message.Message):
-    """volume/capacity.py explains these fields."""
+    """cluster/capacity.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -1060,7 +1060,7 @@ Global___GetEndpointsReply: _TypeAlias = GetEndpointsReply  # noqa: Y015
 
 @_typing.final
 class ClusterRoute(_message.Message):
-    """volume/endpoint.py explains these fields."""
+    """cluster/endpoint.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -62,7 +62,7 @@ Global___GetLoginRequest: _TypeAlias = GetLoginRequest  # noqa: Y015
 
 @_typing.final
 class GetLoginReply(_message.Message):
-    """LoginRules in volume/database.py explains these fields."""
+    """LoginRules in cluster/engine.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -194,7 +194,7 @@ Global___AttendRequest: _TypeAlias = AttendRequest  # noqa: Y015
 
 @_typing.final
 class Options(_message.Message):
-    """volume/options.py explains these fields."""
+    """cluster/parameters.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -408,7 +408,7 @@ Global___ReadLogReply: _TypeAlias = ReadLogReply  # noqa: Y015
 
 @_typing.final
 class GroupOrders(_message.Message):
-    """volume/writer_group.py explains these fields."""
+    """cluster/writer_group.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1126,7 +1126,7 @@ Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
 
 @_typing.final
 class EngineUpgrade(_message.Message):
-    """EngineUpgrade in volume/database.py explains these fields."""
+    """EngineUpgrade in cluster/engine.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1217,7 +1217,7 @@ Global___CapacityStatus: _TypeAlias = CapacityStatus  # noqa: Y015
 
 @_typing.final
 class Counts(_message.Message):
-    """volume/counts.py explains these fields."""
+    """cluster/usage.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1262,7 +1262,7 @@ Global___Counts: _TypeAlias = Counts  # noqa: Y015
 
 @_typing.final
 class MemberStatus(_message.Message):
-    """An instance as a member of a writer group (volume/writer_group.py)."""
+    """An instance as a member of a writer group (cluster/writer_group.py)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1414,7 +1414,7 @@ Global___InspectSessionRequest: _TypeAlias = InspectSessionRequest  # noqa: Y015
 
 @_typing.final
 class SessionFacts(_message.Message):
-    """SessionFacts in volume/database.py explains these fields."""
+    """SessionFacts in cluster/engine.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

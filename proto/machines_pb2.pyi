@@ -372,7 +372,7 @@ class ReportReply(_message.Message):
     def control_planes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def removed_machines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """this and the next one: for the policy of runtime/tls.py"""
+        """this and the next one: for the policy of runtime/tls/directory.py"""
 
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -33,7 +33,7 @@ Global___LocateRequest: _TypeAlias = LocateRequest  # noqa: Y015
 
 @_typing.final
 class LocateReply(_message.Message):
-    """The port of streams (runtime/socket_stream.py). Only in release 0.1.0 is it another one than that of gRPC."""
+    """The port of streams (runtime/rpc/socket_stream.py). Only in release 0.1.0 is it another one than that of gRPC."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -863,7 +863,7 @@ class RestoreSegmentRequest(_message.Message):
     LSN_FIELD_NUMBER: _builtins.int
     TIMELINE_FIELD_NUMBER: _builtins.int
     recipe: _builtins.bytes
-    """a GroupRecipe (archive/recipes.py) in an envelope"""
+    """a GroupRecipe (backup/restore_plan.py) in an envelope"""
     lsn: _builtins.int
     """the last commit that is restored"""
     timeline: _builtins.bytes

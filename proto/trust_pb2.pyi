@@ -20,7 +20,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class Policy(_message.Message):
-    """runtime/tls.py explains the fields."""
+    """runtime/tls/directory.py explains the fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

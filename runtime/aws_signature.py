@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
-from runtime.objects import write_privately
+from runtime.objects.opening import write_privately
 from runtime.user_files import read_text
 from volume.errors import InvalidRequest
 

@@ -19,7 +19,7 @@ static inline long long clock_us(clockid_t clock) {
 
 static inline long long now_us(void) { return clock_us(CLOCK_MONOTONIC); }
 
-/* Messages: packets of stream_format.py around the protobuf encoding that our own processes produce.
+/* Messages: packets of runtime/rpc/stream_format.py around the protobuf encoding that our own processes produce.
  * The keys are those of AppendReply: https://protobuf.dev/programming-guides/encoding */
 
 enum { PACKET_HEAD = 5, PACKET_MESSAGE = 0 };

@@ -11,8 +11,8 @@ from typing import Final, cast
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from runtime.door import caller_at
-from runtime.lobby import PendingConnections
+from runtime.rpc.admission import caller_at
+from runtime.rpc.pending_connections import PendingConnections
 
 _REQUEST_BYTES_MAX: Final = 8192
 _REQUEST_S: Final = 5.0

@@ -8,10 +8,10 @@ import os
 from pathlib import Path
 from typing import Final
 
-from runtime.objects import write_privately
+from cluster.passwords import is_one_line
+from runtime.objects.opening import write_privately
 from runtime.user_files import read_text
 from volume.errors import InvalidRequest
-from volume.verifiers import is_one_line
 
 _KEEP_SPACES: Final = "\nkeep-spaces"
 

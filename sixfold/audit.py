@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
+from clients.access import RIGHTS
 from clients.as_json import json_object
-from clients.rights import RIGHTS
 from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed

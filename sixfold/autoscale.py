@@ -9,6 +9,7 @@ import typer
 
 from clients.capacity import CAPACITIES, scaling_from, scaling_message
 from clients.clusters import CLUSTERS
+from cluster.capacity import Load, Scaling
 from control_plane.decisions.scaling import COOLDOWN_S_MAX, READERS_MAX
 from proto.capacity_pb2 import CapacityReply, SetScalingRequest
 from proto.clusters_pb2 import DescribeReply, DescribeRequest
@@ -18,7 +19,6 @@ from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.times import format_duration, parse_duration
-from volume.capacity import Load, Scaling
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 

@@ -9,14 +9,14 @@ from typing import Annotated, Final
 
 import typer
 
-from archive.sealing import stored_key
-from archive.store import BackupStore
+from backup.encryption import stored_key
+from backup.store import BackupStore
 from clients.as_json import json_object
 from launcher.local_cluster import DataDirectory
 from proto import archive_pb2 as pb
-from runtime.master_key import KeySource
-from runtime.object_access import ARCHIVE_KEY, access_from_environment
-from runtime.objects import open_objects
+from runtime.encryption.master_key import KeySource
+from runtime.objects.access import ARCHIVE_KEY, access_from_environment
+from runtime.objects.opening import open_objects
 from sixfold.backup_snapshots import delete_snapshot, list_snapshots
 from sixfold.backup_verify import RestoreTest, verify
 from sixfold.catch_up import catch_up

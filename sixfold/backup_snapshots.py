@@ -7,11 +7,11 @@ import time
 
 import typer
 
-from archive.recipes import snapshot_called
-from archive.retention import without_ended_holds
-from archive.snapshots import without_snapshot
-from archive.store import BackupStore
-from archive.tidying import delete_unused
+from backup.pruning import delete_unused
+from backup.restore_plan import snapshot_called
+from backup.retention import without_ended_holds
+from backup.snapshots import without_snapshot
+from backup.store import BackupStore
 from sixfold.clusters import to_millisecond
 from sixfold.output import console, size_text
 from volume.commit_stamps import wall_us

@@ -13,14 +13,15 @@ from typing import Final, NamedTuple
 
 import typer
 
-from archive.checking import BackupVerifier, VerificationResult
-from archive.holds import RENEW_S, hold, release
-from archive.recipes import RestorePlan, plan_restore
-from archive.store import BackupStore
+from backup.locks import RENEW_S, hold, release
+from backup.restore_plan import RestorePlan, plan_restore
+from backup.store import BackupStore
+from backup.verification import BackupVerifier, VerificationResult
+from cluster.engine import EngineName
 from launcher.local_cluster import DataDirectory
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
-from runtime.master_key import KeySource
+from runtime.encryption.master_key import KeySource
 from sixfold.clusters import to_millisecond
 from sixfold.control_client import ControlClient
 from sixfold.engines import CLIENTS, bindir_of
@@ -31,7 +32,6 @@ from sixfold.output import console, counted, size_text
 from sixfold.ready import status_with_retry
 from sixfold.testing.temporary import reserved_ports, temporary_folder
 from volume.commit_stamps import wall_us
-from volume.database import EngineName
 from volume.quorum import COPIES
 
 _LOOK_S: Final = 0.5

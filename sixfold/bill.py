@@ -14,13 +14,13 @@ from rich.text import Text
 from api.bill.charges import Quantities, charges, totals
 from api.bill.metered import SERVERLESS, quantities
 from api.bill.prices import OWN_PRICES, BadPrices, Prices, read_prices
+from cluster.usage import SCALED
 from launcher.local_cluster import DataDirectory
 from proto.meter_pb2 import GetUsageReply, Usage
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console
-from volume.counts import SCALED
 
 USUAL_CLASS: Final = "db.r6g.large"
 _ACUS_MAX: Final = 256

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 import typer
 
 from clients.capacity import capacity_from
+from cluster.capacity import ACU_STEP, PAUSE_AFTER_S_MAX, check_capacity
 from proto.capacity_pb2 import Capacity, SetCapacityRequest
 from proto.status_pb2 import ClusterStatus
 from sixfold.control_client import ControlClient
@@ -17,7 +18,6 @@ from sixfold.pause_status import pause_lines
 from sixfold.ready import READY_S_MAX
 from sixfold.settings import is_taken
 from sixfold.times import parse_duration
-from volume.capacity import ACU_STEP, PAUSE_AFTER_S_MAX, check_capacity
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 

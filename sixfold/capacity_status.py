@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
+from cluster.capacity import LEAVE_S_MAX
 from proto import status_pb2 as pb
-from volume.capacity import LEAVE_S_MAX
 
 
 def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:

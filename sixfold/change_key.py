@@ -12,11 +12,11 @@ from typing import Annotated, Final
 
 import typer
 
-from archive.sealing import store_key, stored_key
+from backup.encryption import store_key, stored_key
 from launcher.local_cluster import DataDirectory
-from runtime.master_key import Encryption, KeySource
-from runtime.object_access import access_from_environment
-from runtime.objects import open_objects
+from runtime.encryption.master_key import Encryption, KeySource
+from runtime.objects.access import access_from_environment
+from runtime.objects.opening import open_objects
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.master_key import check_outside, key_source, make_if_missing, not_encrypted

@@ -7,12 +7,12 @@ import typer
 from rich import box
 from rich.table import Table
 
+from cluster.engine import engine_called
 from proto.control_pb2 import ClusterFacts, VolumeFacts
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console, size_text
 from sixfold.times import to_second
-from volume.database import engine_called
 
 
 def clusters(

@@ -16,6 +16,7 @@ from typing import Annotated
 
 import typer
 
+from cluster.engine import EngineName, engine_called
 from launcher.local_cluster import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.capacity import (
@@ -38,7 +39,6 @@ from sixfold.output import console
 from sixfold.ready import status_with_retry, until_writer_serves, wait_until_ready
 from sixfold.temporary_clone import TTL_S, deleted_at_exit
 from sixfold.times import format_duration, parse_duration, parse_time, to_second
-from volume.database import EngineName, engine_called
 from volume.errors import LsnCollected, no_such_cluster
 from volume.ids import MAIN_VOLUME
 

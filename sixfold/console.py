@@ -16,19 +16,19 @@ from typing import Annotated, Final
 
 import typer
 
+from cluster.roles import KEY_PREFIX, aws_secret_of, key_id_of
 from launcher import pids
 from launcher.local_cluster import DataDirectory
 from runtime.addresses import address_at, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION, AccessKey, read_access_key
 from runtime.deployment import wrong_deployment
-from runtime.objects import write_privately
+from runtime.objects.opening import write_privately
 from sixfold.api_access import parse_api, url_of
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.hints import command
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, token_in_environment
 from sixfold.settings import is_taken
-from volume.rights import KEY_PREFIX, aws_secret_of, key_id_of
 
 ANSWER_S_MAX: Final = 30.0
 """This is generous because the API server imports its libraries when its first client connects."""

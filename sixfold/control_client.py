@@ -19,8 +19,11 @@ from clients.meter import METER
 from clients.regions import REGIONS, region_state_from
 from clients.restores import RESTORES
 from clients.service import Reply, Service
+from cluster.endpoint import Endpoint
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
+from cluster.regions import RegionState
 from control_plane.decisions.model import Instance, InstanceReport, WriterTerm
-from launcher.plan import DesiredState
 from proto import control_pb2 as pb
 from proto import instance_pb2, machines_pb2, regions_pb2
 from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest
@@ -43,14 +46,11 @@ from proto.meter_pb2 import GetUsageReply, GetUsageRequest
 from proto.restore_pb2 import RestoreReply, RestoreRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.deployment import ID_METHOD, wrong_deployment
-from runtime.object_access import ObjectStoreAccess
-from runtime.transport import Transport
+from runtime.objects.access import ObjectStoreAccess
+from runtime.rpc.transport import Transport
 from sixfold.errors import OlderCluster
-from volume.database import EngineName
-from volume.endpoint import Endpoint
 from volume.errors import DeadlineExceeded, InvalidRequest, NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
-from volume.regions import RegionState
 
 T = TypeVar("T")
 
@@ -146,7 +146,7 @@ class ControlClient:
 
     def meet(self) -> None:
         """Verify that the peer belongs to the join token's deployment, without sending the token's secret."""
-        from runtime.tls_by_token import TlsByToken
+        from runtime.rpc.tls_by_token import TlsByToken
 
         self._run(lambda _: TlsByToken(self._where.token).client_context(self._address))
 
@@ -366,9 +366,9 @@ class ControlClient:
     def _run_with_transport(self, ask: Callable[[Transport], Awaitable[T]]) -> T:
         # The transport is slow to import. `sixfold --help` does not need it, and `sixfold up` starts
         # processes meanwhile.
-        from runtime.socket_stream import PING_S
-        from runtime.socket_transport import SocketTransport
-        from runtime.tls import Tls
+        from runtime.rpc.socket_stream import PING_S
+        from runtime.rpc.socket_transport import SocketTransport
+        from runtime.tls.directory import Tls
 
         async def run() -> T:
             if self._transport is not None and time.monotonic() - self._left_s > PING_S:

@@ -9,6 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
+from cluster.engine import EngineName
 from sixfold.demo_client import Client
 from sixfold.engines import EngineOption, fetch
 from sixfold.errors import CommandFailed
@@ -16,7 +17,6 @@ from sixfold.output import console
 from sixfold.testing import Cluster, temporary_cluster
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS
-from volume.database import EngineName
 
 _ROWS: Final = 100_000
 _MAKE_ORDERS: Final = {

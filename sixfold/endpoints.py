@@ -8,6 +8,14 @@ import typer
 from rich import box
 from rich.table import Table
 
+from cluster.endpoint import (
+    GATEWAY_ENDPOINT,
+    READER_ENDPOINT,
+    SAME_PORT_READER_ENDPOINT,
+    WRITER_ENDPOINT,
+    BalancingPolicy,
+    Endpoint,
+)
 from endpoints.choice import rank_targets, readers_or_writer
 from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
 from runtime.addresses import host_and_port
@@ -16,14 +24,6 @@ from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.region_status import follows
-from volume.endpoint import (
-    GATEWAY_ENDPOINT,
-    READER_ENDPOINT,
-    SAME_PORT_READER_ENDPOINT,
-    WRITER_ENDPOINT,
-    BalancingPolicy,
-    Endpoint,
-)
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 

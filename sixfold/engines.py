@@ -11,6 +11,7 @@ from urllib.parse import quote
 import typer
 
 from clients.instance import login_from
+from cluster.engine import EngineName, Login, engine_called
 from db_instance.engines import programs
 from launcher.local_cluster import DataDirectory
 from proto import status_pb2 as pb
@@ -19,7 +20,6 @@ from runtime.password_file import read_password
 from sixfold.errors import CommandFailed
 from sixfold.mysql import client as mysql
 from sixfold.postgres import client as postgres
-from volume.database import EngineName, Login, engine_called
 
 
 class EngineClient(Protocol):

@@ -13,10 +13,10 @@ from typing import Annotated, Final
 
 import typer
 
+from cluster.processes import Action, DesiredState, ProcessStatus, plan_processes
 from launcher import pids
 from launcher.command_lines import command_line
 from launcher.local_cluster import CONTROL_LOCK, MACHINE, DataDirectory, DeploymentSpec, ProcessSpec
-from launcher.plan import Action, DesiredState, ProcessStatus, plan_processes
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address

@@ -11,13 +11,14 @@ from typing import Annotated, Final
 
 import typer
 
-from archive.recipes import RestorePlan, plan_restore
-from archive.store import BackupStore
+from backup.restore_plan import RestorePlan, plan_restore
+from backup.store import BackupStore
 from clients.regions import FIRST_REGION_STATE
+from cluster.regions import Region, RegionState
 from launcher.local_cluster import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
-from runtime.object_access import ObjectStoreAccess
-from runtime.objects import open_objects
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.opening import open_objects
 from runtime.password_file import password_in_environment, write_password
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -34,7 +35,6 @@ from sixfold.up import BasePort, MySql, Postgres, Set, engine_options
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
-from volume.regions import Region, RegionState
 
 _BACKUP_S: Final = 20.0
 _LOOK_S: Final = 0.5

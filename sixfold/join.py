@@ -14,8 +14,8 @@ from launcher.machine_orders import with_settings
 from proto import machines_pb2 as pb
 from runtime.addresses import PORT_MAX, address_at, host_and_port, is_loopback
 from runtime.aws_signature import KEY_FILE
-from runtime.master_key import KeySource
-from runtime.objects import write_privately
+from runtime.encryption.master_key import KeySource
+from runtime.objects.opening import write_privately
 from runtime.password_file import write_password
 from runtime.user_files import UserFile, chunks_of, decode_text
 from sixfold.control_client import ControlClient, ControlTarget
@@ -101,7 +101,7 @@ def join(
 
 def _has_own_deployment(folder: DataDirectory, other: TypedAddress) -> bool:
     """Return whether `sixfold up` has created a deployment here that `other` does not belong to."""
-    from runtime.tls import read_policy  # slow to import
+    from runtime.tls.directory import read_policy  # slow to import
 
     machine = folder.load().machine
     if machine is None:
@@ -144,8 +144,8 @@ def _join(
     """Join the deployment. cluster.json is written last, and until then the same join token can be used
     again.
     """
-    from runtime.certificates import make_key, make_request  # slow to import
-    from runtime.tls import write_identity
+    from runtime.tls.certificates import make_key, make_request  # slow to import
+    from runtime.tls.directory import write_identity
 
     control = _find_control(other, token)
     host, port = host_and_port(control.address)

@@ -28,11 +28,11 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
+from cluster.engine import EngineName
 from launcher.local_cluster import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
 from runtime.addresses import PORT_MAX, host_and_port
 from sixfold.errors import CommandFailed
-from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import SEGMENT_SIZE_BYTES
 

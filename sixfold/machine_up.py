@@ -6,9 +6,9 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from cluster.processes import DesiredState
 from launcher import pids
 from launcher.local_cluster import CONTROL_PORTS, MACHINE, DataDirectory, DeploymentSpec, MachineSpec, Stage
-from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from runtime.addresses import address_at
 from runtime.password_file import password_in_environment, read_password, write_password
@@ -103,7 +103,7 @@ def found(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
     """Convert a stopped loopback deployment into the first of several machines. After an interruption, call
     this again.
     """
-    from runtime.certificates import found_cluster  # slow to import
+    from runtime.tls.certificates import found_cluster  # slow to import
 
     assert settings.listen is not None
     machine = MachineSpec(FIRST_NAME, settings.az or "az1", settings.listen, Stage.FOUNDING, is_first=True)

@@ -9,12 +9,12 @@ from typing import Annotated
 
 import typer
 
-from archive.sealing import archive_key, stored_key
+from backup.encryption import archive_key, stored_key
 from launcher.local_cluster import DataDirectory
-from runtime.master_key import Encryption, KeySource, WrappedKey
-from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
-from runtime.objects import open_objects, write_privately
-from runtime.sealed import KEY_BYTES, Key
+from runtime.encryption.ciphers import KEY_BYTES, Key
+from runtime.encryption.master_key import Encryption, KeySource, WrappedKey
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
+from runtime.objects.opening import open_objects, write_privately
 from sixfold.errors import CommandFailed
 
 MasterKeyFile = Annotated[

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+from cluster.processes import DesiredState
 from launcher.local_cluster import DataDirectory
-from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
 from sixfold.control_client import ControlClient

@@ -4,11 +4,11 @@ import re
 from typing import Final
 from urllib.parse import parse_qs, urlsplit
 
+from cluster.engine import EngineName
+from cluster.regions import Region
 from runtime.addresses import host_and_port
 from sixfold.errors import CommandFailed
 from sixfold.layout import BASE_PORT, BASE_PORTS, cluster_spec
-from volume.database import EngineName
-from volume.regions import Region
 
 _SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")
 _NO_PASSWORD: Final = "remove the password from the URL, and put it in SIXFOLD_PASSWORD"

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from clients.as_json import json_object
+from cluster.regions import PrimaryTerm, RegionState
 from proto import regions_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.disabled import print_disabled
@@ -17,7 +18,6 @@ from sixfold.output import console
 from sixfold.ready import READY_S_MAX, status_with_retry
 from sixfold.region_status import backup_warning, exact_time, region_notes, regions_table
 from sixfold.times import parse_duration
-from volume.regions import PrimaryTerm, RegionState
 
 _NO_LIMIT: Final = ("off", "none")
 

@@ -2,6 +2,7 @@
 
 import time
 
+from cluster.engine import EngineName, StaleIndex
 from launcher.local_cluster import DataDirectory
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -10,7 +11,6 @@ from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.output import console
 from sixfold.ready import resume_and_wait
-from volume.database import EngineName, StaleIndex
 from volume.ids import MAIN_VOLUME
 
 

@@ -13,15 +13,15 @@ from typing import Annotated, Final
 
 import typer
 
-from archive.contents import BackupIndex, ClusterProperties
-from archive.recipes import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
-from archive.store import BackupStore
+from backup.contents import BackupIndex, ClusterProperties
+from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
+from backup.store import BackupStore
 from control_plane.decisions.rules import check_name
 from launcher.local_cluster import AWAITS_RESTORE, DataDirectory, DeploymentSpec
 from proto.status_pb2 import ClusterStatus
-from runtime.master_key import KeySource
-from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess
-from runtime.objects import open_objects
+from runtime.encryption.master_key import KeySource
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.objects.opening import open_objects
 from sixfold.clusters import At, clone, moment_us, to_millisecond
 from sixfold.control_client import ControlClient
 from sixfold.disabled import AsJson, print_disabled, print_json, text_output

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from clients.trust import CONTROL_FILE, TRUST, policy_from
+from clients.pki import CONTROL_FILE, TRUST, policy_from
 from proto import trust_pb2 as pb
-from runtime.tls import AUTHORITY_FILE, KEY_FILE, ca_hash, write_identity, write_policy, write_whole
+from runtime.tls.directory import AUTHORITY_FILE, KEY_FILE, ca_hash, write_identity, write_policy, write_whole
 from runtime.user_files import chunks_of, decode_text
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -55,7 +55,7 @@ def _certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) ->
     """Obtain a certificate. An existing key is kept, so that running processes never see a mismatched
     certificate.
     """
-    from runtime.certificates import make_key, make_request  # a large import
+    from runtime.tls.certificates import make_key, make_request  # a large import
 
     key = (folder / KEY_FILE).read_text() if (folder / KEY_FILE).exists() else make_key()
     try:

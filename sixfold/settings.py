@@ -7,8 +7,9 @@ import sys
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
 from launcher.local_cluster import DataDirectory, DeploymentSpec
-from launcher.plan import DesiredState
 from runtime.addresses import host_and_port
 from runtime.installation import module_name
 from sixfold.engines import CLIENTS, bindir_of, fetch
@@ -17,7 +18,6 @@ from sixfold.hints import command
 from sixfold.layout import BASE_PORTS, cluster_spec, listeners, moved, with_api, with_readers
 from sixfold.stop import running
 from sixfold.writers import check_writers, writers_of
-from volume.database import EngineName
 from volume.limits import SEGMENT_SIZE_BYTES
 
 

@@ -8,6 +8,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from cluster.engine import EngineName
 from launcher.local_cluster import DataDirectory, LocalClusterError
 from sixfold.control_client import ControlClient
 from sixfold.engines import bindir_of
@@ -15,7 +16,6 @@ from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, control_address
 from sixfold.output import console
 from sixfold.settings import Settings
-from volume.database import EngineName
 from volume.errors import VolumeError
 
 

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from cluster.engine import EngineName, Login, engine_called
 from launcher import pids
 from launcher.local_cluster import DataDirectory
 from proto.status_pb2 import ClusterStatus
@@ -16,7 +17,6 @@ from sixfold.ready import resume_and_wait
 from sixfold.region_status import follows
 from sixfold.settings import is_taken
 from sixfold.status import ask_instances, status_of
-from volume.database import EngineName, Login, engine_called
 from volume.ids import MAIN_VOLUME
 
 

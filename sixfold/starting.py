@@ -7,12 +7,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from cluster.processes import DesiredState
 from launcher import pids
 from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
 from launcher.etcd_folder import EtcdFiles
 from launcher.local_cluster import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
-from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from runtime.aws_signature import KEY_FILE, ensure_access_key
 from sixfold import machine_up

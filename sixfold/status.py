@@ -11,10 +11,11 @@ import typer
 from rich.text import Text
 
 from clients.as_json import json_object
+from cluster.engine import engine_called
+from cluster.processes import DesiredState
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.local_cluster import DataDirectory, ProcessSpec
-from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from proto.archive_pb2 import BackupStatus
 from sixfold.control_client import ControlClient
@@ -26,7 +27,6 @@ from sixfold.region_status import regions_table
 from sixfold.status_tables import changes_table, instances_table, processes_table, segments_table
 from sixfold.status_warnings import warnings
 from sixfold.writers import members_table, who_writes
-from volume.database import engine_called
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 

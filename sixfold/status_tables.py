@@ -7,10 +7,10 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
+from cluster.engine import EngineName
 from control_plane.decisions.model import InstanceReport
 from proto import status_pb2 as pb
 from sixfold.output import size_text
-from volume.database import EngineName
 from volume.quorum import COPIES
 from volume.segment_state import SegmentState
 

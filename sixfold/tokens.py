@@ -7,14 +7,14 @@ import typer
 from rich.table import Table
 from rich.text import Text
 
+from clients.access import RIGHTS
 from clients.as_json import json_object
-from clients.rights import RIGHTS
+from cluster.roles import TOKEN, aws_secret_of, key_id_of, right_called
 from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.output import console, counted
 from sixfold.times import parse_duration, to_second
-from volume.rights import TOKEN, aws_secret_of, key_id_of, right_called
 
 _LIFETIME: Final = "30 days"
 _SECONDS_MAX: Final = 2**63

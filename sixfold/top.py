@@ -8,6 +8,7 @@ from rich.console import Group
 from rich.live import Live
 from rich.text import Text
 
+from cluster.engine import engine_called
 from launcher.local_cluster import DataDirectory
 from proto import status_pb2 as pb
 from sixfold.machine_status import machines_table
@@ -17,7 +18,6 @@ from sixfold.status import status_of
 from sixfold.status_tables import instances_table, processes_table
 from sixfold.status_warnings import warnings
 from sixfold.writers import who_writes
-from volume.database import engine_called
 from volume.ids import MAIN_VOLUME
 
 EVERY_S: Final = 1.0

@@ -10,8 +10,10 @@ from typing import Annotated, Final
 import typer
 
 from clients.capacity import capacity_from
+from cluster.engine import EngineName, Login
+from cluster.processes import DesiredState
+from cluster.writer_group import MEMBERS_MAX
 from launcher.local_cluster import DataDirectory, DeploymentSpec
-from launcher.plan import DesiredState
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
 from sixfold import machine_up
@@ -44,7 +46,6 @@ from sixfold.status import status_of
 from sixfold.status_warnings import warnings
 from sixfold.staying import run_in_foreground
 from sixfold.stop import stop
-from volume.database import EngineName, Login
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import (
@@ -55,7 +56,6 @@ from volume.limits import (
     PAGE_SIZE_BYTES,
     SEGMENT_BYTES_MAX,
 )
-from volume.writer_group import MEMBERS_MAX
 
 SEGMENT_BYTES_MIN: Final = 64 * 1024
 

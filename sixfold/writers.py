@@ -6,14 +6,14 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
+from cluster.engine import EngineName
+from cluster.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_MIN, MemberState
 from launcher.local_cluster import DeploymentSpec
 from proto import status_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from volume.database import EngineName
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
-from volume.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_MIN, MemberState
 
 
 def writers_of(spec: DeploymentSpec) -> int:

@@ -8,18 +8,18 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from clients.trust import with_tls_renewal
-from runtime import events
+from clients.pki import with_tls_renewal
+from runtime import logs
 from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
 from runtime.disk import RealDisk, held
-from runtime.keyring import Keyring
+from runtime.encryption.master_key import add_encryption_option, cluster_key
 from runtime.lifecycle import run
-from runtime.master_key import add_encryption_option, cluster_key
 from runtime.metrics import serve_metrics
-from runtime.socket_transport import SocketTransport
-from runtime.tls import add_tls_option
+from runtime.objects.keyring import Keyring
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.directory import add_tls_option
 from storage_node.metrics import registry_of
 from storage_node.native_append import native_append
 from storage_node.node import StorageNode
@@ -50,7 +50,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
-    log = events.get_logger("storage_node")
+    log = logs.get_logger("storage_node")
     transport = SocketTransport(arguments.tls, unused_s=_UNUSED_S, deployment=arguments.deployment)
     with ExitStack() as until_stopped:
         try:
@@ -94,7 +94,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
 
 def main() -> int:
     arguments = parse_arguments()
-    events.configure(arguments.dir / "log" / f"{arguments.id}.log")
+    logs.configure(arguments.dir / "log" / f"{arguments.id}.log")
     return run(with_tls_renewal(lambda stopping: serve(arguments, stopping), arguments.tls))
 
 

@@ -5,8 +5,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from archive.store import BackupStore
-from runtime.keyring import Keyring
+from backup.store import BackupStore
+from runtime.objects.keyring import Keyring
 from storage_node.layers.remote import CHUNK_BYTES, Chunk, ChunkId, ChunksMissing
 from volume.errors import StoreUnavailable, VolumeBusy, VolumeError
 from volume.limits import CALL_TIMEOUT_S, MIB

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from storage_node import layer_changes
 from storage_node.cold_chunks import (
     WORTH_SHARE,

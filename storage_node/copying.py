@@ -15,8 +15,8 @@ from typing import Final
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
 from runtime.disk import File, UncachedFile
-from runtime.events import get_logger
-from runtime.transport import Stream, Transport
+from runtime.logs import get_logger
+from runtime.rpc.transport import Stream, Transport
 from storage_node import layer_changes
 from storage_node.layers.coverage import Coverage, Identity, LayerInfo
 from storage_node.layers.layer_file import LAYER_FORMAT

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from runtime.disk import File
-from runtime.transport import Stream
+from runtime.rpc.transport import Stream
 from storage_node.bulk_file import BULK_FRAME_BYTES
 from storage_node.flusher import Flusher
 from storage_node.segment_host import SegmentHost

@@ -10,9 +10,9 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from archive.contents import PART_BYTES
+from backup.contents import PART_BYTES
 from runtime.disk import File
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
 from storage_node.copying import Copier

@@ -16,9 +16,9 @@ from typing import Final
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
 from runtime.clock import until_tick
-from runtime.events import get_logger
-from runtime.storage_messages import membership_message, membership_of
-from runtime.transport import Transport
+from runtime.logs import get_logger
+from runtime.rpc.storage_messages import membership_message, membership_of
+from runtime.rpc.transport import Transport
 from storage_node import segment_reads
 from storage_node.copying import Copier, pick_source
 from storage_node.layers.layer_file import LAYER_FORMAT

@@ -31,7 +31,7 @@ from functools import cached_property, partial
 from typing import Final
 
 from runtime.disk import TOO_MANY_FILES, Disk, File, UncachedFile, tell_end
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from storage_node.bulk_file import BulkFile
 from storage_node.layers.layer_file import HOT_LOG_MAGIC, LAYER_MAGIC
 from volume.errors import CorruptRecord, UnknownFormat

@@ -5,7 +5,7 @@ from typing import cast
 
 from runtime.disk import QUICK_SYNC_S
 from runtime.fast_path import LoopMonitor
-from runtime.socket_stream import SocketStream
+from runtime.rpc.socket_stream import SocketStream
 from storage_node.fast_append import AppendGrant, AppendReport, RunAppend
 
 

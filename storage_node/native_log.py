@@ -16,7 +16,7 @@ except ImportError:
 
 
 def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:
-    """The twin is the function of this name in runtime/log_messages.py. It copies each frame four times, and C once."""
+    """The twin is the function of this name in runtime/rpc/log_messages.py. It copies each frame four times, and C once."""
     if native is None or (found := native.read_log(message, BODY_BYTES_MAX)) is None:
         return None
     frames, vdl, read_floor = found

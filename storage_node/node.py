@@ -11,9 +11,9 @@ from typing import Final
 
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.disk import Disk
-from runtime.events import get_logger
-from runtime.keyring import Keyring
-from runtime.transport import Transport
+from runtime.logs import get_logger
+from runtime.objects.keyring import Keyring
+from runtime.rpc.transport import Transport
 from runtime.uninterrupted import runs_to_its_end
 from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads

@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from archive.recipes import GroupRestorePlan
-from archive.store import BackupStore
-from runtime.events import get_logger
+from backup.restore_plan import GroupRestorePlan
+from backup.store import BackupStore
+from runtime.logs import get_logger
 from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
 from storage_node.hot_log import SegmentKey

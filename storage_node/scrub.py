@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from runtime.disk import Readable, UncachedFile
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from storage_node.copying import Copier
 from storage_node.flusher import Flusher
 from storage_node.hot_log import LogFile

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from runtime.disk import Disk
-from runtime.sealed import Key
-from runtime.sealed_disk import EncryptedDisk, check_key
+from runtime.encryption.ciphers import Key
+from runtime.encryption.encrypted_disk import EncryptedDisk, check_key
 from storage_node.manifest import MANIFEST
 
 

@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from archive import envelope
+from backup import envelope
+from cluster.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from control_plane.decisions.health import GONE_AFTER_S
 from control_plane.decisions.model import WINDOW_S
 from control_plane.metadata import sqlite_store
@@ -17,7 +18,10 @@ from db_instance import reader
 from db_instance.files import superblock
 from launcher import etcd_folder, local_cluster
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
-from runtime import keyring, master_key, sealed_disk, socket_transport, stream_format, tls
+from runtime.encryption import encrypted_disk, master_key
+from runtime.objects import keyring
+from runtime.rpc import socket_transport, stream_format
+from runtime.tls import directory as tls_directory
 from sixfold import layout
 from sixfold.endpoints import ADDED_PORTS
 from storage_node import compactor, hot_log, manifest, scrub
@@ -25,7 +29,6 @@ from storage_node.layers import layer_file
 from tests.docs_commands import command_reference
 from tests.docs_environment import environment_reference
 from volume import frame, limits, timeline
-from volume.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from volume_client.local import index
 
 ROOT: Final = Path(__file__).resolve().parent.parent
@@ -137,8 +140,8 @@ def format_rows() -> Rows:
         ("backup index", "[backup location](../operate/backup.md)", envelope, "INDEX_FORMAT"),
         ("base backup and log chunk", "backup location", envelope, "ARCHIVE_FORMAT"),
         ("credentials for object stores", "`object-keys.json`", keyring, "_FORMAT"),
-        ("TLS policy and revocations", "`tls/policy.json`", tls, "POLICY_FORMAT"),
-        ("encrypted file", "each file of an encrypted `s1/`", sealed_disk, "ENCRYPTED_FORMAT"),
+        ("TLS policy and revocations", "`tls/policy.json`", tls_directory, "POLICY_FORMAT"),
+        ("encrypted file", "each file of an encrypted `s1/`", encrypted_disk, "ENCRYPTED_FORMAT"),
         ("wrapped key", "`encryption.json`; `key` in a backup", master_key, "KEY_FORMAT"),
         ("stream", "network", stream_format, "STREAM_FORMAT"),
         ("messages of `proto/`", "network", socket_transport, "PROTOCOL"),

@@ -1,1 +1,1 @@
-"""Types and computations that all services share. Pure: no sockets, files, clocks or random numbers."""
+"""The volume's log, pages, quorums and recovery. Pure: no sockets, files, clocks or random numbers."""

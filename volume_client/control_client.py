@@ -7,8 +7,8 @@ from google.protobuf.message import Message
 
 from clients.control import CONTROL
 from proto import control_pb2
-from runtime.storage_messages import membership_of
-from runtime.transport import Transport
+from runtime.rpc.storage_messages import membership_of
+from runtime.rpc.transport import Transport
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.limits import CALL_TIMEOUT_S, PAGE_SIZE_BYTES
 from volume.quorum_set import QuorumSet

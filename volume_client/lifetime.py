@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import Internal, PeerUnavailable, VolumeError
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import QuorumLost, StaleEpoch, StaleMembership, VolumeError
 from volume.ids import LSN_ZERO, GroupId, Lsn
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM

@@ -4,8 +4,8 @@ from typing import Final, NamedTuple
 
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
-from runtime.storage_messages import tail_of
-from runtime.transport import Stream, Transport
+from runtime.rpc.storage_messages import tail_of
+from runtime.rpc.transport import Stream, Transport
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.quorum_set import Member

@@ -77,7 +77,7 @@ class ReadSnapshot:
         return self._lifetime.ended
 
     def traffic(self) -> tuple[int, int, int]:
-        """Pages read, writes and bytes of log, as in volume/counts.py."""
+        """Pages read, writes and bytes of log, as in cluster/usage.py."""
         return self._chooser.pages_read, 0, 0
 
     def pages_in_memory(self) -> list[PageNumber]:

@@ -7,8 +7,8 @@ from typing import Final
 
 from api.bill.charges import Quantities
 from api.bill.prices import Prices
+from cluster.usage import SCALED
 from proto.meter_pb2 import Usage
-from volume.counts import SCALED
 from volume.limits import GIB
 
 SERVERLESS: Final = "db.serverless"

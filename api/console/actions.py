@@ -12,13 +12,13 @@ from api.console.sql import run_sql
 from api.console.state import state
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
+from cluster.roles import Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb
-from runtime import events
+from runtime import logs
 from volume.limits import TIER_USUAL
-from volume.rights import Action
 
-log = events.get_logger("console")
+log = logs.get_logger("console")
 
 SLOW_S_MAX: Final = 40.0
 """The slowest calls stop processes, search for a restore point, or wait for a writer's final checkpoint."""

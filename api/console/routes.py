@@ -20,12 +20,12 @@ from api.console.actions import perform
 from api.console.sessions import CODE_S, SESSION_S, ConsoleSession, ConsoleSessions
 from api.errors import ApiError, invalid
 from api.plane import Caller, ControlClient
-from runtime import events
+from cluster.roles import Principal
+from runtime import logs
 from runtime.aws_signature import BadSignature, SignatureScope
 from volume.errors import DeadlineExceeded, LsnCollected, NotAllowed, PeerUnavailable, VolumeError
-from volume.rights import Principal
 
-log = events.get_logger("console")
+log = logs.get_logger("console")
 
 REQUEST_BYTES_MAX: Final = 256 * 1024
 

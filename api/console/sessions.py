@@ -10,7 +10,7 @@ import hashlib
 import secrets
 from typing import Final, NamedTuple
 
-from volume.rights import KEY_HOLDER, Principal
+from cluster.roles import KEY_HOLDER, Principal
 
 CODE_S: Final = 120
 SESSION_S: Final = 12 * 3600

@@ -9,12 +9,12 @@ from api.console.sql_output import RUN_S_MAX, SqlOutput
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
 from api.waking import resume
+from cluster.engine import EngineName, Login
 from launcher.local_cluster import DataDirectory
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus, Instance
 from runtime.password_file import read_password
-from volume.database import EngineName, Login
 
 RUNS_MAX: Final = 8
 

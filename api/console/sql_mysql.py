@@ -8,8 +8,8 @@ import aiomysql
 
 from api.console.sql_output import ROLLED_BACK, SqlOutput
 from api.data.mysql import unverified_tls
+from cluster.engine import Login
 from runtime.addresses import host_and_port
-from volume.database import Login
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200

@@ -10,8 +10,8 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 
 from api.console.sql_output import ROLLED_BACK, RUN_S_MAX, SqlOutput, StatementResult
+from cluster.engine import Login
 from runtime.addresses import host_and_port
-from volume.database import Login
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200

@@ -12,12 +12,12 @@ from api.errors import ApiError
 from api.plane import ControlClient
 from api.waking import is_resuming
 from clients.as_json import json_object
+from cluster.roles import Action, Principal, may
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from volume.ids import MAIN_VOLUME
 from volume.quorum import WRITE_QUORUM
-from volume.rights import Action, Principal, may
 
 LOOK_S_MAX: Final = 3.0
 FAILOVERS_MAX: Final = 5

@@ -6,7 +6,7 @@ import hmac
 import re
 from typing import Final
 
-from volume.verifiers import sasl_prepared
+from cluster.passwords import sasl_prepared
 
 _SCRAM: Final = re.compile(r"SCRAM-SHA-256\$(\d+):([^$]+)\$([^:]+):.+")
 

@@ -23,7 +23,7 @@ from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_la
 from api.data.session import Account, connection_lost, unavailable, without_password
 from api.data.tap import LibpqRelay
 from api.errors import ApiError
-from volume.database import Login
+from cluster.engine import Login
 
 _CANCEL_S: Final = 2
 _CHANGES: Final = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")

@@ -16,9 +16,9 @@ from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
 from api.plane import ControlClient
 from api.records import Fields
+from cluster.roles import Action
 from runtime.aws_signature import SignatureScope
 from volume.errors import NotAllowed, VolumeError
-from volume.rights import Action
 
 _STATUS: Final = {
     "DatabaseNotFoundException": 404,

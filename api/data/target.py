@@ -12,9 +12,9 @@ from api.plane import ControlClient
 from api.records import ApiRecord, Fields, get_records
 from api.secrets import find_secret
 from api.waking import is_resuming, resume
+from cluster.engine import Login
+from cluster.roles import Action, may
 from proto import clusters_pb2 as pb
-from volume.database import Login
-from volume.rights import Action, may
 
 
 class CallTarget(NamedTuple):

@@ -11,7 +11,7 @@ from api.rds.descriptions import CERTIFICATE, ZONES
 from api.rds.engines import ENGINES, engine_named, engine_version, family_of
 from api.rds.listing import filtered, paged
 from api.records import Fields
-from volume.database import EngineName
+from cluster.engine import EngineName
 
 _CLASSES: Final = (
     *("db.serverless", "db.t3.medium", "db.t4g.medium", "db.t4g.large"),

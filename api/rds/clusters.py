@@ -18,9 +18,9 @@ from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records
+from cluster.protection import check_unprotected
 from proto import clusters_pb2 as pb
 from proto import control_pb2
-from volume.protection import check_unprotected
 
 _FILTERS: Final = {
     "clone-group-id": "CloneGroupId",

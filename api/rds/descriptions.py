@@ -15,9 +15,9 @@ from api.rds.estate import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
 from api.records import Fields
 from api.waking import is_resuming
+from cluster.engine import Login
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
-from volume.database import Login
 
 DAY_S: Final = 86_400
 ZONES: Final = ("az1", "az2", "az3")

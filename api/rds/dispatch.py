@@ -18,12 +18,12 @@ from api.plane import ControlClient
 from api.rds.model import CODEC
 from api.rds.repeats import Operation, created_earlier
 from api.records import INVOCATION_ID, Fields
-from runtime import events
+from cluster.roles import Action
+from runtime import logs
 from runtime.aws_signature import SignatureScope
 from volume.errors import RecordChanged
-from volume.rights import Action
 
-log = events.get_logger("api")
+log = logs.get_logger("api")
 
 _ID_LENGTH_MAX: Final = 64
 _CONFLICTS_MAX: Final = 8

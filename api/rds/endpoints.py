@@ -10,9 +10,9 @@ from api.rds.estate import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields
+from cluster.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, BalancingPolicy
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
-from volume.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, BalancingPolicy
 
 _KIND: Final = "cluster-endpoint"
 _SPREADS: Final = {"READER": BalancingPolicy.READERS, "ANY": BalancingPolicy.ALL}

@@ -6,11 +6,11 @@ from typing import Final
 
 from api.errors import ApiError, invalid
 from api.plane import ControlClient
+from cluster.engine import EngineName
+from cluster.parameters import checked_settings
 from db_instance.engines.programs import PACKAGES
 from launcher.local_cluster import DataDirectory
 from runtime.installation import module_name
-from volume.database import EngineName
-from volume.options import checked_settings
 
 ENGINES: Final[dict[str, str]] = {EngineName.POSTGRES: "aurora-postgresql", EngineName.MYSQL: "aurora-mysql"}
 

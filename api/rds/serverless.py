@@ -1,11 +1,11 @@
-"""Maps Aurora Serverless's scaling configuration to a cluster's capacity (volume/capacity.py). Pure."""
+"""Maps Aurora Serverless's scaling configuration to a cluster's capacity (cluster/capacity.py). Pure."""
 
 from typing import Final
 
 from api.errors import invalid
 from api.records import Fields
+from cluster.capacity import ACU_STEP, ACUS_MAX, PAUSE_AFTER_S_MAX
 from proto import capacity_pb2 as pb
-from volume.capacity import ACU_STEP, ACUS_MAX, PAUSE_AFTER_S_MAX
 
 SCALING: Final = "ServerlessV2ScalingConfiguration"
 

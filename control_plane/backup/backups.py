@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from archive.contents import ClusterProperties
-from archive.sealing import stored_key
-from archive.store import BackupStore
+from backup.contents import ClusterProperties
+from backup.encryption import stored_key
+from backup.store import BackupStore
 from control_plane.agents import RpcClients
 from control_plane.backup.keeper import Pruner
 from control_plane.backup.log_chain import BackupContext
@@ -23,11 +23,11 @@ from control_plane.deployment_clock import DeploymentClock
 from control_plane.metadata.metadata import Metadata
 from control_plane.points import RestorePointFinder
 from runtime.clock import Clock, until_tick
-from runtime.events import get_logger
-from runtime.keyring import Keyring
-from runtime.object_access import ObjectStoreAccess
-from runtime.object_store import ObjectStore
-from runtime.transport import Transport
+from runtime.logs import get_logger
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.keyring import Keyring
+from runtime.objects.store import ObjectStore
+from runtime.rpc.transport import Transport
 from volume.errors import ArchiveDamaged, InvalidRequest, StoreUnavailable, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 

@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from archive.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackup, BaseBackupEntry, LogPosition
-from archive.envelope import wrap
-from archive.store import BackupStore
+from backup.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackup, BaseBackupEntry, LogPosition
+from backup.envelope import wrap
+from backup.store import BackupStore
 from control_plane.backup.nodes import BackupNodes, SourceSegment, chunks_of
 from runtime.clock import Clock
 from volume.errors import CorruptPage, LsnCollected, ObjectExists, StoreUnavailable, VolumeError

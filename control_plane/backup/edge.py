@@ -5,13 +5,13 @@ from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from archive.recipes import earliest_us
+from backup.restore_plan import earliest_us
 from control_plane.backup.backups import BackupController
 from control_plane.backup.uploader import Uploader
 from control_plane.decisions.backups import backup_of
 from control_plane.decisions.model import WriterTerm
 from proto import archive_pb2 as pb
-from runtime.object_access import ObjectStoreAccess
+from runtime.objects.access import ObjectStoreAccess
 from runtime.uninterrupted import uninterrupted
 from volume.commit_stamps import JUMP_S, wall_us
 from volume.errors import InvalidRequest, no_such_cluster

@@ -3,16 +3,16 @@
 from functools import partial
 from typing import Final
 
-from archive.contents import BackupIndex, BackupSnapshot, BaseBackupEntry
-from archive.retention import trimmed
-from archive.snapshots import with_snapshot
-from archive.tidying import confirm_stored, delete_unused, merge_old_chunks
+from backup.contents import BackupIndex, BackupSnapshot, BaseBackupEntry
+from backup.pruning import confirm_stored, delete_unused, merge_old_chunks
+from backup.retention import trimmed
+from backup.snapshots import with_snapshot
 from control_plane.backup.log_chain import BackupContext
 from control_plane.backup.uploader import Uploader
 from control_plane.decisions.backups import snapshots_to_archive
 from control_plane.decisions.model import PlacedVolume
 from runtime.clock import until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 
 events = get_logger("control.backup")
 

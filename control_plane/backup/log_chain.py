@@ -8,10 +8,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from archive.contents import BackupIndex, ClusterProperties, LogPosition, Span
-from archive.pieces import LogChunk, decode_chunk
-from archive.recipes import chunks_from
-from archive.store import BackupStore
+from backup.chunks import LogChunk, decode_chunk
+from backup.contents import BackupIndex, ClusterProperties, LogPosition, Span
+from backup.restore_plan import chunks_from
+from backup.store import BackupStore
 from control_plane.backup.log_fetching import fetch_chunk, is_collected, known_end
 from control_plane.backup.marks import LogPositions
 from control_plane.backup.nodes import BackupNodes
@@ -20,7 +20,7 @@ from control_plane.decisions.clock_history import ClockHistory
 from control_plane.decisions.model import Backup
 from control_plane.metadata.metadata import Metadata
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.commit_stamps import wall_us
 from volume.errors import CorruptRecord, InvalidRequest, LsnCollected, NotRestorable, ObjectExists, VolumeBusy
 from volume.ids import Lsn, VolumeId

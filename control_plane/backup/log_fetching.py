@@ -1,7 +1,7 @@
 """Fetches the log for one log chunk from the storage nodes."""
 
-from archive.contents import LogPosition
-from archive.drafts import ChunkBuilder
+from backup.chunk_builder import ChunkBuilder
+from backup.contents import LogPosition
 from control_plane.backup.nodes import BackupNodes, SourceSegment
 from volume.errors import CorruptRecord, LsnCollected, NotYetComplete, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId

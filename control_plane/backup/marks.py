@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from archive.contents import LogPosition
+from backup.contents import LogPosition
 from control_plane.decisions.fork_points import ANY_TIME, Bound
 from control_plane.decisions.model import PlacedVolume
 from control_plane.metadata.metadata import Metadata

@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Final
 
-from archive.contents import BackupLayer, LogPosition
+from backup.contents import BackupLayer, LogPosition
 from clients.storage import StorageClient
 from control_plane.asking import gather_responses
 from control_plane.metadata.metadata import Metadata
 from proto import storage_pb2 as pb
-from runtime.transport import Stream, Transport
+from runtime.rpc.transport import Stream, Transport
 from volume.errors import (
     DeadlineExceeded,
     LsnCollected,

@@ -3,13 +3,13 @@
 from contextlib import suppress
 from typing import Final
 
-from archive.sealing import archive_key, store_key, stored_key
-from archive.store import BackupStore
+from backup.encryption import archive_key, store_key, stored_key
+from backup.store import BackupStore
 from control_plane.backup.uploader import Uploader
 from runtime.clock import Clock, until_tick
-from runtime.master_key import DataKey, WrappedKey
-from runtime.object_store import ObjectStore
-from runtime.sealed_objects import EncryptedObjectStore
+from runtime.encryption.encrypted_objects import EncryptedObjectStore
+from runtime.encryption.master_key import DataKey, WrappedKey
+from runtime.objects.store import ObjectStore
 from volume.errors import ArchiveDamaged, InvalidRequest, VolumeError
 
 _LOOK_S: Final = 2.0

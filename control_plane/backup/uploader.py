@@ -10,14 +10,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from archive.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
-from archive.store import BackupStore
+from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
+from backup.store import BackupStore
 from control_plane.backup.base_copying import BaseCopier
 from control_plane.backup.log_chain import BackupContext, LogChain
 from control_plane.decisions.backups import note_archived, volumes_to_archive
 from control_plane.decisions.model import Backup
 from runtime.clock import until_tick
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import LsnCollected, VolumeBusy, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, replace
 
-from archive.contents import BackupIndex, ClusterProperties
+from backup.contents import BackupIndex, ClusterProperties
 from control_plane.decisions.kept_history import is_incomplete_fork
 from control_plane.decisions.model import UNFINISHED, Backup, PlacedVolume
 from control_plane.decisions.rules import cluster_of

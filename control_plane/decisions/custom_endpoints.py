@@ -7,10 +7,10 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from cluster.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
 from control_plane.decisions.machine_places import advertised_machine, free_ports
 from control_plane.decisions.rules import check_name, put_endpoints
 from control_plane.decisions.state import State
-from volume.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest
 
 _TOO_MANY: Final = f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints"

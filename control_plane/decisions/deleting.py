@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from cluster.protection import check_unprotected, cluster_in_key, cluster_record, is_protected
 from control_plane.decisions.rules import change_profile
 from control_plane.decisions.state import State
-from volume.protection import check_unprotected, cluster_in_key, cluster_record, is_protected
 
 
 def begin_deletion(state: State, name: str) -> State:

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from cluster.regions import RegionState
+from cluster.writer_group import GroupBootstrap
 from control_plane.decisions import rules
 from control_plane.decisions.model import GroupMember, WriterGroup, WriterTerm
 from control_plane.decisions.state import State
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
-from volume.regions import RegionState
-from volume.writer_group import GroupBootstrap
 
 
 def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> State:

@@ -7,13 +7,13 @@ zone gets a machine. membership.py moves their segments, and control_plane/mover
 from collections.abc import Collection
 from dataclasses import replace
 
+from cluster.processes import DesiredState
 from control_plane.decisions import machine_places as places
 from control_plane.decisions.machine_model import ZONE_NAMES
 from control_plane.decisions.model import Instance, segments_by_node
 from control_plane.decisions.profiles import change_instance
 from control_plane.decisions.rules import put_endpoints
 from control_plane.decisions.state import State
-from launcher.plan import DesiredState
 from volume.quorum import COPIES_PER_ZONE
 
 

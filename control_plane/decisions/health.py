@@ -28,6 +28,7 @@ from enum import StrEnum
 from statistics import median
 from typing import Final
 
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.decisions.membership import RepairTimeouts
 from control_plane.decisions.model import (
     InstanceReport,
@@ -37,7 +38,6 @@ from control_plane.decisions.model import (
     PlacedVolume,
     segments_by_node,
 )
-from launcher.plan import DesiredState, ProcessStatus
 from volume.segment_state import SegmentState
 
 SUSPECT_AFTER_S: Final = 3.0

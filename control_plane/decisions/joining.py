@@ -10,6 +10,7 @@ from ipaddress import ip_address
 from itertools import count
 from typing import Any, Final
 
+from cluster.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.decisions import machine_places as places
 from control_plane.decisions.deleted_volumes import skip_volume_ids
 from control_plane.decisions.growth import rebalance
@@ -19,7 +20,6 @@ from control_plane.decisions.profiles import KEPT_NAMES
 from control_plane.decisions.rules import put_endpoints, put_nodes
 from control_plane.decisions.state import State
 from launcher.local_instances import INSTANCES_MAX, next_name
-from volume.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES_PER_ZONE

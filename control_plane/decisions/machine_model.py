@@ -4,8 +4,8 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from launcher.plan import DesiredState
-from volume.database import EngineName
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
 
 ZONE_NAMES: Final = ("az1", "az2", "az3")
 

@@ -10,11 +10,11 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
+from cluster.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from control_plane.decisions.machine_model import Machine
 from control_plane.decisions.model import Instance, Node, NodeId
 from control_plane.decisions.rules import put_nodes
 from control_plane.decisions.state import State
-from volume.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from volume.errors import InvalidRequest, VolumeBusy
 
 _FIRST_NODES: Final = range(11, 17)

@@ -4,12 +4,12 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from cluster.processes import DesiredState
 from control_plane.decisions.council_model import ETCD_PORT
 from control_plane.decisions.machine_model import CONTROL_PORT, ProcessOverride
 from control_plane.decisions.machine_places import metrics_of
 from control_plane.decisions.state import State
 from launcher.local_cluster import ProcessSpec
-from launcher.plan import DesiredState
 from volume.errors import InvalidRequest
 
 _READER_PORT: Final = 1

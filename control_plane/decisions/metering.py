@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from cluster.usage import UsageCounts
 from control_plane.decisions.usage import (
     DAY_S,
     CounterCheckpoint,
@@ -19,7 +20,6 @@ from control_plane.decisions.usage import (
     by_month,
     month_of,
 )
-from volume.counts import UsageCounts
 from volume.typed_json import as_object
 
 MINIMUM_S: Final = 600.0

@@ -10,16 +10,16 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NewType
 
+from cluster.capacity import NO_CAPACITY, Capacity, Scaling
+from cluster.engine import Database, EngineName
+from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.writer_group import GroupAssignment, GroupBootstrap
 from proto import instance_pb2
-from volume.capacity import NO_CAPACITY, Capacity, Scaling
-from volume.database import Database, EngineName
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import MIB, TIER_USUAL
-from volume.options import NO_OPTIONS, ClusterParameters, Sibling
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
-from volume.writer_group import GroupAssignment, GroupBootstrap
 
 NodeId = NewType("NodeId", str)
 """The name of a storage node, as in `s1`."""
@@ -338,7 +338,7 @@ class GroupMember:
 
 @dataclass(frozen=True, slots=True)
 class WriterGroup:
-    """The stored state of a multi-writer cluster. volume/writer_group.py explains the terms."""
+    """The stored state of a multi-writer cluster. cluster/writer_group.py explains the terms."""
 
     members: tuple[GroupMember, ...]
     begun_s: float

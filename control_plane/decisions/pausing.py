@@ -4,13 +4,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
+from cluster.capacity import Capacity, GatewayCounts, check_capacity
+from cluster.endpoint import WRITER_ENDPOINT
+from cluster.engine import EngineName
 from control_plane.decisions.model import InstanceReport
 from control_plane.decisions.profiles import change_instance
 from control_plane.decisions.rules import change_profile
 from control_plane.decisions.state import State
-from volume.capacity import Capacity, GatewayCounts, check_capacity
-from volume.database import EngineName
-from volume.endpoint import WRITER_ENDPOINT
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

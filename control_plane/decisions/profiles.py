@@ -7,14 +7,14 @@ import re
 from dataclasses import replace
 from typing import Any, Final
 
+from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
+from cluster.parameters import ClusterParameters, Sibling
 from control_plane.decisions.model import EngineConfig, Instance
 from control_plane.decisions.rules import change_profile, put_endpoints, put_nodes
 from control_plane.decisions.state import State
-from volume.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_LAST
-from volume.options import ClusterParameters, Sibling
 
 TTL_S_MAX: Final = 10 * 365 * 24 * 3600
 PORTS: Final = range(1024, 65535)

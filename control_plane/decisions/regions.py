@@ -12,10 +12,10 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
+from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
 from control_plane.decisions.state import State
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
-from volume.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
 
 PRIMARY_TERMS_KEPT: Final = 64
 MAX_LAG_S: Final = (1.0, 86_400.0)

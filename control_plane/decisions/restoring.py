@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
-from archive.recipes import RestorePlan
+from backup.restore_plan import RestorePlan
 from control_plane.decisions.model import (
     RESTORING,
     ClusterSpec,

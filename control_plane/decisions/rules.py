@@ -7,6 +7,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from cluster.endpoint import Endpoint
+from cluster.engine import EngineName
 from control_plane.decisions.kept_history import VdlSample, is_pending
 from control_plane.decisions.model import (
     WINDOW_S,
@@ -23,8 +25,6 @@ from control_plane.decisions.model import (
     segments_by_node,
 )
 from control_plane.decisions.state import NAME, State, VolumeRecord
-from volume.database import EngineName
-from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES

@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from cluster.capacity import LEAVE_S_MAX, Load, Scaling
 from control_plane.decisions.profiles import change_instance
 from control_plane.decisions.rules import change_profile
 from control_plane.decisions.state import State
-from volume.capacity import LEAVE_S_MAX, Load, Scaling
 from volume.errors import InvalidRequest
 
 READERS_MAX: Final = 15

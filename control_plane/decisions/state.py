@@ -5,6 +5,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from cluster.endpoint import Endpoint
+from cluster.engine import Database, EngineName
+from cluster.regions import NO_REGION_STATE, RegionState
 from control_plane.decisions.audit_lines import AuditEntry
 from control_plane.decisions.council_model import EtcdCluster
 from control_plane.decisions.kept_history import VdlSample
@@ -32,11 +35,8 @@ from control_plane.decisions.model import (
 from control_plane.decisions.tokens import AccessToken
 from control_plane.decisions.trust import Pki, RegionToken
 from control_plane.decisions.usage import MeterState
-from volume.database import Database, EngineName
-from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
-from volume.regions import NO_REGION_STATE, RegionState
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 """A valid name of a cluster or snapshot. The names of all other volumes do not match."""

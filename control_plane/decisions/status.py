@@ -4,6 +4,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
+from cluster.engine import Login
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.decisions.health import (
     GONE_AFTER_S,
     Health,
@@ -28,9 +30,7 @@ from control_plane.decisions.model import (
     segments_by_node,
 )
 from control_plane.decisions.placement import replacement_for
-from launcher.plan import DesiredState, ProcessStatus
 from proto import status_pb2 as pb
-from volume.database import Login
 from volume.ids import MAIN_VOLUME, GroupId, Lsn, VolumeId
 from volume.quorum import READ_QUORUM
 

@@ -5,8 +5,8 @@ import re
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from cluster.roles import TOKEN, AccessRole, Principal, aws_secret_of, digest_of, key_id_of
 from volume.errors import InvalidRequest
-from volume.rights import TOKEN, AccessRole, Principal, aws_secret_of, digest_of, key_id_of
 
 TOKENS_MAX: Final = 500
 LIFETIME_S_MAX: Final = 366 * 24 * 3600

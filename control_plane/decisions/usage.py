@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from volume.counts import UsageCounts
+from cluster.usage import UsageCounts
 
 DAY_S: Final = 86400
 

@@ -1,6 +1,6 @@
 """Decides the next step of a multi-writer cluster, from its record and its members' reports. Pure.
 
-volume/writer_group.py explains the terms.
+cluster/writer_group.py explains the terms.
 
     some member is online   A member without a usable volume gets a copy, a dead member stops counting, and
                             the others join one at a time.
@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from cluster.writer_group import GroupBootstrap, MemberState
 from control_plane.decisions.model import GroupMember, WriterGroup
-from volume.writer_group import GroupBootstrap, MemberState
 
 COPY_PAUSE_S: Final = 600.0
 """A member that cannot join even with a new copy retries for this long before it gets another."""

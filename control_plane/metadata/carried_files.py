@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from control_plane.decisions.state import State
-from runtime.keyring import KEYS_FILE
-from runtime.objects import write_privately
+from runtime.objects.keyring import KEYS_FILE
+from runtime.objects.opening import write_privately
 
 CARRIED: Final = (f"backup/{KEYS_FILE}", f"restore/{KEYS_FILE}")
 

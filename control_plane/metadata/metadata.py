@@ -8,15 +8,15 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
+from cluster.endpoint import Endpoint
+from cluster.engine import Database
 from control_plane.decisions import rules
 from control_plane.decisions.model import Instance, Node
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode_values, encode_changes, state_of
 from control_plane.metadata.sealing import ValueEncryption
 from control_plane.metadata.store import Conflict, Store
-from runtime.master_key import DataKey
-from volume.database import Database
-from volume.endpoint import Endpoint
+from runtime.encryption.master_key import DataKey
 from volume.errors import PeerUnavailable, VolumeBusy
 
 _PAGE_KEYS: Final = 256

@@ -7,10 +7,10 @@ import sqlite3
 from collections import defaultdict
 from typing import Any
 
+from cluster.endpoint import Endpoint
 from control_plane.decisions import model
 from control_plane.decisions.kept_history import VdlSample
 from control_plane.decisions.state import State, VolumeRecord
-from volume.endpoint import Endpoint
 from volume.timeline import Timeline
 
 _Row = dict[str, Any]

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from runtime.sealed import AeadCipher, Key
+from runtime.encryption.ciphers import AeadCipher, Key
 from volume.errors import InvalidRequest
 
 _SEALED: Final = b"\1"

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from cluster.capacity import BYTES_PER_ACU, CORES_PER_ACU
 from db_instance.capacity.home import ParentCgroup
-from volume.capacity import BYTES_PER_ACU, CORES_PER_ACU
 
 PERIOD_US: Final = 100_000
 _NEARLY_FULL: Final = 0.95

@@ -11,14 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Final
 
+from cluster.capacity import ACU_STEP, BYTES_PER_ACU, Capacity
 from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Pressure
 from db_instance.capacity.home import NoCgroup, ParentCgroup, prepare_home
 from db_instance.capacity.rule import CapacityPolicy, Demand
 from runtime.cgroups import usable_bytes
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from runtime.processor_time import engine_cpu_s, engine_processes
-from volume.capacity import ACU_STEP, BYTES_PER_ACU, Capacity
 
 events = get_logger("instance")
 

@@ -4,7 +4,7 @@ import math
 from collections import deque
 from typing import Final, NamedTuple
 
-from volume.capacity import ACU_STEP, BYTES_PER_ACU, CORES_PER_ACU
+from cluster.capacity import ACU_STEP, BYTES_PER_ACU, CORES_PER_ACU
 
 _FULL: Final = 0.8
 """An engine that uses a larger part of its capacity gets more."""

@@ -6,18 +6,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
-from clients.rights import AccessClient
+from clients.access import AccessClient
+from cluster.engine import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex
+from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.regions import Progress
+from cluster.writer_group import GroupAssignment, MemberState
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
 from runtime.cgroups import usable_bytes
 from runtime.clock import Clock
-from volume.database import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex
 from volume.limits import GIB, MIB
-from volume.options import NO_OPTIONS, ClusterParameters, Sibling
-from volume.regions import Progress
-from volume.writer_group import GroupAssignment, MemberState
 
 Programs = TypeVar("Programs")
 Alone = Callable[[], Awaitable[None]]
@@ -201,7 +201,7 @@ class ReportsIdleness(Protocol):
 
 
 class LogShipping(Protocol):
-    """The engine's log between regions. volume/regions.py explains the words. All methods may raise EngineError."""
+    """The engine's log between regions. cluster/regions.py explains the words. All methods may raise EngineError."""
 
     # Before the server starts
 
@@ -258,7 +258,7 @@ class Engine(Protocol):
         """If the volume is a copy, and no server of this cluster has run on it yet, make the database this cluster's own.
         start() and ready() complete that. After an interruption, call this again.
 
-        `owner`, `histories_used`: see volume/database.py. `alone`: awaited before anything is changed.
+        `owner`, `histories_used`: see cluster/engine.py. `alone`: awaited before anything is changed.
         """
 
     async def start(self, alone: Alone) -> None:
@@ -348,7 +348,7 @@ class GroupView(NamedTuple):
 
 
 class MemberEngine(Engine, Protocol):
-    """One of several writers (volume/writer_group.py). It starts read-only. All methods may raise EngineError."""
+    """One of several writers (cluster/writer_group.py). It starts read-only. All methods may raise EngineError."""
 
     async def position(self) -> tuple[str, int]:
         """The transactions that the volume has, and their number."""

@@ -5,7 +5,7 @@ from typing import Final
 
 from clients.sql_certificate import SqlCertificate
 from db_instance.engines.paths import LOCAL
-from runtime.tls import Tls
+from runtime.tls.directory import Tls
 
 AUTHORITY: Final = f"{LOCAL}/authority.crt"
 

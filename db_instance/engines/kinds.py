@@ -2,12 +2,12 @@
 
 from typing import Any
 
+from cluster.engine import EngineName
 from db_instance.engines.engine import EngineKind
 from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.engines.postgres.server import Postgres
 from db_instance.engines.postgres.trial import try_start
-from volume.database import EngineName
 
 
 def kind_of(engine: EngineName) -> EngineKind[Any]:

@@ -68,7 +68,7 @@ class Package(NamedTuple):
 POSTGRES: Final = Package("PostgreSQL", "17", "postgres", ("postgresql >=17.10,<18", "pgvector >=0.8,<1"))
 MYSQL: Final = Package("MySQL", "8.4", "mysqld", ("mysql-server >=8.4,<8.5", "mysql-client >=8.4,<8.5"))
 PACKAGES: Final = {"postgres": POSTGRES, "mysql": MYSQL}
-"""By the engine's name (volume/database.py)."""
+"""By the engine's name (cluster/engine.py)."""
 
 ETCD: Final = Package("etcd", "3.4", "etcd", ("etcd >=3.4.16,<3.5",))
 """No engine, but fetched like one. It holds the metadata of a cluster on three machines or more."""

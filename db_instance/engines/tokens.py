@@ -9,10 +9,10 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
-from clients.rights import AccessClient
+from clients.access import AccessClient
+from cluster.roles import Action, Principal, key_id_in, may, why_not
 from runtime.aws_signature import AccessKey, BadSignature, check_token, read_access_key
 from volume.errors import VolumeError
-from volume.rights import Action, Principal, key_id_in, may, why_not
 
 
 class TokenCheck:

@@ -10,7 +10,7 @@ from db_instance.mount import protocol
 from db_instance.mount.protocol import HEADER_BYTES, Header, Operation
 from db_instance.volume_files import VolumeFiles
 from runtime.fast_path import LoopMonitor
-from runtime.socket_stream import SocketStream
+from runtime.rpc.socket_stream import SocketStream
 from volume_client.volume import Volume
 from volume_client.writing.fast_log import LogReport
 

@@ -12,7 +12,7 @@ from typing import Final
 from container.settings import INNER_PORT
 from endpoints.sockets import enable_keepalive
 from runtime import lifecycle
-from runtime.pipe import PipeEnd
+from runtime.rpc.pipe import PipeEnd
 
 _PORT: Final = 5440
 _WRITERS: Final = {_PORT: "127.0.0.1", **{5500 + clone: f"127.0.{clone}.1" for clone in range(1, 9)}}

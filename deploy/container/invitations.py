@@ -15,7 +15,7 @@ from typing import Final
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 from runtime.addresses import address_at
-from runtime.objects import write_privately
+from runtime.objects.opening import write_privately
 
 FOLDER: Final = Path("/invitations")
 _SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")

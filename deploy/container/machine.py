@@ -16,7 +16,7 @@ from typing import Final, NoReturn
 
 from container import invitations
 from launcher.local_cluster import CONTROL_PORTS, DataDirectory
-from runtime.objects import write_privately
+from runtime.objects.opening import write_privately
 from sixfold.layout import BASE_PORT
 
 _PASSWORD_FILE: Final = Path("/run/secrets/password")

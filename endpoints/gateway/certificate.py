@@ -9,10 +9,10 @@ from functools import cache, lru_cache
 from typing import Final
 
 from clients.sql_certificate import SqlCertificate
+from cluster.engine import EngineName, LoginRules
 from runtime.clock import RealClock
-from runtime.tls import CERTIFICATE_FILE, KEY_FILE, Tls
-from runtime.transport import Transport
-from volume.database import EngineName, LoginRules
+from runtime.rpc.transport import Transport
+from runtime.tls.directory import CERTIFICATE_FILE, KEY_FILE, Tls
 
 _CERTIFY_S: Final = 2.0
 """How long the first clients wait for a certificate from the CA. After that they get the machine's."""
@@ -60,7 +60,7 @@ class GatewayTls:
     async def renew_loop(self, transport: Transport, control: str) -> None:
         """Obtain and renew the certificate until cancelled, if the deployment has a CA."""
         if self._tls is not None:
-            from runtime.certificates import hosts_in  # a large import
+            from runtime.tls.certificates import hosts_in  # a large import
 
             hosts = hosts_in((self._tls.folder / CERTIFICATE_FILE).read_text())
             self._signed = SqlCertificate(self._tls, "gateway", hosts)
@@ -99,7 +99,7 @@ class GatewayTls:
 
 @cache
 def _self_signed(engine: EngineName) -> tuple[str, str]:
-    from runtime.self_signed import self_signed  # a large import
+    from runtime.tls.self_signed import self_signed  # a large import
 
     key, certificate = self_signed(with_rsa=engine is EngineName.MYSQL)  # as MySQL does
     return key.decode(), certificate.decode()

@@ -11,9 +11,9 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple, Protocol
 
+from cluster.endpoint import Target
 from endpoints.gateway.wire import Connection
-from runtime.events import get_logger
-from volume.endpoint import Target
+from runtime.logs import get_logger
 from volume.errors import VolumeError
 
 events = get_logger("endpoints")

@@ -7,16 +7,16 @@ from typing import Final
 
 from clients.capacity import report_gateway, wake
 from clients.control import Routes
+from cluster.capacity import GatewayCounts
+from cluster.endpoint import ClusterRoute, Endpoint
+from cluster.engine import EngineName
 from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import ClusterProxy, PinState, Route, StartupHandler
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.mysql.front import MysqlStartupHandler
 from endpoints.gateway.postgres.front import PostgresStartupHandler
-from runtime.tls import Tls
-from runtime.transport import Transport
-from volume.capacity import GatewayCounts
-from volume.database import EngineName
-from volume.endpoint import ClusterRoute, Endpoint
+from runtime.rpc.transport import Transport
+from runtime.tls.directory import Tls
 from volume.errors import VolumeError
 
 STARTUP_HANDLERS: Final[

@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import Final
 
 from clients.instance import ask_login
+from cluster.engine import LoginRules
 from endpoints.gateway.gate import TICK_S, ClusterProxy
-from runtime.transport import Transport
-from volume.database import LoginRules
+from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 
 _FRESH_S: Final = 1.0

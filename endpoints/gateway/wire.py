@@ -11,7 +11,7 @@ from typing import Final, cast
 
 from endpoints.sockets import enable_fast_keepalive, host_of
 from runtime.addresses import host_and_port, is_loopback
-from runtime.tls_layer import TlsLayer
+from runtime.tls.layer import TlsLayer
 
 _CONNECT_S: Final = 1.0
 _UNREAD_BYTES_MAX: Final = 256 * 1024

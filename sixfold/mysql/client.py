@@ -8,11 +8,11 @@ import sys
 from typing import Final
 from urllib.parse import quote
 
+from cluster.engine import Login
 from db_instance.engines.programs import MYSQL
 from runtime.addresses import host_and_port, is_loopback
 from sixfold.client_programs import client_program, run_script, tell, typed_program
 from sixfold.mysql.dumps import adapted
-from volume.database import Login
 
 URL_SCHEME: Final = "mysql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM information_schema.tables"

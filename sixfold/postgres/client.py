@@ -9,12 +9,12 @@ from importlib import import_module
 from typing import Final
 from urllib.parse import quote
 
+from cluster.engine import Login
 from db_instance.engines.programs import POSTGRES
 from runtime.addresses import host_and_port
 from sixfold.client_programs import client_program, run_script, tell, typed_program
 from sixfold.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
 from sixfold.postgres.script_parts import Script
-from volume.database import Login
 
 URL_SCHEME: Final = "postgresql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM pg_class"

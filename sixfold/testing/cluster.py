@@ -11,10 +11,10 @@ from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
+from cluster.engine import EngineName
 from sixfold.errors import CommandFailed
 from sixfold.testing.commands import Commands, url_in
 from sixfold.testing.drivers import DRIVERS, rows
-from volume.database import EngineName
 
 _WAIT_S_MAX: Final = 120.0
 _LOOK_EVERY_S: Final = 0.05

@@ -7,7 +7,7 @@ from urllib.parse import unquote, urlsplit
 import psycopg
 import pymysql
 
-from volume.database import EngineName
+from cluster.engine import EngineName
 
 _CONNECT_S_MAX: Final = 30
 

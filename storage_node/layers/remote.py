@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from archive.contents import BackupLayer
+from backup.contents import BackupLayer
 from storage_node.layers.layer_file import LayerReader
 from volume.errors import ArchiveDamaged, VolumeError
 from volume.limits import KIB

@@ -20,7 +20,7 @@ from api.data.connections import Limits
 from api.data.service import DataApi
 from api.errors import ApiError
 from api.plane import ControlClient
-from runtime.socket_transport import SocketTransport
+from runtime.rpc.socket_transport import SocketTransport
 from tests.aws.aws_tools import environment_of, refused, wait
 from tests.aws.data_tools import add_instance, cluster_with_data_api, parameters
 

@@ -8,11 +8,11 @@ from urllib.request import urlopen
 import psycopg
 
 from clients.clusters import CLUSTERS
+from cluster.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from endpoints.gateway.postgres.messages import HEAD, OPENING, field, message
 from proto import clusters_pb2
-from runtime.socket_transport import SocketTransport
+from runtime.rpc.socket_transport import SocketTransport
 from tests.cluster.real_cluster import Cluster
-from volume.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
 
 
 class Gated(Cluster):

@@ -21,7 +21,9 @@ from typing import Final
 
 from clients.capacity import CAPACITIES, scaling_message
 from clients.clusters import CLUSTERS
-from launcher.plan import DesiredState
+from cluster.capacity import Load, Scaling
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
 from proto import capacity_pb2, clusters_pb2
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -31,8 +33,6 @@ from tests.capacity.loop_drivers import DRIVERS
 from tests.capacity.loop_states import SCHEMA, STATES
 from tests.cluster.dialects import DIALECTS
 from tests.cluster.real_cluster import Cluster
-from volume.capacity import Load, Scaling
-from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 
 _WAIT_S_MAX: Final = 90.0

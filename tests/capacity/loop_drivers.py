@@ -7,8 +7,8 @@ import asyncpg
 import psycopg
 import pymysql
 
+from cluster.engine import EngineName
 from tests.cluster import mysql_dialect
-from volume.database import EngineName
 
 WAIT_S: Final = 90
 ERRORS: Final = (

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from volume.database import EngineName
+from cluster.engine import EngineName
 
 
 class SessionState(NamedTuple):

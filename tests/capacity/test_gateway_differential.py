@@ -8,13 +8,13 @@ from datetime import UTC, datetime
 
 import pytest
 
+from cluster.endpoint import GATEWAY_PORT
+from cluster.engine import EngineName
 from endpoints.gateway.mysql import handshake
 from endpoints.gateway.mysql.packets import packet
 from endpoints.gateway.postgres.messages import ASKS_FOR_TLS, OPENING
 from tests.capacity import traffic
 from tests.cluster.real_cluster import Cluster
-from volume.database import EngineName
-from volume.endpoint import GATEWAY_PORT
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

@@ -8,10 +8,10 @@ import sys
 from functools import partial
 from typing import Final
 
+from cluster.engine import EngineName
 from tests.chaos.cluster import REPLACE_AFTER_S, Cluster
 from tests.chaos.faults import ALONE, FAULTS
 from tests.chaos.play import play, read_options
-from volume.database import EngineName
 
 _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/chaos-mysql"}
 

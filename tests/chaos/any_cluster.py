@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from clients.as_json import json_object
+from cluster.engine import EngineName
 from sixfold.control_client import ControlClient
 from tests.chaos.machine import Exit
 from tests.cluster.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
-from volume.database import EngineName
 from volume.errors import VolumeError
 
 _ASK_S: Final = 0.3

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from cluster.engine import EngineName
 from control_plane.decisions.model import Instance
 from sixfold.control_client import ControlClient
 from tests.chaos.network import command, undo_later
@@ -22,7 +23,6 @@ from tests.chaos.processes import (
     SQL_PORT,
     Processes,
 )
-from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 
 ZONES: Final = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3", "s7": "az3"}

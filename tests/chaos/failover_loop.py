@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from cluster.engine import EngineName
 from control_plane.decisions.membership import RepairTimeouts
 from tests.chaos.clients import Gate
 from tests.chaos.cluster import CONTROL, INSTANCES, ZONES, Cluster
@@ -27,7 +28,6 @@ from tests.chaos.stage import Load, is_complete, on_stage, start
 from tests.chaos.workloads import keys_are_new
 from tests.checkers.history import Outcome
 from tests.cluster.dialects import add_engine_option
-from volume.database import EngineName
 
 _ROOT: Final = Path(__file__).parents[2]
 _LOAD_S: Final = (0.1, 1.0)

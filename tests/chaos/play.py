@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from cluster.engine import EngineName
 from tests.chaos.any_cluster import AnyCluster
 from tests.chaos.clients import Gate
 from tests.chaos.history import History, figures
@@ -17,7 +18,6 @@ from tests.chaos.plot import plot
 from tests.chaos.report import WORKLOADS, Run, exits_by_reason, markdown
 from tests.chaos.stage import Load, on_stage, start
 from tests.cluster.dialects import add_engine_option
-from volume.database import EngineName
 
 _ROOT: Final = Path(__file__).parents[2]
 _AFTERWARDS_S: Final = 3.0

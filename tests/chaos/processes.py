@@ -9,11 +9,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from cluster.engine import EngineName
 from sixfold.control_client import ControlClient
 from tests.chaos.any_cluster import AnyCluster
 from tests.chaos.machine import Exit, Machine
 from tests.chaos.network import Network
-from volume.database import EngineName
 
 CONTROL: Final = "control"
 CONTROL_PORT, NODE_PORT, INSTANCE_PORT, SQL_PORT, METRICS_PORT = 5450, 5451, 5460, 5440, 5470

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from cluster.engine import EngineName
 from tests.chaos.history import Sample, Span, figures, longest_silence_s
 from tests.chaos.judgement import Finding
 from tests.chaos.machine import Exit
 from tests.chaos.mischief import FaultRecord
 from tests.checkers.history import Outcome
-from volume.database import EngineName
 
 WORKLOADS: Final = ("bank", "lists", "registers", "churn", "schema", "readers")
 _ERRORS_SHOWN: Final = 12

@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
+from cluster.engine import EngineName
 from db_instance.engines import programs
 from tests.chaos.any_cluster import AnyCluster
 from tests.chaos.clients import Gate, Guard
@@ -30,7 +31,6 @@ from tests.chaos.workloads import (
     set_up,
 )
 from tests.cluster.ledger import Ledger
-from volume.database import EngineName
 
 C = TypeVar("C", bound=AnyCluster)
 

@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 import psycopg
 import pymysql
 
+from cluster.engine import EngineName
 from tests.cluster import mysql_dialect, postgres_dialect
-from volume.database import EngineName
 
 Connection = postgres_dialect.Connection | mysql_dialect.Connection
 Connect = Callable[[], Connection]

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from cluster.engine import EngineName
 from launcher.local_cluster import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_ended
 from runtime.addresses import host_and_port
@@ -19,7 +20,6 @@ from sixfold.layout import cluster_spec
 from sixfold.status import status_object, status_of
 from tests.cluster.dialects import DIALECTS, ERRORS, Connect, Connection, damage, unequal_readers
 from tests.harness.ports import free_ports
-from volume.database import EngineName
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 

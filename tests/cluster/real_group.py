@@ -9,13 +9,13 @@ from itertools import cycle
 
 import pymysql
 
+from cluster.engine import EngineName
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from tests.cluster.dialects import contents, damage, differences
 from tests.cluster.engine_processes import mysqld
 from tests.cluster.ledger import Ledger, Load, until_acknowledged
 from tests.cluster.real_cluster import Cluster
-from volume.database import EngineName
 
 MEMBERS = ("db1", "db2", "db3")
 _READ_ONLY = 1290

@@ -6,10 +6,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from cluster.engine import EngineName
 from tests.cluster.dialects import ERRORS, Connection, unequal_readers
 from tests.cluster.real_cluster import Cluster
 from tests.harness.distance import Distance
-from volume.database import EngineName
 
 _FAR, _FAR_CONTROL, _CONTROL = 8, 18, 10
 """Counted from a cluster's first port. The cluster does not use the first two."""

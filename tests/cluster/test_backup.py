@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from archive.recipes import plan_restore
-from archive.store import BackupStore
-from runtime.object_access import access_from_environment
-from runtime.objects import open_objects
+from backup.restore_plan import plan_restore
+from backup.store import BackupStore
+from runtime.objects.access import access_from_environment
+from runtime.objects.opening import open_objects
 from tests.cluster.real_cluster import Cluster
 from tests.harness.s3 import BUCKET, KEY_ID, SECRET, TOKEN, s3_server
 

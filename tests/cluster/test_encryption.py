@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from runtime.sealed_disk import HEAD_BYTES
+from cluster.engine import EngineName
+from runtime.encryption.encrypted_disk import HEAD_BYTES
 from tests.cluster.real_cluster import Cluster
-from volume.database import EngineName
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from runtime.log_messages import read_ack
-from runtime.stream_format import HEAD
+from cluster.engine import EngineName
+from runtime.rpc.log_messages import read_ack
+from runtime.rpc.stream_format import HEAD
 from tests.cluster.fast_path import check_rows, counter, insert_on_the_fast_path, needs_fast_path, text_of
 from tests.cluster.real_cluster import Cluster
-from volume.database import EngineName
 from volume.frame import MAGIC_BYTES, read_header
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), needs_fast_path]

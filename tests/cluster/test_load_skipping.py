@@ -7,10 +7,10 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from cluster.engine import EngineName
 from db_instance.load_skipping import UNUSED_S
 from tests.cluster.dialects import ERRORS
 from tests.cluster.real_cluster import Cluster
-from volume.database import EngineName
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

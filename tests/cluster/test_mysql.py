@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 import pymysql
 import pytest
 
+from cluster.engine import EngineName
 from db_instance.engines.mysql.binaries import find_binaries
 from tests.cluster.real_cluster import Cluster
-from volume.database import EngineName
 
 pytestmark = pytest.mark.timeout(300)
 

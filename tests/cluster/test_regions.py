@@ -9,8 +9,8 @@ from urllib.request import urlopen
 import pymysql
 import pytest
 
+from cluster.engine import EngineName
 from tests.cluster.real_regions import cut, global_database
-from volume.database import EngineName
 
 each_engine = pytest.mark.parametrize("engine", EngineName)
 

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from cluster.engine import EngineName
 from sixfold.errors import CommandFailed
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
 from tests.cluster.real_regions import RealRegion, cut, global_database
-from volume.database import EngineName
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
+from cluster.engine import EngineName
 from db_instance.engines.engine import DesiredParameters, EngineKilled
 from db_instance.engines.mysql.binaries import find_binaries
 from db_instance.engines.mysql.server import Mysql
@@ -14,7 +15,6 @@ from db_instance.engines.programs import MYSQL
 from runtime.clock import RealClock
 from tests.cluster.engine_host import EngineHost, nothing
 from tests.cluster.real_cluster import Cluster
-from volume.database import EngineName
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 

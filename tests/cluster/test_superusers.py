@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from cluster.engine import Login, StaleIndex
 from db_instance.engines.engine import EngineError, EngineKilled
 from db_instance.engines.postgres.trial import try_start
 from tests.cluster.engine_host import EngineHost, nothing
-from volume.database import Login, StaleIndex
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from runtime.transport import Transport
+from runtime.rpc.transport import Transport
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume_client.page_cache import Version
 from volume_client.reading.node_stream import NodeStream

@@ -9,8 +9,8 @@ from control_plane.metadata.etcd_store import EtcdStore
 from launcher.etcd import start_etcd
 from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import find_etcd_programs
-from runtime import certificates
 from runtime.clock import RealClock
+from runtime.tls import certificates
 from tests.harness.ports import free_ports
 from volume.errors import VolumeBusy
 

@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from typing import Final, NamedTuple
 
 from runtime.fast_path import Channel, LoopState
-from runtime.stream_format import END, ERROR, HEAD, MESSAGE, PING
+from runtime.rpc.stream_format import END, ERROR, HEAD, MESSAGE, PING
 
 _RECEIVE_BYTES: Final = 64 * 1024
 _SEND_BUFFER_BYTES: Final = 200_000

@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Final
 
+from cluster.engine import EngineName
 from tests.chaos.mischief import FaultInjector, Faults
 from tests.chaos.play import play, read_options
 from tests.chaos.stage import is_complete
 from tests.machines.hosts import Host
 from tests.machines.three import ThreeMachines
-from volume.database import EngineName
 
 Loss = Callable[[ThreeMachines, list[Host]], AbstractContextManager[None]]
 

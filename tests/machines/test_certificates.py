@@ -7,7 +7,7 @@ import psycopg
 import pymysql
 import pytest
 
-from runtime.certificates import found_cluster
+from runtime.tls.certificates import found_cluster
 from tests.machines.growing import found, grow
 from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root, until
 

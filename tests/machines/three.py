@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from cluster.engine import EngineName
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.options import control_address
@@ -18,7 +19,6 @@ from tests.chaos.machine import Exit
 from tests.chaos.stage import is_complete
 from tests.machines import growing
 from tests.machines.hosts import Host, hosts, keep_logs, until
-from volume.database import EngineName
 
 _MACHINES: Final = 3
 

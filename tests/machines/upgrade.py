@@ -16,8 +16,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from cluster.engine import EngineName
 from proto.control_pb2 import StatusReply, StatusRequest
-from runtime.tls import read_policy
+from runtime.tls.directory import read_policy
 from sixfold.control_client import ControlClient, ControlTarget
 from tests.chaos.clients import Gate
 from tests.chaos.cluster import INSTANCES
@@ -39,7 +40,6 @@ from tests.chaos.stage import Load, is_complete, on_stage, start
 from tests.cluster.dialects import ERRORS
 from tests.machines.hosts import until
 from tests.machines.pulse import Pulse
-from volume.database import EngineName
 
 RELEASE: Final = "018d316"
 _NODES: Final = {f"s{number}": f"az{(number + 1) // 2}" for number in range(1, 7)}

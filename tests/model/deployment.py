@@ -12,12 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from cluster.engine import EngineName
 from launcher import pids
 from tests.cluster.dialects import ERRORS, Connect
 from tests.cluster.real_cluster import Cluster
 from tests.model.ledger import Ledger, Rows, Violation
 from tests.model.plan import Interrupt
-from volume.database import EngineName
 
 T = TypeVar("T")
 

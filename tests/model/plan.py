@@ -11,7 +11,7 @@ from enum import StrEnum
 from random import Random
 from typing import Final, Self
 
-from volume.database import EngineName
+from cluster.engine import EngineName
 
 _INTERRUPTED_SHARE: Final = 0.4
 _FLAGS: Final = ("gateway", "encrypted", "reader")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from runtime.log_messages import encode_ack
+from runtime.rpc.log_messages import encode_ack
 from storage_node.fast_append import Appended, AppendReport, GrantedWriter
 from tests.simulation.twin_io import VARINT, Channel, number_of
 from volume.errors import VolumeError

@@ -7,9 +7,9 @@ import sys
 from dataclasses import replace
 from typing import Any, Final
 
-from archive import recipes, retention, tidying
-from archive.pieces import decode_chunk
-from archive.store import BackupStore
+from backup import pruning, restore_plan, retention
+from backup.chunks import decode_chunk
+from backup.store import BackupStore
 from control_plane.backup import log_chain
 from tests.simulation.archives import simulate
 from tests.simulation.hunter import hunt
@@ -37,7 +37,7 @@ def a_conflict_counts_as_stored() -> None:
 
 def an_old_header_is_believed() -> None:
     """A restore takes the end of a group's log from the header of the piece before, so the last records are lost."""
-    commit_within = recipes._commit_within
+    commit_within = restore_plan._commit_within
 
     async def believing(archive: Any, before: Any, chunk: Any, until_us: Any) -> Any:
         mark = await commit_within(archive, before, chunk, until_us)
@@ -46,7 +46,7 @@ def an_old_header_is_believed() -> None:
         ends = (end if end == mark.lsn else before.end_of(group) for group, end in enumerate(mark.ends))
         return replace(mark, ends=tuple(ends))
 
-    recipes._commit_within = believing
+    restore_plan._commit_within = believing
 
 
 def log_above_the_vdl_counts_as_archived() -> None:
@@ -61,14 +61,14 @@ def log_above_the_vdl_counts_as_archived() -> None:
 
 def a_layer_is_deleted_too_early() -> None:
     """By its age alone, although a newer base shares it."""
-    tidying.unused = lambda index, parts, listed: retention.unused(index, set(), listed)
+    pruning.unused = lambda index, parts, listed: retention.unused(index, set(), listed)
 
 
 def layers_of_an_unfinished_base_are_deleted() -> None:
     def impatient(index: Any, parts: Any, listed: Any) -> Any:
         return retention.unused(replace(index, generation=index.generation + 1), parts, listed)
 
-    tidying.unused = impatient
+    pruning.unused = impatient
 
 
 ARCHIVE_BUGS: Final = (

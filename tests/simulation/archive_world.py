@@ -17,7 +17,7 @@ from control_plane.forks import Forks
 from control_plane.observer import NodePoller
 from control_plane.restores import RestoreController
 from control_plane.volumes import Volumes
-from runtime.keyring import Keyring
+from runtime.objects.keyring import Keyring
 from tests.simulation import control
 from tests.simulation.archive_ledger import CommitLedger, Entry
 from tests.simulation.forks import PageWriter, Past, UnwatchedWorld

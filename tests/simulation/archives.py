@@ -16,22 +16,22 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-import archive.joining
-import archive.store
+import backup.merging
+import backup.store
 import control_plane.backup.nodes
 import control_plane.points
 import storage_node.compactor
 import storage_node.fetching
 import storage_node.node
-from archive.checking import BackupVerifier
-from archive.contents import BackupIndex
-from archive.recipes import chunks_from, earliest_us, plan_restore
-from archive.snapshots import without_snapshot
-from archive.store import BackupStore
+from backup.contents import BackupIndex
+from backup.restore_plan import chunks_from, earliest_us, plan_restore
+from backup.snapshots import without_snapshot
+from backup.store import BackupStore
+from backup.verification import BackupVerifier
 from control_plane.decisions.backups import snapshots_to_archive
 from control_plane.decisions.fork_points import ANY_LSN, Bound
 from control_plane.decisions.model import RESTORING, RestoreSpec
-from runtime.object_access import ObjectStoreAccess
+from runtime.objects.access import ObjectStoreAccess
 from tests.simulation.archive_faults import BackupFaultInjector, store_is_full
 from tests.simulation.archive_ledger import Entry
 from tests.simulation.archive_world import PACE, PAGES_PER_GROUP, BackupWorld
@@ -49,8 +49,8 @@ from volume.ids import VolumeId
 SECONDS: Final = 8.0
 _QUIET_S: Final = 90.0
 _SMALL: Final = {
-    archive.joining: {"_PIECES_MIN": 2, "_JOINED_BYTES_MAX": 6_000},
-    archive.store: {"_INDEXES_KEPT": 4},
+    backup.merging: {"_PIECES_MIN": 2, "_JOINED_BYTES_MAX": 6_000},
+    backup.store: {"_INDEXES_KEPT": 4},
     control_plane.backup.nodes: {"_SLOW_S": 2.0},
     control_plane.points: {"_LOOK_AGAIN_S": 0.25},
     storage_node.node: {"_IDLE_TICK_S": 0.3},

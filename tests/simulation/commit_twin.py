@@ -17,7 +17,7 @@ from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import HEADER_BYTES, Operation
 from runtime.clock import Clock
-from runtime.log_messages import encode_log
+from runtime.rpc.log_messages import encode_log
 from tests.simulation.twin_io import VARINT, Channel, number_of
 from volume.frame import seal_frame
 from volume.page import ZERO_PAGE, checksum

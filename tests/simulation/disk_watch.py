@@ -7,8 +7,8 @@ be checked: each LSN up to its commit is on four disks, and wherever it is, it i
 
 from collections.abc import Callable, Iterator, Mapping
 
-from runtime.sealed import Key
-from runtime.sealed_disk import EncryptedDisk
+from runtime.encryption.ciphers import Key
+from runtime.encryption.encrypted_disk import EncryptedDisk
 from storage_node.layers.layer_file import KIND_DELTA, LayerReader
 from tests.simulation.sim_disk import SimDisk
 from volume.errors import VolumeError

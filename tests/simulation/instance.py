@@ -19,7 +19,7 @@ from db_instance.emptying import empty_free_pages
 from db_instance.files.file_names import FileNames
 from db_instance.volume_files import LocalPages, VolumeFiles
 from runtime.clock import Clock
-from runtime.transport import Transport
+from runtime.rpc.transport import Transport
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.sqlite_engine import EngineGone, Session, SqliteEngine
 from volume.errors import VolumeError

@@ -59,8 +59,8 @@ import volume_client.writing.log_writer
 import volume_client.writing.redo
 import volume_client.writing.send_queue
 import volume_client.writing.thrifty_quorum
-from runtime.keyring import Keyring
-from runtime.sealed import Key
+from runtime.encryption.ciphers import Key
+from runtime.objects.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.sealing import disk_for
 from storage_node.server import StorageService

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from runtime.disk import QUICK_SYNC_S, File, tell_end
+from runtime.encryption.ciphers import Key
+from runtime.encryption.encrypted_disk import HEAD_BYTES, EncryptedDisk
 from runtime.fast_path import FileEnd
 from runtime.kernel_io import OnSynced
-from runtime.sealed import Key
-from runtime.sealed_disk import HEAD_BYTES, EncryptedDisk
 
 SECTOR_BYTES: Final = 512
 KEY: Final = Key(bytes(range(32)))

@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import Any, Final
 
-from runtime.transport import Handlers, Server, Stream, Taker
+from runtime.rpc.transport import Handlers, Server, Stream, Taker
 from tests.simulation.process import Process, current_process
 from volume.errors import (
     DeadlineExceeded,
@@ -129,7 +129,7 @@ def again(error: VolumeError) -> VolumeError:
 
 
 class Host:
-    """One process's transport (runtime.transport.Transport)."""
+    """One process's transport (runtime.rpc.transport.Transport)."""
 
     def __init__(self, network: Network, name: str, process: Process) -> None:
         self.network = network
@@ -245,7 +245,7 @@ class _SimServer:
 
 
 class _End:
-    """One end of a stream (runtime.transport.Stream)."""
+    """One end of a stream (runtime.rpc.transport.Stream)."""
 
     def __init__(self, connection: "_Connection", source: str, target: str) -> None:
         self._connection = connection

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from runtime.transport import Handlers, Stream
+from runtime.rpc.transport import Handlers, Stream
 from tests.simulation.process import Process
 from tests.simulation.sim_transport import Host, Network
 from tests.simulation.virtual_loop import run

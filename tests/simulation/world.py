@@ -10,7 +10,7 @@ from typing import Any
 
 from db_instance.files import PagesMissing
 from db_instance.files.pages import Run
-from runtime.keyring import Keyring
+from runtime.objects.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
 from tests.checkers.file_system import check

@@ -12,9 +12,10 @@ import pytest
 _ROOT: Final = Path(__file__).parents[2]
 _PACKAGES: Final = (
     "volume",
+    "cluster",
     "runtime",
     "clients",
-    "archive",
+    "backup",
     "volume_client",
     "storage_node",
     "db_instance",
@@ -81,35 +82,27 @@ PROTO_EDGES: Final = {
     "launcher/machine_processes.py",
     "control_plane/decisions/model.py",
     "control_plane/decisions/status.py",
-    "runtime/log_messages.py",
-    "runtime/socket_transport.py",
-    "runtime/storage_messages.py",
+    "runtime/rpc/log_messages.py",
+    "runtime/rpc/socket_transport.py",
+    "runtime/rpc/storage_messages.py",
 }
 """Where messages of proto/ are made or translated, besides clients/, the API and the command line, which show them."""
 
+_SHARED: Final = {"volume", "cluster", "runtime", "proto", "clients"}
 MAY_IMPORT: Final = {
     "volume": set[str](),
-    "runtime": {"volume", "proto"},
-    "clients": {"volume", "runtime", "proto"},
-    "archive": {"volume", "runtime"},
-    "storage_node": {"archive", "volume", "runtime", "proto", "clients"},
-    "volume_client": {"volume", "runtime", "proto", "clients"},
-    "db_instance": {"volume", "volume_client", "runtime", "proto", "clients"},
-    "endpoints": {"volume", "runtime", "proto", "clients"},
-    "api": {"volume", "runtime", "proto", "clients", "launcher"},
-    "launcher": {"volume", "runtime", "proto", "clients"},
-    "control_plane": {"archive", "volume", "runtime", "proto", "clients", "launcher"},
-    "sixfold": {
-        "archive",
-        "volume",
-        "runtime",
-        "proto",
-        "clients",
-        "launcher",
-        "control_plane",
-        "endpoints",
-        "api",
-    },
+    "cluster": {"volume"},
+    "runtime": {"volume", "cluster", "proto"},
+    "clients": {"volume", "cluster", "runtime", "proto"},
+    "backup": {"volume", "cluster", "runtime"},
+    "storage_node": {*_SHARED, "backup"},
+    "volume_client": _SHARED,
+    "db_instance": {*_SHARED, "volume_client"},
+    "endpoints": _SHARED,
+    "launcher": _SHARED,
+    "api": {*_SHARED, "launcher"},
+    "control_plane": {*_SHARED, "backup", "launcher"},
+    "sixfold": {*_SHARED, "backup", "launcher", "control_plane", "endpoints", "api"},
 }
 """The command line asks the control plane. It shares the words for the answers, and the rule where an endpoint leads."""
 
@@ -226,7 +219,7 @@ def test_services_meet_only_in_proto(file: str) -> None:
             continue  # this file stands alone, and says where psql is
         assert other in MAY_IMPORT[package], (
             f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "
-            "share words in volume/, messages in proto/"
+            "share types in volume/ or cluster/, messages in proto/"
         )
 
 
@@ -285,7 +278,9 @@ def test_no_files_of_the_runtime_import_each_other() -> None:
         file.removesuffix(".py").replace("/", "."): file for file in _FILES if file.startswith("runtime/")
     }
     needs = {
-        module: {".".join(name.split(".")[:2]) for _, name in _imports(file)}
+        module: {
+            each for _, name in _imports(file) for each in (name, name.rpartition(".")[0]) if each in modules
+        }
         for module, file in modules.items()
     }
     TopologicalSorter(needs).prepare()  # raises CycleError

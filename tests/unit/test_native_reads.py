@@ -12,7 +12,7 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from proto import storage_pb2 as pb
-from runtime.storage_messages import pages_message, pages_of
+from runtime.rpc.storage_messages import pages_message, pages_of
 from storage_node.layers import delta_writing, layer_file, native_search
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, PAGES_FORMAT, LayerReader
 from storage_node.layers.layer_map import LayerMap

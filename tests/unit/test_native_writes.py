@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from proto.storage_pb2 import AppendRequest
-from runtime import log_messages
+from runtime.rpc import log_messages
 from storage_node import bulk_file, native_log
 from tests.unit.storage_node.log_model import GroupLog, cut, frame_of
 from volume import frame

@@ -11,16 +11,16 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
 
-from archive.contents import BackupIndex, BaseBackup
-from archive.pieces import ChunkHeader
-from archive.recipes import GroupRestorePlan
+from backup.chunks import ChunkHeader
+from backup.contents import BackupIndex, BaseBackup
+from backup.restore_plan import GroupRestorePlan
 from control_plane.decisions.clock_history import ClockHistory
 from control_plane.decisions.state import State
 from db_instance.engines.engine import DisabledLink
 from launcher.etcd_folder import LocalEtcdMember
 from launcher.local_cluster import DeploymentSpec
-from runtime.master_key import Encryption, WrappedKey
-from runtime.tls import Policy
+from runtime.encryption.master_key import Encryption, WrappedKey
+from runtime.tls.directory import Policy
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.remote import RemoteLayer
 from volume import errors

@@ -5,7 +5,7 @@ A page that is torn, lost or of another key reads as zeros, and the index's hash
 
 from collections.abc import Sequence
 
-from runtime.sealed import AeadCipher, Key
+from runtime.encryption.ciphers import AeadCipher, Key
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client.local.direct_reads import OnRead
 from volume_client.local.files import CacheFiles, Piece

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from clients.storage import StorageClient, decode_reply
 from proto import storage_pb2 as pb
 from runtime.clock import until_tick
-from runtime.storage_messages import pages_of
-from runtime.transport import Stream, Transport
+from runtime.rpc.storage_messages import pages_of
+from runtime.rpc.transport import Stream, Transport
 from volume.errors import (
     DeadlineExceeded,
     PeerUnavailable,

@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from runtime.clock import SKEW_S, Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 from volume.errors import VolumeError
 from volume_client.control_client import VolumeControl
 

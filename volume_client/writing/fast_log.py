@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from runtime.events import get_logger
-from runtime.transport import Stream
+from runtime.logs import get_logger
+from runtime.rpc.transport import Stream
 from volume.commit_stamps import make_stamp, next_stamp, period_of
 from volume.errors import Internal
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base

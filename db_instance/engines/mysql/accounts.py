@@ -13,11 +13,11 @@ from typing import Final
 
 from pymysql.converters import escape_str
 
+from cluster.engine import EngineName, Login
+from cluster.parameters import Admin
+from cluster.passwords import SALT_BYTES, verifier_of
 from db_instance.engines.engine import EngineError
-from volume.database import EngineName, Login
 from volume.errors import InvalidRequest
-from volume.options import Admin
-from volume.verifiers import SALT_BYTES, verifier_of
 
 ROOT: Final = "root"
 REPLICA: Final = "sixfold_replica"
@@ -72,7 +72,7 @@ def password_statements(password: str) -> list[str]:
 
 
 def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
-    """They may run again after an interruption. volume/options.py has checked the names."""
+    """They may run again after an interruption. cluster/parameters.py has checked the names."""
     account, proof = (
         f"`{admin.user}`@'%'",
         f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}",

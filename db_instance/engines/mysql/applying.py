@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
+from cluster.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
 from db_instance.engines.local_folder import LocalDirectory
 from db_instance.engines.mysql.accounts import ADMIN_MARK, admin_statements
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session
-from volume.options import Admin
 
 _ONLY_AT_START: Final = (1193, 1238)
 """MySQL's errors for an option that is no variable, and for a variable that cannot change."""

@@ -6,7 +6,7 @@ from typing import Final
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, SqlSession
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 
 events = get_logger("instance")
 

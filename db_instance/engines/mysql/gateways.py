@@ -5,13 +5,13 @@ import hmac
 import json
 from typing import Final
 
+from cluster.engine import EngineName, LoginRules, SessionDetails
+from cluster.passwords import SALT_BYTES, verifier_of
 from db_instance.engines.engine import DesiredParameters, NotYet
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.sessions import SqlSession
 from db_instance.engines.tokens import TokenCheck
-from runtime.events import get_logger
-from volume.database import EngineName, LoginRules, SessionDetails
-from volume.verifiers import SALT_BYTES, verifier_of
+from runtime.logs import get_logger
 
 events = get_logger("instance")
 

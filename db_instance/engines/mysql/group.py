@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Final
 
+from cluster.writer_group import MEMBERS_MAX, GroupAssignment, MemberState, majority_of
 from db_instance.engines.engine import Alone, EngineEnvironment, EngineError, GroupView
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
@@ -17,8 +18,7 @@ from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.mysql.sessions import SqlError, root_session
 from runtime.clock import Clock
-from runtime.events import get_logger
-from volume.writer_group import MEMBERS_MAX, GroupAssignment, MemberState, majority_of
+from runtime.logs import get_logger
 
 events = get_logger("instance")
 

@@ -10,6 +10,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from cluster.mysql_settings import FILES, FIXED
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineExit, buffer_mib
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import ip_addresses_of, until_free
@@ -20,7 +21,6 @@ from db_instance.engines.paths import LOCAL
 from db_instance.engines.process import EngineProcess
 from runtime.cgroups import usable_cpus
 from runtime.clock import Clock
-from volume.mysql_settings import FILES, FIXED
 
 _CERTIFICATE: Final = {
     "ssl_ca": AUTHORITY,

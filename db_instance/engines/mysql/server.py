@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+from cluster.engine import EngineUpgrade, Login, LoginRules
+from cluster.mysql_settings import normal
 from db_instance.engines.engine import (
     Activity,
     Alone,
@@ -36,9 +38,7 @@ from db_instance.engines.mysql.shipping import FOLLOWING, BinlogShipping, execut
 from db_instance.engines.mysql.table_name_case import SETTING, TableNameCase
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
-from volume.database import EngineUpgrade, Login, LoginRules
 from volume.limits import MIB, READER_SILENCE_S
-from volume.mysql_settings import normal
 
 _IDENTITY: Final = "identity"
 """A file on the volume: the numbers of the cluster and of its history under which the server's UUID was chosen."""

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import aiomysql
 
+from cluster.regions import Progress
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
 from db_instance.engines.mysql.data import MysqlData
@@ -22,7 +23,6 @@ from db_instance.engines.mysql.replication import Replication
 from db_instance.engines.mysql.sessions import OWN_SESSION, SqlError, SqlSession
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, until_tick
-from volume.regions import Progress
 
 _MARK: Final = "region"
 _FINAL: Final = "final"

@@ -6,10 +6,10 @@ A newer server upgrades the data at its start, and no older release series can o
 import re
 from typing import Final
 
+from cluster.engine import EngineUpgrade
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.binaries import OLDEST, MysqlBinaries, MysqlVersion
 from db_instance.engines.mysql.data import MysqlData
-from volume.database import EngineUpgrade
 
 _NOTE: Final = "upgrade"
 """A file on the volume. While an upgrade is unfinished, it has the target version and the snapshot's name."""

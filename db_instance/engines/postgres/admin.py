@@ -9,10 +9,10 @@ from typing import Final
 from psycopg import AsyncConnection
 from psycopg.sql import SQL, Identifier, Literal
 
+from cluster.parameters import Admin, ClusterParameters
+from cluster.passwords import is_scram_of
 from db_instance.engines.postgres.access import TOKEN_ROLE
 from db_instance.engines.postgres.sessions import MAINTENANCE
-from volume.options import Admin, ClusterParameters
-from volume.verifiers import is_scram_of
 
 EXTENSIONS: Final = (
     *("amcheck", "bloom", "earthdistance", "pg_buffercache", "pg_freespacemap", "pg_prewarm"),

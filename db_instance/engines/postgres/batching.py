@@ -11,7 +11,7 @@ from typing import Final
 from db_instance.engines.postgres.wal_receiver import WalReceiver, child_of
 from db_instance.tasks import until_first_ends
 from runtime.clock import Clock
-from runtime.events import get_logger
+from runtime.logs import get_logger
 
 events = get_logger("instance")
 

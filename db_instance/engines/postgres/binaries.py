@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from cluster.postgres_settings import refused
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.programs import POSTGRES
-from volume.postgres_settings import refused
 
 _OLDEST_MAJOR: Final = 15
 _TIMEOUT_S: Final = 30.0

@@ -5,14 +5,14 @@ import shlex
 
 from psycopg.sql import quote
 
+from cluster.engine import EngineName, Login
+from cluster.passwords import SALT_BYTES, verifier_of
 from db_instance.engines.data_folder import move_to_volume
 from db_instance.engines.engine import EngineEnvironment
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.topology import EDITION, INSTALL, INSTALLED
-from volume.database import EngineName, Login
-from volume.verifiers import SALT_BYTES, verifier_of
 
 
 async def create_database(place: EngineEnvironment, sandbox: PostgresSandbox) -> None:

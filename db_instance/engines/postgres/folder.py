@@ -5,6 +5,7 @@ from contextlib import contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 
+from cluster.postgres_settings import FILES
 from db_instance.engines.engine import buffer_mib
 from db_instance.engines.local_folder import LocalDirectory
 from db_instance.engines.owner import Owner
@@ -12,7 +13,6 @@ from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres.access import HbaRules, tightened, usual_rules
 from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, OPTIONS_FILE, configuration, options
 from runtime.cgroups import usable_bytes
-from volume.postgres_settings import FILES
 
 
 class PostgresLocalDirectory(LocalDirectory):
@@ -38,7 +38,7 @@ class PostgresLocalDirectory(LocalDirectory):
 
     def make_certificate(self) -> None:
         if not (self.path / "server.key").exists():
-            from runtime.self_signed import self_signed  # slow to import, and often not needed
+            from runtime.tls.self_signed import self_signed  # slow to import, and often not needed
 
             key, certificate = self_signed()
             self.write("server.crt", certificate)

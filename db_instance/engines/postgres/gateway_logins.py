@@ -6,9 +6,9 @@ from typing import Final
 
 import psycopg
 
+from cluster.engine import LoginRules
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
-from volume.database import LoginRules
 
 _RULES: Final = f"""
 SELECT current_setting('ssl')::bool AS has_tls, current_setting('max_connections')::int AS max_connections,

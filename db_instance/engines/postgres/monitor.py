@@ -5,10 +5,10 @@ from typing import Any, Final
 import psycopg
 from psycopg.rows import namedtuple_row
 
+from cluster.engine import Login
 from db_instance.engines.engine import Activity
 from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, MAINTENANCE, Sessions
 from runtime.clock import Clock
-from volume.database import Login
 
 MUST_LEAVE: Final = f"""
 -- A statement that drops, renames or copies this database waits five seconds for other sessions to leave.

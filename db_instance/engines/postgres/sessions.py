@@ -10,11 +10,11 @@ from typing import Final
 
 import psycopg
 
+from cluster.engine import Login
 from db_instance.engines.postgres.catalog_files import DATABASES, SUPERUSERS
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.folder import PostgresLocalDirectory
 from db_instance.engines.postgres.settings import own_session
-from volume.database import Login
 
 APPLICATION: Final = "sixfold instance"
 MAINTENANCE: Final = "postgres"

@@ -15,8 +15,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from volume.options import ClusterParameters
-from volume.postgres_settings import FIXED
+from cluster.parameters import ClusterParameters
+from cluster.postgres_settings import FIXED
 
 WRITER: Final[Mapping[str, str]] = {
     **FIXED,

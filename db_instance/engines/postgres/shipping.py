@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import psycopg
 
+from cluster.regions import Progress
 from db_instance.engines.data_folder import output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.data import DataDirectory
@@ -19,7 +20,6 @@ from db_instance.engines.postgres.settings import HOLD_FILE, configuration
 from db_instance.engines.postgres.start import serves_readers
 from db_instance.engines.postgres.wal_files import lsn_bytes
 from volume.limits import GIB, MIB
-from volume.regions import Progress
 
 _SLOT: Final = "sixfold_region_"
 DELETE_SLOTS_OF_USERS: Final = (

@@ -8,8 +8,8 @@ it, and REINDEX makes it valid again. `indcheckxmin` tells our marks from those 
 from collections.abc import Collection
 from typing import Final
 
+from cluster.engine import StaleIndex
 from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
-from volume.database import StaleIndex
 
 _MARK: Final = r"""
 WITH used AS MATERIALIZED (

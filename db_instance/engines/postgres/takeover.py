@@ -18,7 +18,7 @@ from db_instance.engines.postgres import copies
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.sessions import Sessions, refuses_everybody
 from db_instance.engines.postgres.shipping import WalShipping, is_of_region
-from runtime.events import get_logger
+from runtime.logs import get_logger
 
 events = get_logger("instance")
 

@@ -8,12 +8,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from clients.rights import AccessClient
+from clients.access import AccessClient
 from db_instance.engines.postgres.access import BIND_PREFIX
 from db_instance.engines.tokens import TokenCheck
-from runtime.callers import Caller
-from runtime.events import get_logger
-from runtime.lobby import PendingConnections
+from runtime.logs import get_logger
+from runtime.rpc.callers import Caller
+from runtime.rpc.pending_connections import PendingConnections
 
 events = get_logger("instance")
 

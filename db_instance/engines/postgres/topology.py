@@ -11,10 +11,10 @@ from typing import Final
 
 from psycopg.sql import SQL, Identifier
 
+from cluster.parameters import Sibling
 from db_instance.engines.engine import DesiredParameters
 from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
 from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
-from volume.options import Sibling
 
 INSTALLED: Final = "aurora-functions"
 """A file in the data directory: all databases have the objects of this edition."""

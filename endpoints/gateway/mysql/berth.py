@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from cluster.endpoint import Target
 from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import (
     TICK_S,
@@ -25,9 +26,8 @@ from endpoints.gateway.mysql.prepared import PreparedStatements
 from endpoints.gateway.mysql.state import SHUTTING_DOWN, CannotMove, MysqlState
 from endpoints.gateway.rules import LoginRulesCache
 from endpoints.gateway.wire import Connection, connect_to_engine
-from runtime.events import get_logger
-from runtime.transport import Transport
-from volume.endpoint import Target
+from runtime.logs import get_logger
+from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 
 events = get_logger("endpoints")

@@ -5,6 +5,7 @@ import secrets
 from contextlib import closing, suppress
 from typing import Final
 
+from cluster.engine import EngineName
 from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import ClusterProxy
 from endpoints.gateway.mysql import handshake
@@ -23,8 +24,7 @@ from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, mysql_error
 from endpoints.gateway.mysql.session import ClientSession
 from endpoints.gateway.rules import LoginRulesCache
 from endpoints.gateway.wire import Connection, connect_to_engine
-from runtime.transport import Transport
-from volume.database import EngineName
+from runtime.rpc.transport import Transport
 
 _FIRST_ID: Final = 1 << 30
 """The lowest connection ID that the gateway assigns. A client is greeted before it has a server, so its ID

@@ -5,12 +5,12 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from cluster.endpoint import Target
 from endpoints.gateway.mysql.answers import Cell, ResponseParser, rows_in
 from endpoints.gateway.mysql.handshake import Greeting
 from endpoints.gateway.mysql.login import Credentials, LoginExchange, greeting_of, log_in
 from endpoints.gateway.mysql.packets import IN_TRANSACTION, Command, Refused, packet, payloads
 from endpoints.gateway.wire import Connection
-from volume.endpoint import Target
 
 _LAST_WORDS_BYTES_MAX: Final = 1024
 

@@ -25,7 +25,7 @@ from endpoints.gateway.mysql.packets import (
 )
 from endpoints.gateway.mysql.prepared import PreparedStatement, PreparedStatements, TextContext, for_server
 from endpoints.gateway.wire import Connection
-from runtime.transport import Transport
+from runtime.rpc.transport import Transport
 
 _UNANSWERED: Final = (Command.SEND_LONG_DATA, Command.CLOSE_STATEMENT)
 _OF_STATEMENT: Final = (Command.EXECUTE, Command.FETCH, Command.RESET_STATEMENT, *_UNANSWERED)

@@ -5,11 +5,11 @@ accounts.
 import re
 
 from clients.mysql_gateway import admit_token, token_verifier
+from cluster.endpoint import Target
 from endpoints.gateway.mysql import texts
 from endpoints.gateway.mysql.handshake import TLS
 from endpoints.gateway.mysql.login import Credentials, denied
-from runtime.transport import Transport
-from volume.endpoint import Target
+from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 
 

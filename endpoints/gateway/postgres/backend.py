@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from cluster.endpoint import Target
 from endpoints.gateway.gate import WRITER_TIMEOUT_S, NoWriter, PinState, VolumeReplaced
 from endpoints.gateway.postgres.clues import READS_SEQUENCES
 from endpoints.gateway.postgres.commons import SharedState
@@ -33,7 +34,6 @@ from endpoints.gateway.postgres.state import (
     statements_query,
 )
 from endpoints.gateway.wire import Connection, connect_to_engine
-from volume.endpoint import Target
 
 _AGAIN_S: Final = 0.05
 _FULL_S: Final = 5.0

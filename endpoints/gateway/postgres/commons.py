@@ -6,13 +6,13 @@ from contextlib import closing, suppress
 from typing import Final
 
 from clients.instance import ask_login
+from cluster.endpoint import Target
 from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import ClusterProxy, PinState
 from endpoints.gateway.postgres.messages import CANCEL, OPENING
 from endpoints.gateway.rules import LoginRulesCache
 from endpoints.gateway.wire import connect_to_engine
-from runtime.transport import Transport
-from volume.endpoint import Target
+from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 from volume.limits import CALL_TIMEOUT_S
 

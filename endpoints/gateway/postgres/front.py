@@ -5,6 +5,7 @@ cluster.
 import asyncio
 from typing import Final
 
+from cluster.engine import EngineName
 from endpoints.gateway.certificate import GatewayTls
 from endpoints.gateway.gate import WRITER_TIMEOUT_S, ClusterProxy
 from endpoints.gateway.piped import PassthroughSession
@@ -23,9 +24,8 @@ from endpoints.gateway.postgres.messages import (
 )
 from endpoints.gateway.postgres.session import PostgresSession
 from endpoints.gateway.wire import Connection, connect_to_engine
-from runtime.tls_layer import FIRST_BYTE
-from runtime.transport import Transport
-from volume.database import EngineName
+from runtime.rpc.transport import Transport
+from runtime.tls.layer import FIRST_BYTE
 
 _ALWAYS_QUIET: Final = "pg_isready"
 

@@ -6,6 +6,7 @@ import asyncio
 import secrets
 from typing import Final, NamedTuple
 
+from cluster.endpoint import Target
 from endpoints.gateway.postgres.commons import SharedState
 from endpoints.gateway.postgres.messages import (
     ASKS_FOR_TLS,
@@ -22,7 +23,6 @@ from endpoints.gateway.postgres.messages import (
 from endpoints.gateway.postgres.scram import BOUND, PLAIN, Proof, ScramClient, ScramKeys, ScramServer
 from endpoints.gateway.wire import Connection
 from runtime.addresses import is_loopback
-from volume.endpoint import Target
 
 CLIENT_S: Final = 10.0
 """How long a client may take for each step of its login."""

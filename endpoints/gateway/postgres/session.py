@@ -10,6 +10,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from cluster.endpoint import Target
 from endpoints.gateway.gate import PinState, is_same_writer
 from endpoints.gateway.piped import PassthroughSession
 from endpoints.gateway.postgres.backend import Backend
@@ -37,8 +38,7 @@ from endpoints.gateway.postgres.messages import (
 from endpoints.gateway.postgres.orphan import LostTransaction
 from endpoints.gateway.postgres.state import original_error
 from endpoints.gateway.wire import Connection
-from runtime.events import get_logger
-from volume.endpoint import Target
+from runtime.logs import get_logger
 
 events = get_logger("endpoints")
 

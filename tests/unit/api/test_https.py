@@ -10,9 +10,9 @@ import pytest
 from api.plane import ControlClient
 from api.web_server import serve_until
 from runtime.aws_signature import ensure_access_key, read_access_key
-from runtime.certificates import found_cluster
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.certificates import found_cluster
+from runtime.tls.directory import Tls
 
 
 def _pages(connection):

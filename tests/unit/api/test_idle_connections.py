@@ -9,11 +9,12 @@ from prometheus_client import CollectorRegistry
 
 from api import web_server
 from api.plane import ControlClient
-from runtime import lobby, metrics
+from runtime import metrics
 from runtime.aws_signature import AccessKey
-from runtime.certificates import found_cluster
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls
+from runtime.rpc import pending_connections
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.certificates import found_cluster
+from runtime.tls.directory import Tls
 
 _GET = b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
 _STALLED = {
@@ -54,7 +55,7 @@ async def _until_closed(reader):
 
 @pytest.mark.parametrize("how", _STALLED)
 async def test_stalled_clients_make_room_for_a_request(tmp_path, monkeypatch, how):
-    monkeypatch.setattr(lobby, "PENDING_MAX", 3)
+    monkeypatch.setattr(pending_connections, "PENDING_MAX", 3)
     monkeypatch.setattr(web_server, "PENDING_MAX", 3)
     monkeypatch.setattr(web_server, "REQUESTS_MAX", 5)
     async with _api(tmp_path, has_tls="TLS" in how) as address:
@@ -77,7 +78,7 @@ async def test_the_api_closes_stalled_connections(tmp_path, monkeypatch):
 
 
 async def test_a_metrics_port_keeps_a_bounded_number_of_silent_clients(monkeypatch):
-    monkeypatch.setattr(lobby, "PENDING_MAX", 3)
+    monkeypatch.setattr(pending_connections, "PENDING_MAX", 3)
     monkeypatch.setattr(metrics, "_REQUEST_S", 600)
     async with await metrics.serve_metrics("127.0.0.1", 0, CollectorRegistry()) as server:
         with ExitStack() as connections:

@@ -3,13 +3,13 @@
 import asyncio
 import random
 
-from archive.recipes import plan_restore
-from archive.store import BackupStore
+from backup.restore_plan import plan_restore
+from backup.store import BackupStore
 from control_plane.backup.backups import BackupController
 from control_plane.backup.edge import BackupHandlers
 from control_plane.decisions.backups import BackupSchedule
-from runtime.keyring import Keyring
-from runtime.object_access import ObjectStoreAccess
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.keyring import Keyring
 from storage_node.layers.layer_file import LayerReader
 from storage_node.layers.page_search import PageSearch
 from tests.simulation.process import Process

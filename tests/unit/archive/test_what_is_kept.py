@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from archive.contents import (
+from backup.chunks import encode_chunk
+from backup.contents import (
     BackupIndex,
     BackupSnapshot,
     BaseBackup,
@@ -16,13 +17,12 @@ from archive.contents import (
     Span,
     index_name,
 )
-from archive.envelope import unwrap, wrap
-from archive.joining import runs_to_join, with_joined
-from archive.pieces import encode_chunk
-from archive.retention import trimmed, unused
-from archive.snapshots import with_snapshot, without_snapshot
-from archive.store import BackupStore
-from archive.tidying import delete_unused, merge_old_chunks
+from backup.envelope import unwrap, wrap
+from backup.merging import runs_to_join, with_joined
+from backup.pruning import delete_unused, merge_old_chunks
+from backup.retention import trimmed, unused
+from backup.snapshots import with_snapshot, without_snapshot
+from backup.store import BackupStore
 from tests.simulation.sim_objects import SimObjects
 from volume.errors import ArchiveDamaged, StoreUnavailable
 from volume.limits import MIB

@@ -19,10 +19,10 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from launcher.conflict_files import ConflictFiles
 from launcher.local_cluster import DataDirectory
-from runtime.certificates import found_cluster
 from runtime.clock import RealClock
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.certificates import found_cluster
+from runtime.tls.directory import Tls
 
 
 def new_authority(path):

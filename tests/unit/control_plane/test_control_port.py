@@ -9,25 +9,25 @@ import grpc
 import pytest
 
 from clients.control import CONTROL
+from cluster.roles import AccessRole
 from control_plane.decisions import joining
 from control_plane.decisions.machine_model import Machine
 from control_plane.decisions.trust import Pki
 from control_plane.standby import Standby
 from proto import control_pb2 as pb
-from runtime import lobby, stream_server
 from runtime.addresses import host_and_port
-from runtime.pipe import PipeEnd
-from runtime.socket_transport import SocketTransport
-from runtime.stream_client import open_relay
-from runtime.stream_format import WELCOME, hello_for
-from runtime.tls import Policy, ca_hash, new_context, write_policy
-from runtime.tls_by_token import TlsByToken
-from runtime.transport import Handlers
+from runtime.rpc import pending_connections, stream_server
+from runtime.rpc.pipe import PipeEnd
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.stream_client import open_relay
+from runtime.rpc.stream_format import WELCOME, hello_for
+from runtime.rpc.tls_by_token import TlsByToken
+from runtime.rpc.transport import Handlers
+from runtime.tls.directory import Policy, ca_hash, new_context, write_policy
 from tests.harness.ports import free_ports
 from tests.unit.control_plane.test_guard import Port
 from tests.unit.runtime.test_tls import OURS, World
 from volume.errors import InvalidRequest, NotAllowed, NotTrusted
-from volume.rights import AccessRole
 
 FAILOVER = CONTROL.method(pb.FailoverRequest)
 CALLS = "/sixfold.runtime.Streams/Calls"
@@ -140,8 +140,8 @@ async def test_only_a_machine_relays_and_it_names_an_ip_address(leader):
 async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_port(
     leader, monkeypatch, is_relayed
 ):
-    monkeypatch.setattr(lobby, "PENDING_MAX", 3)
-    monkeypatch.setattr(lobby, "STAY_S_MAX", 600)
+    monkeypatch.setattr(pending_connections, "PENDING_MAX", 3)
+    monkeypatch.setattr(pending_connections, "STAY_S_MAX", 600)
     monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 4)
     address = await leader.standby("m2") if is_relayed else leader.address
     await leader.port.metadata.change(lambda state: joining.add_token(state, "invited", time.time()))
@@ -156,7 +156,7 @@ async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_p
 
 
 async def test_an_unauthenticated_client_stays_only_a_short_time(leader, monkeypatch):
-    monkeypatch.setattr(lobby, "STAY_S_MAX", 0.2)
+    monkeypatch.setattr(pending_connections, "STAY_S_MAX", 0.2)
     async with asyncio.timeout(20):
         with suppress(ConnectionError, EOFError):  # on a busy machine, its time is over before the welcome
             await (await leader.guest(leader.address))
@@ -165,7 +165,7 @@ async def test_an_unauthenticated_client_stays_only_a_short_time(leader, monkeyp
 
 
 async def test_a_grpc_client_is_an_unauthenticated_client_until_it_shows_a_token(leader, monkeypatch):
-    monkeypatch.setattr(lobby, "PENDING_MAX", 1)
+    monkeypatch.setattr(pending_connections, "PENDING_MAX", 1)
     files = grpc.ssl_channel_credentials(OURS.certificate.encode())
     options = [("grpc.ssl_target_name_override", "sixfold"), ("grpc.enable_http_proxy", 0)]
     options.append(("grpc.use_local_subchannel_pool", 1))

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from clients.council import COUNCIL
+from clients.etcd_membership import COUNCIL
 from control_plane.council import EtcdMembershipController
 from control_plane.decisions.joining import change_machine
 from control_plane.decisions.machine_model import CONTROL_PORT, Machine
@@ -18,10 +18,10 @@ from control_plane.leadership import Leadership
 from control_plane.metadata.metadata import Metadata
 from launcher.etcd import run_member
 from launcher.etcd_folder import EtcdFiles
-from runtime import certificates
 from runtime.clock import RealClock
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Tls, write_identity
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls import certificates
+from runtime.tls.directory import Tls, write_identity
 from tests.harness.etcd import certified
 from tests.harness.ports import free_ports
 from volume.errors import InvalidRequest, VolumeError

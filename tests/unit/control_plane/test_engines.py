@@ -7,8 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from archive.contents import BaseBackup, ClusterProperties, LogPosition
-from archive.recipes import RestorePlan
+from backup.contents import BaseBackup, ClusterProperties, LogPosition
+from backup.restore_plan import RestorePlan
+from cluster.engine import EngineName
 from control_plane.decisions.backups import facts_of
 from control_plane.decisions.model import Instance, RestoreSpec, WriterTerm
 from control_plane.decisions.restoring import begin_restore
@@ -17,7 +18,6 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.volume_edge import VolumeHandlers
 from proto import control_pb2 as pb
 from tests.unit.volume_client.volume_world import in_world
-from volume.database import EngineName
 from volume.errors import InvalidRequest
 from volume.timeline import Timeline
 

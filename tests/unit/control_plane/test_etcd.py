@@ -17,11 +17,11 @@ from control_plane.metadata.store import Conflict
 from control_plane.prolonged_leases import ExtendedLeases
 from launcher.etcd_folder import EtcdFiles
 from proto import etcd_pb2 as pb
-from runtime import certificates
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
-from runtime.keyring import Keyring
-from runtime.object_access import ObjectStoreAccess
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.keyring import Keyring
+from runtime.tls import certificates
 from tests.harness.etcd import LONG_LEASE_S, certified, connect, one_etcd
 from tests.harness.ports import free_ports
 from volume.errors import PeerUnavailable, VolumeBusy

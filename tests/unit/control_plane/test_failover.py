@@ -21,7 +21,7 @@ from control_plane.own_machine import LoopbackMachine
 from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
-from runtime.transport import Handlers, Server, Stream
+from runtime.rpc.transport import Handlers, Server, Stream
 from tests.harness.machines import no_machines
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, StaleEpoch, VolumeBusy
 from volume.ids import MAIN_VOLUME, GroupId

@@ -12,10 +12,11 @@ from unittest.mock import ANY
 import pytest
 from prometheus_client import CollectorRegistry
 
+from clients.access import RIGHTS
 from clients.clusters import CLUSTERS
 from clients.control import CONTROL
-from clients.rights import RIGHTS
 from clients.service import Service
+from cluster.roles import METHODS, AccessRole, Action, Principal, may
 from control_plane.audit import AuditedRequest, AuditLog
 from control_plane.decisions import tokens
 from control_plane.decisions.audit_lines import LINES_MAX, AuditCategory, AuditEntry, with_lines
@@ -28,12 +29,11 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from proto import clusters_pb2, control_pb2
 from proto import rights_pb2 as pb
-from runtime.callers import Caller
 from runtime.clock import RealClock
-from runtime.socket_transport import SocketTransport
-from runtime.transport import Handlers
+from runtime.rpc.callers import Caller
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
 from volume.errors import InvalidRequest, NotAllowed
-from volume.rights import METHODS, AccessRole, Action, Principal, may
 
 _AT_OTHER_PORTS = {"Storage", "Instance", "Streams"}
 _OWN = frozenset({os.geteuid()})
@@ -49,7 +49,7 @@ def test_every_method_of_the_control_port_has_an_action():
         for method in service.methods
         if service.name not in _AT_OTHER_PORTS and service.full_name.startswith("sixfold.")
     }
-    assert methods and methods - METHODS.keys() == set(), "give each method its action in volume/rights.py"
+    assert methods and methods - METHODS.keys() == set(), "give each method its action in cluster/roles.py"
 
 
 def test_each_right_includes_the_lower_ones():

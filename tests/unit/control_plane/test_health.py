@@ -2,6 +2,7 @@ from typing import Any
 
 import pytest
 
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.decisions.health import (
     SUSPECT_AFTER_S,
     Health,
@@ -22,7 +23,6 @@ from control_plane.decisions.model import (
     SegmentReport,
     SlotHolder,
 )
-from launcher.plan import DesiredState, ProcessStatus
 from proto.instance_pb2 import NodeSeen
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState

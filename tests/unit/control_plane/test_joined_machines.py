@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from cluster.endpoint import Endpoint
 from control_plane.decisions.model import Instance
 from control_plane.joined_machines import ContainerMachines
 from proto import control_pb2 as pb
-from volume.endpoint import Endpoint
 from volume.errors import VolumeBusy
 
 

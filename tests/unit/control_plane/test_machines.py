@@ -5,6 +5,8 @@ from itertools import pairwise
 
 import pytest
 
+from cluster.endpoint import Endpoint
+from cluster.processes import DesiredState
 from control_plane.config import instance_of
 from control_plane.decisions import joining, rules
 from control_plane.decisions.custom_endpoints import put_custom
@@ -22,10 +24,8 @@ from control_plane.decisions.status import AgedReport
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.own_machine import endpoints_at
 from launcher.local_instances import next_instance
-from launcher.plan import DesiredState
 from proto.status_pb2 import ClusterStatus
 from sixfold.layout import cluster_spec, with_readers
-from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest
 from volume.ids import SegmentId
 from volume.segment_state import SegmentState

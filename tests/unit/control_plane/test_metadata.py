@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.endpoint import Endpoint
 from control_plane.decisions.kept_history import VdlSample
 from control_plane.decisions.model import (
     WINDOW_S,
@@ -22,7 +23,6 @@ from control_plane.decisions.model import (
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import FORMAT, SqliteStore
-from volume.endpoint import Endpoint
 from volume.errors import InvalidRequest, StaleMembership, UnknownFormat, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn
 from volume.timeline import Timeline

@@ -5,10 +5,10 @@ from datetime import UTC, datetime
 
 import pytest
 
+from cluster.usage import SCALED, UsageCounts
 from control_plane.decisions.metering import DELETED_MAX, MONTHS_MAX, OTHERS, Metering, Reading
 from control_plane.decisions.usage import DAY_S, MeterState, VolumeDay, backup_bytes
 from control_plane.meter_history import MeterHistory, Sample, SeriesName
-from volume.counts import SCALED, UsageCounts
 from volume.limits import GIB
 from volume.typed_json import as_json, typed
 

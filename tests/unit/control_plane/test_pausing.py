@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.capacity import Capacity, GatewayCounts
 from control_plane.decisions import pausing, profiles, rules
 from control_plane.decisions.event_log import with_events
 from control_plane.decisions.group_rules import put_members
@@ -16,7 +17,6 @@ from control_plane.planned_gap import SwitchoverHold
 from runtime.clock import RealClock
 from sixfold.capacity import capacity_request, check_new_capacity
 from sixfold.errors import CommandFailed
-from volume.capacity import Capacity, GatewayCounts
 from volume.errors import InvalidRequest
 
 PAUSES = Capacity(min_acu=0)

@@ -4,8 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from archive.contents import BaseBackup, ClusterProperties, LogPosition
-from archive.recipes import RestorePlan
+from backup.contents import BaseBackup, ClusterProperties, LogPosition
+from backup.restore_plan import RestorePlan
+from cluster.parameters import Admin, ClusterParameters
+from cluster.regions import GlobalTopology, PrimaryTerm, RegionState
 from control_plane.decisions import profiles, rules
 from control_plane.decisions.backups import facts_of
 from control_plane.decisions.choosing_writer import Candidate, Liveness, decide
@@ -18,8 +20,6 @@ from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.own_machine import endpoints_at
 from volume.errors import InvalidRequest, Protected, RecordChanged
-from volume.options import Admin, ClusterParameters
-from volume.regions import GlobalTopology, PrimaryTerm, RegionState
 from volume.timeline import EMPTY_TIMELINE
 
 MAIN = rules.create_volume(State(), "main", 1)

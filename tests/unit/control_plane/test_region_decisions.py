@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from clients.regions import region_state_from, region_state_message
+from cluster.regions import Progress, Region, RegionState
 from control_plane.decisions import regions as rules
 from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
@@ -13,7 +14,6 @@ from sixfold.errors import CommandFailed
 from sixfold.region_urls import parse_region
 from sixfold.regions import parse_limit
 from volume.errors import InvalidRequest
-from volume.regions import Progress, Region, RegionState
 
 
 def _regions(names: str) -> list[RegionState]:

@@ -18,8 +18,8 @@ from control_plane.guard_callers import who_is
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from launcher import pids
-from runtime.callers import Caller
-from runtime.master_key import DataKey
+from runtime.encryption.master_key import DataKey
+from runtime.rpc.callers import Caller
 from volume.errors import InvalidRequest, Protected
 
 DEV = profiles.set_end(rules.create_volume(rules.create_volume(State(), "main", 1), "dev", 1), "dev", 1, 1)

@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.capacity import Load, Scaling
+from cluster.endpoint import Endpoint, Target
 from control_plane.decisions import profiles, rules
 from control_plane.decisions.event_log import with_events
 from control_plane.decisions.model import Instance, WriterTerm
@@ -21,8 +23,6 @@ from control_plane.decisions.state import State
 from endpoints.choice import rank_targets, readers_or_writer
 from sixfold.autoscale import parse_target
 from sixfold.errors import CommandFailed
-from volume.capacity import Load, Scaling
-from volume.endpoint import Endpoint, Target
 from volume.errors import InvalidRequest
 
 SCALING = Scaling(0, 4, Load.CPU, 60, out_cooldown_s=300, in_cooldown_s=300)

@@ -19,8 +19,8 @@ from control_plane.volumes import Volumes
 from proto import control_pb2 as pb
 from proto import storage_pb2
 from runtime.clock import RealClock
-from runtime.socket_transport import SocketTransport
-from runtime.transport import Handlers
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
 from tests.harness.machines import no_machines
 from volume.errors import InvalidRequest, StaleEpoch
 from volume.ids import Epoch, GroupId

@@ -4,6 +4,7 @@ from typing import Any
 import pytest
 
 from clients.as_json import json_object
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.decisions.health import SUSPECT_AFTER_S
 from control_plane.decisions.model import (
     Fill,
@@ -19,7 +20,6 @@ from control_plane.decisions.model import (
     SlotHolder,
 )
 from control_plane.decisions.status import AgedReport, StatusSources, describe
-from launcher.plan import DesiredState, ProcessStatus
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 

@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 from cryptography import x509
 
-from clients import sql_certificate
-from clients import trust as trust_client
-from clients.trust import CONTROL_FILE, TRUST, policy_from, with_tls_renewal
+from clients import pki, sql_certificate
+from clients.pki import CONTROL_FILE, TRUST, policy_from, with_tls_renewal
+from cluster.engine import EngineName
 from control_plane.decisions.model import Node
 from control_plane.decisions.trust import RegionToken
 from control_plane.metadata.metadata import Metadata
@@ -21,14 +21,13 @@ from control_plane.trust_edge import PkiHandlers
 from db_instance.engines.identity import Identity
 from endpoints.gateway.certificate import GatewayTls
 from proto import trust_pb2 as pb
-from runtime.callers import caller
-from runtime.certificates import LIFETIME_S, found_cluster, make_key, make_request
 from runtime.clock import RealClock
-from runtime.door import AdmissionPolicy
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Policy, Tls, ca_hash, write_identity, write_policy, write_whole
-from runtime.transport import Handlers
-from volume.database import EngineName
+from runtime.rpc.admission import AdmissionPolicy
+from runtime.rpc.callers import caller
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
+from runtime.tls.certificates import LIFETIME_S, found_cluster, make_key, make_request
+from runtime.tls.directory import Policy, Tls, ca_hash, write_identity, write_policy, write_whole
 from volume.errors import InvalidRequest, MachineRemoved, NotTrusted
 
 
@@ -147,7 +146,7 @@ async def test_a_revoked_name_is_refused_for_good(cluster):
 
 
 async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, monkeypatch):
-    monkeypatch.setattr(trust_client, "LOOK_S", 0.01)
+    monkeypatch.setattr(pki, "LOOK_S", 0.01)
     own = await cluster.found()
     tls, _ = await cluster.certificate("host", own), await cluster.certificate("lost", own)
     old, path = await cluster.age(tls, "host", LIFETIME_S - 60), tls.folder / "machine.crt"

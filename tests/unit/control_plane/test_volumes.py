@@ -18,7 +18,7 @@ from control_plane.observer import NodePoller
 from control_plane.volumes import FIRST_NODES_S, Volumes
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
-from runtime.transport import Handlers, Server, Stream
+from runtime.rpc.transport import Handlers, Server, Stream
 from tests.harness.machines import no_machines
 from volume.errors import InvalidRequest, PeerUnavailable, QuorumLost, SegmentFailed, StaleEpoch
 from volume.ids import Epoch, GroupId, VolumeId

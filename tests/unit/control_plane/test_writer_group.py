@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.writer_group import GroupBootstrap, MemberState
 from control_plane.decisions import group_rules, rules
 from control_plane.decisions.model import GroupMember, WriterGroup, WriterTerm
 from control_plane.decisions.state import State
@@ -18,7 +19,6 @@ from control_plane.decisions.writer_group import (
     next_step,
 )
 from control_plane.metadata.encoding import decode, encode_changes
-from volume.writer_group import GroupBootstrap, MemberState
 
 _NOW_S = 10 * COPY_PAUSE_S
 _FOUNDED = GroupBootstrap("run a", ())

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from archive.recipes import plan_restore
+from backup.restore_plan import plan_restore
 from control_plane.decisions.clock_history import PROBATION_S, ClockHistory, stored_history, with_history
 from control_plane.decisions.fork_points import ANY_LSN, Bound
 from control_plane.decisions.model import ClusterSpec

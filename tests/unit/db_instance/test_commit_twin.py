@@ -22,8 +22,8 @@ from db_instance.fast_commit import CommitGrant, KnownPage, Window
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import Operation
-from runtime.log_messages import encode_ack, read_log
-from runtime.stream_format import HEAD
+from runtime.rpc.log_messages import encode_ack, read_log
+from runtime.rpc.stream_format import HEAD
 from tests.harness.lent_sockets import (
     EventLoop,
     Link,

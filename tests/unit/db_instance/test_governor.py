@@ -5,9 +5,9 @@ import subprocess
 
 import pytest
 
+from cluster.capacity import Capacity
 from db_instance.capacity.governor import CapacityController
 from db_instance.capacity.home import ParentCgroup
-from volume.capacity import Capacity
 from volume.limits import GIB
 
 FILES = {

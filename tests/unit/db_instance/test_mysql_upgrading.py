@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from cluster.engine import EngineUpgrade
 from control_plane.decisions.rules import NAME
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.binaries import MysqlBinaries, MysqlVersion
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.upgrading import pending_upgrade
 from db_instance.upgrading import snapshot_name
-from volume.database import EngineUpgrade
 
 
 async def _pending(history, binaries, note="", is_copy=False):

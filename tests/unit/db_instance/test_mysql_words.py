@@ -5,12 +5,12 @@ from functools import reduce
 
 import pytest
 
+from cluster.mysql_settings import normal, refused
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.data import last_commit_in
 from db_instance.engines.mysql.file_names import FILE_NAMES
 from db_instance.files.file_names import Purpose
-from volume.mysql_settings import normal, refused
 
 A, B = "3e11fa47-71ca-11e1-9e33-c80aa9429562", "8a94f357-aab4-11df-86ab-c80aa9429562"
 

@@ -2,13 +2,13 @@
 
 import pytest
 
+from cluster.engine import EngineName
+from cluster.parameters import checked_settings, new_admin
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.access import HbaRules, tightened
 from db_instance.log_files import list_logs, read_log
 from db_instance.tuning import sort_out
-from volume.database import EngineName
 from volume.errors import InvalidRequest
-from volume.options import checked_settings, new_admin
 
 POSTGRES, MYSQL = EngineName.POSTGRES, EngineName.MYSQL
 SALT = bytes(range(15))

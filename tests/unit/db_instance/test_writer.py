@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 
+from cluster.engine import Database
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineKilled
 from db_instance.engines.lease_file import LeaseFile
@@ -16,7 +17,6 @@ from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import CONTROL, VOLUME, World, in_world
-from volume.database import Database
 from volume.limits import STANDSTILL_S
 from volume_client.local.cache import LocalCache
 

@@ -4,8 +4,8 @@ import struct
 
 import pytest
 
+from cluster.endpoint import Target
 from endpoints.cancelling import UNEVEN_MAX, Session, StartupParser, prefer_awaited
-from volume.endpoint import Target
 
 _TLS = struct.pack("!II", 8, 80877103)
 _GSS = struct.pack("!II", 8, 80877104)

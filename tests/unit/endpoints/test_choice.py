@@ -2,8 +2,8 @@
 
 import pytest
 
+from cluster.endpoint import BalancingPolicy, Endpoint, Target
 from endpoints.choice import rank_targets
-from volume.endpoint import BalancingPolicy, Endpoint, Target
 
 _ALL = (
     Target("db1", "", writes=True, serves=True),

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from clients.control import Routes
+from cluster.endpoint import WRITER_ENDPOINT, ClusterRoute, Endpoint, Target
 from endpoints.gateway.gate import NoWriter, VolumeReplaced
 from endpoints.gateway.gateways import Gateway
-from runtime.socket_transport import SocketTransport
-from volume.endpoint import WRITER_ENDPOINT, ClusterRoute, Endpoint, Target
+from runtime.rpc.socket_transport import SocketTransport
 
 _WRITER = Target("db1", "127.0.0.1:1", writes=True, serves=True)
 

@@ -5,8 +5,8 @@ import dns.message
 import dns.rcode
 import pytest
 
+from cluster.endpoint import Target
 from endpoints.names import TTL_S, addresses_of, answer
-from volume.endpoint import Target
 
 _TARGETS = [
     Target("db1", "10.0.0.1:5440", writes=True, serves=True),

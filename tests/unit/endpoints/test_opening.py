@@ -7,9 +7,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from clients.control import Routes
+from cluster.endpoint import GATEWAY_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from endpoints import __main__ as process
-from runtime.socket_transport import SocketTransport
-from volume.endpoint import GATEWAY_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from runtime.rpc.socket_transport import SocketTransport
 
 
 @pytest.mark.parametrize(

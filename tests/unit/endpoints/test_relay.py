@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
+from cluster.endpoint import Target
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
 from endpoints.sockets import enable_fast_keepalive, host_of
-from volume.endpoint import Target
 
 _RELAY = "127.0.0.1:23456"
 

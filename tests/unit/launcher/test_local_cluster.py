@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
 from launcher.command_lines import command_line
 from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError
 from launcher.local_instances import next_instance
-from launcher.plan import DesiredState
 from sixfold.layout import cluster_spec
-from volume.database import EngineName
 
 SPEC = cluster_spec(7000, 1 << 20)
 

@@ -15,6 +15,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.decisions.health import NodeHealth
 from control_plane.decisions.model import NodeId
 from control_plane.gauges import Gauges
@@ -25,7 +26,6 @@ from control_plane.server import ControlServer, own_facts
 from control_plane.supervisor import StorageController
 from launcher import local_processes, pids
 from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
-from launcher.plan import DesiredState, ProcessStatus
 from proto import control_pb2 as pb
 from runtime.clock import RealClock
 from volume.errors import InvalidRequest, VolumeBusy

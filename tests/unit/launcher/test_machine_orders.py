@@ -3,10 +3,10 @@
 import json
 from dataclasses import replace
 
+from cluster.processes import DesiredState
 from launcher.command_lines import command_line
 from launcher.local_cluster import DataDirectory, DeploymentSpec, MachineSpec, Stage
 from launcher.machine_orders import must_end, with_assignment
-from launcher.plan import DesiredState
 from proto import machines_pb2 as pb
 from sixfold.layout import cluster_spec
 

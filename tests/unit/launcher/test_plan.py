@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from launcher.plan import (
+from cluster.processes import (
     RESTART_DELAY_S_MAX,
     STEADY_AFTER_S,
     Action,

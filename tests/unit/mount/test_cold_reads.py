@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from db_instance.mount.read_ahead import AHEAD_BYTES_MAX
-from runtime.sealed import Key
+from runtime.encryption.ciphers import Key
 from tests.harness.mounted_volume import MountedVolume, needs_mount
 from tests.simulation.sim_cache import until_checked
 from volume.limits import GIB, MIB, PAGE_SIZE_BYTES

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from runtime.calls import Calls, answering
-from runtime.stream_client import connect
-from runtime.stream_server import StreamServer
+from runtime.rpc.calls import Calls, answering
+from runtime.rpc.stream_client import connect
+from runtime.rpc.stream_server import StreamServer
 from volume.errors import DeadlineExceeded, Internal, InvalidRequest, PeerUnavailable, StaleEpoch
 
 _LIMIT_S = 5.0

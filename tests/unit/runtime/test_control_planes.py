@@ -6,10 +6,10 @@ import asyncio
 import pytest
 
 from control_plane.standby import Standby
-from runtime.callers import caller
-from runtime.control_planes import control_argument
-from runtime.socket_transport import SocketTransport
-from runtime.transport import Handlers
+from runtime.rpc.callers import caller
+from runtime.rpc.leader_discovery import control_argument
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
 from tests.harness.ports import free_ports
 from volume.errors import PeerUnavailable
 

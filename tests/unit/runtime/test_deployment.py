@@ -4,8 +4,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from runtime.socket_transport import SocketTransport
-from runtime.transport import Handlers
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
 from volume.errors import WrongDeployment
 
 

@@ -4,8 +4,8 @@ import asyncio
 from contextlib import closing, suppress
 
 from runtime.addresses import host_and_port
-from runtime.socket_transport import SocketTransport
-from runtime.transport import Handlers
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
 from volume.errors import VolumeError
 
 _ONE_WAY_S = 0.1

@@ -5,7 +5,14 @@ import struct
 import pytest
 
 from proto.storage_pb2 import AppendReply, AppendRequest
-from runtime.log_messages import encode_ack, encode_log, read_ack, read_confirmation, read_heartbeat, read_log
+from runtime.rpc.log_messages import (
+    encode_ack,
+    encode_log,
+    read_ack,
+    read_confirmation,
+    read_heartbeat,
+    read_log,
+)
 from volume.frame import BODY_BYTES_MAX, FRAME_FORMAT, read_header
 from volume.page import checksum
 

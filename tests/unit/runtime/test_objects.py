@@ -12,11 +12,11 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from archive.store import BackupStore
-from runtime.certificates import make_ca, make_key, make_request, sign
-from runtime.keyring import KEYS_FILE, Keyring
-from runtime.object_access import ObjectStoreAccess, access_from_environment
-from runtime.objects import open_objects
+from backup.store import BackupStore
+from runtime.objects.access import ObjectStoreAccess, access_from_environment
+from runtime.objects.keyring import KEYS_FILE, Keyring
+from runtime.objects.opening import open_objects
+from runtime.tls.certificates import make_ca, make_key, make_request, sign
 from tests.harness.s3 import BUCKET, s3_server
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 
@@ -77,8 +77,8 @@ async def test_a_store_that_overwrites_is_refused(s3, bucket) -> None:
 
 _EXITS_DURING_A_CALLBACK = """
 import asyncio, time
-from runtime.object_access import access_from_environment
-from runtime.objects import open_objects
+from runtime.objects.access import access_from_environment
+from runtime.objects.opening import open_objects
 
 class SlowLoop(asyncio.SelectorEventLoop):
     def call_soon_threadsafe(self, *args, **options):

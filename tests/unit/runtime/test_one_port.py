@@ -12,11 +12,11 @@ import grpc
 import pytest
 
 from proto.runtime_pb2 import LocateReply
-from runtime import stream_client, stream_server
-from runtime.calls import answering
-from runtime.socket_transport import SocketTransport
-from runtime.stream_server import StreamServer
-from runtime.transport import Handlers
+from runtime.rpc import stream_client, stream_server
+from runtime.rpc.calls import answering
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.stream_server import StreamServer
+from runtime.rpc.transport import Handlers
 from volume.errors import StaleEpoch
 
 
@@ -69,7 +69,7 @@ async def test_a_port_that_speaks_only_grpc_is_asked_for_its_streams() -> None:
 
 _OWN_CALL = """
 import asyncio, sys
-from runtime.socket_transport import SocketTransport, Handlers
+from runtime.rpc.socket_transport import SocketTransport, Handlers
 
 async def main():
     transport = SocketTransport()

@@ -3,13 +3,13 @@
 import pytest
 from psycopg import pq
 
+from cluster.engine import EngineName
+from cluster.parameters import new_admin
+from cluster.passwords import SALT_BYTES, is_scram_of
 from runtime.password_file import password_in_environment, read_password, write_password
 from sixfold.errors import CommandFailed
 from sixfold.region_urls import parse_region
-from volume.database import EngineName
 from volume.errors import InvalidRequest
-from volume.options import new_admin
-from volume.verifiers import SALT_BYTES, is_scram_of
 
 _PASSWORDS = [
     " a:b\\c'd\"e#f%g$h@i/j? ",

@@ -5,11 +5,11 @@ import random
 import pytest
 
 from runtime.disk import RealDisk
-from runtime.keyring import KEYS_FILE, Keyring
-from runtime.object_access import ARCHIVE_KEY, ObjectStoreAccess
-from runtime.objects import DirectoryObjectStore, open_objects
-from runtime.sealed import AeadCipher, Key
-from runtime.sealed_disk import HEAD_BYTES, EncryptedDisk
+from runtime.encryption.ciphers import AeadCipher, Key
+from runtime.encryption.encrypted_disk import HEAD_BYTES, EncryptedDisk
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.objects.keyring import KEYS_FILE, Keyring
+from runtime.objects.opening import DirectoryObjectStore, open_objects
 from storage_node import hot_log
 from storage_node.hot_log import HotLog
 from storage_node.sealing import disk_for

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from proto import runtime_pb2
-from runtime import socket_stream, stream_client, stream_server
-from runtime.socket_stream import SocketStream
-from runtime.stream_client import connect
-from runtime.stream_server import StreamServer
-from runtime.transport import Stream
+from runtime.rpc import socket_stream, stream_client, stream_server
+from runtime.rpc.socket_stream import SocketStream
+from runtime.rpc.stream_client import connect
+from runtime.rpc.stream_server import StreamServer
+from runtime.rpc.transport import Stream
 from volume.errors import InvalidRequest, PeerUnavailable, StaleEpoch
 from volume.limits import MESSAGE_BYTES_MAX
 

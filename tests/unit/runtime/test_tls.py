@@ -9,13 +9,13 @@ from contextlib import AsyncExitStack
 import grpc
 import pytest
 
-from runtime import tls as tls_module
-from runtime.callers import caller
-from runtime.certificates import LIFETIME_S, make_ca, make_key, make_request, renew, sign
-from runtime.door import AdmissionPolicy
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Policy, Tls, ca_hash, write_identity, write_policy
-from runtime.transport import Handlers
+from runtime.rpc.admission import AdmissionPolicy
+from runtime.rpc.callers import caller
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
+from runtime.tls import directory as tls_directory
+from runtime.tls.certificates import LIFETIME_S, make_ca, make_key, make_request, renew, sign
+from runtime.tls.directory import Policy, Tls, ca_hash, write_identity, write_policy
 from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable
 
 OURS, THEIRS = make_ca("ours", time.time()), make_ca("theirs", time.time())
@@ -161,7 +161,7 @@ async def test_a_mixed_cluster_speaks_tls_where_it_can(world):
 
 @pytest.mark.parametrize("name", ["m2", None])
 async def test_open_streams_end_when_the_policy_refuses_them(world, monkeypatch, name):
-    monkeypatch.setattr(tls_module, "LOOK_S", 0.02)
+    monkeypatch.setattr(tls_directory, "LOOK_S", 0.02)
     server = world.machine("m1", policy=Policy(accepts_plain=True))
     address = await world.serve(server)
     ends, stays = (world.client(it and world.machine(it)).open_stream(address, "echo") for it in (name, "m3"))

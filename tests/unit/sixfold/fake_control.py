@@ -5,8 +5,8 @@ from types import TracebackType
 from typing import Any, Self
 
 from clients.control import Routes
+from cluster.endpoint import Endpoint
 from proto.status_pb2 import ClusterStatus
-from volume.endpoint import Endpoint
 from volume.errors import VolumeError
 
 

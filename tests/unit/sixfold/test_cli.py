@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from cluster.processes import DesiredState
 from launcher.local_cluster import DataDirectory
-from launcher.plan import DesiredState
 from sixfold.cli import main
 from sixfold.layout import cluster_spec
 from tests.harness.ports import free_ports

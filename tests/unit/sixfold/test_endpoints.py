@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
+from cluster.endpoint import Endpoint
 from launcher.local_cluster import DataDirectory
 from sixfold import endpoints
 from sixfold.errors import CommandFailed
 from sixfold.layout import HOST, cluster_spec
 from tests.unit.sixfold.fake_control import FakeControl
-from volume.endpoint import Endpoint
 
 
 def test_a_known_endpoint_can_be_changed_when_no_address_is_free(

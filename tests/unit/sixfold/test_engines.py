@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 import typer
 
+from cluster.engine import EngineName, Login
 from deploy.container.settings import CannotStart, up_command
 from launcher.local_cluster import DataDirectory
 from proto.status_pb2 import ClusterStatus
@@ -16,7 +17,6 @@ from sixfold.settings import Settings, check_engines, prepare
 from sixfold.starting import start
 from sixfold.status import draw
 from sixfold.up import what_next
-from volume.database import EngineName, Login
 
 _MYSQL = Settings(engine=EngineName.MYSQL)
 

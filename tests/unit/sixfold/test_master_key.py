@@ -5,15 +5,15 @@ import gzip
 
 import pytest
 
-from archive.sealing import stored_key
+from backup.encryption import stored_key
 from control_plane.backup.sealing import BackupEncryption
 from control_plane.decisions.model import Node, NodeId
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from launcher.local_cluster import DataDirectory
-from runtime.master_key import KeySource, WrappedKey, cluster_key
-from runtime.objects import DirectoryObjectStore
-from runtime.sealed import Key
+from runtime.encryption.ciphers import Key
+from runtime.encryption.master_key import KeySource, WrappedKey, cluster_key
+from runtime.objects.opening import DirectoryObjectStore
 from sixfold.change_key import _change_folder, change_key
 from sixfold.errors import CommandFailed
 from sixfold.layout import cluster_spec

@@ -12,10 +12,10 @@ from launcher import pids
 from launcher.command_lines import command_line
 from launcher.local_cluster import DataDirectory
 from proto.control_pb2 import DeleteClusterRequest
-from runtime.calls import answering
-from runtime.socket_transport import SocketTransport
-from runtime.stream_server import StreamServer
-from runtime.transport import Handlers
+from runtime.rpc.calls import answering
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.stream_server import StreamServer
+from runtime.rpc.transport import Handlers
 from sixfold.console import console
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from archive.sealing import store_key
-from archive.store import BackupStore
-from runtime.master_key import WrappedKey
-from runtime.object_access import access_from_environment
-from runtime.objects import open_objects
-from runtime.sealed import Key
+from backup.encryption import store_key
+from backup.store import BackupStore
+from runtime.encryption.ciphers import Key
+from runtime.encryption.master_key import WrappedKey
+from runtime.objects.access import access_from_environment
+from runtime.objects.opening import open_objects
 from sixfold.backup import check_encrypted
 from sixfold.errors import CommandFailed
 

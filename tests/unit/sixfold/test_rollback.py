@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.engine import EngineName
 from launcher.local_cluster import DataDirectory, MachineSpec
 from proto import status_pb2 as pb
 from sixfold.errors import CommandFailed
@@ -13,7 +14,6 @@ from sixfold.rollback import OptionRollback
 from sixfold.settings import Settings, newer_mysql, prepare
 from sixfold.starting import start
 from tests.harness.ports import free_ports
-from volume.database import EngineName
 
 _SAVED = Settings(base_port=7000, engine=EngineName.MYSQL, engine_settings=("a=1", "b=2"), mysql="/old")
 _NEW = Settings(

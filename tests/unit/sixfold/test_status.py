@@ -8,8 +8,8 @@ import pytest
 from clients.control import CONTROL
 from proto.control_pb2 import StatusReply, StatusRequest
 from proto.status_pb2 import ClusterStatus, LostGroup
-from runtime.socket_transport import SocketTransport
-from runtime.transport import Handlers
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
 from sixfold import control_client, status
 from sixfold.errors import OlderCluster
 from sixfold.output import console, size_text

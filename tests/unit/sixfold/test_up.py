@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from cluster.engine import EngineName, Login
+from cluster.processes import DesiredState
 from launcher import pids
 from launcher.command_lines import machine_command_line
 from launcher.local_cluster import MACHINE, DataDirectory, Stage
-from launcher.plan import DesiredState
 from proto.status_pb2 import ClusterStatus, Process
 from sixfold import machine_up
 from sixfold.errors import CommandFailed
@@ -20,7 +21,6 @@ from sixfold.settings import Settings, check_engines, prepare
 from sixfold.up import run, what_next
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports
-from volume.database import EngineName, Login
 
 
 def test_a_new_cluster_has_the_defaults(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from runtime.fast_path import FileEnd
-from runtime.log_messages import encode_ack, encode_log
+from runtime.rpc.log_messages import encode_ack, encode_log
 from storage_node.fast_append import SEGMENTS_MAX, WRITERS_MAX, GrantedWriter
 from tests.harness.lent_sockets import (
     EventLoop,

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from proto import storage_pb2 as pb
-from runtime.storage_messages import pages_message, pages_of
+from runtime.rpc.storage_messages import pages_message, pages_of
 from storage_node.layers.compaction import DELTAS_MAX
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from tests.simulation.virtual_loop import run

@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from proto import storage_pb2
-from runtime.keyring import Keyring
+from runtime.objects.keyring import Keyring
 from storage_node import copying, server
 from storage_node.copying import Copier
 from storage_node.layers.layer_map import LayerMap

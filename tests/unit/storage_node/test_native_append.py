@@ -10,13 +10,13 @@ import pytest
 import uvloop
 
 from proto import storage_pb2 as pb
-from runtime.certificates import make_ca, make_key, make_request, sign
 from runtime.clock import RealClock
 from runtime.disk import RealDisk
-from runtime.log_messages import encode_log
-from runtime.sealed import Key
-from runtime.socket_transport import SocketTransport
-from runtime.tls import Policy, Tls, write_identity, write_policy
+from runtime.encryption.ciphers import Key
+from runtime.rpc.log_messages import encode_log
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.tls.certificates import make_ca, make_key, make_request, sign
+from runtime.tls.directory import Policy, Tls, write_identity, write_policy
 from storage_node.native_append import native_append
 from storage_node.node import StorageNode
 from storage_node.sealing import disk_for

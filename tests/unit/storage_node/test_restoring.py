@@ -6,10 +6,10 @@ from dataclasses import astuple, replace
 
 import pytest
 
-from archive.contents import BackupLayer
-from archive.pieces import Section
-from archive.recipes import GroupRestorePlan
-from runtime.keyring import Keyring
+from backup.chunks import Section
+from backup.contents import BackupLayer
+from backup.restore_plan import GroupRestorePlan
+from runtime.objects.keyring import Keyring
 from storage_node.forking import SegmentOrigin
 from storage_node.node import StorageNode
 from storage_node.restoring import BackupOrigin

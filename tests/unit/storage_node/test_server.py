@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 
 from proto import storage_pb2 as pb
-from runtime.transport import Stream
+from runtime.rpc.transport import Stream
 from storage_node import gossip
 from storage_node.node import StorageNode
 from storage_node.segment.place import GroupMembership

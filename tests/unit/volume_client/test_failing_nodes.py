@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from runtime.transport import Handlers, Stream
+from runtime.rpc.transport import Handlers, Stream
 from storage_node.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock

@@ -7,7 +7,7 @@ import pytest
 
 from control_plane.decisions.model import Node, NodeId, Reason
 from proto import control_pb2, storage_pb2
-from runtime.transport import Handlers
+from runtime.rpc.transport import Handlers
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_transport import Network

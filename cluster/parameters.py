@@ -1,0 +1,120 @@
+"""What operators choose for the engine of a cluster. The control plane keeps it, and every instance applies it."""
+
+import hashlib
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from cluster import mysql_settings, postgres_settings
+from cluster.engine import EngineName, Login
+from cluster.passwords import is_one_line, verifier_of
+from volume.errors import InvalidRequest
+
+SETTINGS_MAX: Final = 200
+VALUE_LENGTH_MAX: Final = 4096
+_SETTING: Final = re.compile(r"[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?")
+_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
+_RESERVED_USERS: Final = re.compile(rf"{Login().user}(_replica)?|(pg|rds)_.*|rdsadmin|public|none|all")
+_RESERVED_DATABASES: Final = re.compile(r"template[01]|mysql|sys|(information|performance)_schema")
+_OWN_SETTINGS: Final = re.compile(
+    r"include(_dir|_if_exists)?|sixfold\..*|rds\.extensions|ssl|primary_slot_name|unix_socket_\w+|archive_\w+"
+    r"|recovery_(end_command|min_apply_delay)|synchronous_standby_names|synchronized_standby_slots|dynamic_library_path"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Admin:
+    """An account like Aurora's master user. It needs its password on loopback, too."""
+
+    user: str
+    database: str
+    """Empty for none."""
+    verifier: str = field(repr=False)
+    """From passwords.py. The writer sets the password when this changes. So a password that SQL has set stays until then."""
+
+    @property
+    def mark(self) -> str:
+        """The engine keeps this with its accounts, to tell which options they were made from."""
+        return f"{_digest(f'{self.user} {self.database}')} {_digest(self.verifier)}"
+
+    def was_made(self, mark: str) -> bool:
+        """Does an engine with this mark have the account and the database, perhaps with another password?"""
+        return mark.split()[:1] == self.mark.split()[:1]
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterParameters:
+    version: int = 0
+    """Grows with each change."""
+    settings: tuple[tuple[str, str], ...] = ()
+    """From `checked_settings`."""
+    admin: Admin | None = None
+    tokens: bool = False
+    """Members of the role rds_iam log in with IAM tokens."""
+
+
+NO_OPTIONS: Final = ClusterParameters()
+
+
+class Sibling(NamedTuple):
+    """An instance of the same cluster."""
+
+    name: str
+    host: str
+    """A name or an address that clients can connect to."""
+
+
+def checked_settings(engine: EngineName, settings: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    """Sorted, with names as the engine writes them. Raises InvalidRequest. Only the engine can judge the values."""
+    if len(settings) > SETTINGS_MAX:
+        raise InvalidRequest(f"a cluster has at most {SETTINGS_MAX} settings")
+    normal = mysql_settings.normal if engine is EngineName.MYSQL else str.lower
+    found = {normal(name.strip()): value for name, value in settings.items()}
+    for name, value in found.items():
+        if reason := _refusal(engine, name, value):
+            raise InvalidRequest(f"the setting {name[:80]!r} cannot be changed: {reason}")
+    return tuple(sorted(found.items()))
+
+
+def _refusal(engine: EngineName, name: str, value: str) -> str | None:
+    if not _SETTING.fullmatch(name):
+        return "a name has only letters, digits and underscores, and at most one dot"
+    if len(value) > VALUE_LENGTH_MAX or not value.isprintable():
+        return f"a value is one line of at most {VALUE_LENGTH_MAX} characters"
+    if name in postgres_settings.FILES | mysql_settings.FILES:
+        return "only `sixfold up --set` can name a file"
+    if engine is EngineName.MYSQL:
+        return mysql_settings.refused(name, value)
+    return (
+        "readers, regions and clones rely on Sixfold's own value"
+        if _OWN_SETTINGS.fullmatch(name)
+        else postgres_settings.refused(name)
+    )
+
+
+def new_admin(engine: EngineName, user: str, database: str, password: str, salt: bytes) -> Admin:
+    """`salt`: verifiers.SALT_BYTES random bytes. Raises InvalidRequest."""
+    is_mysql = engine is EngineName.MYSQL
+    _check_name("user", user, 32 if is_mysql else 63)
+    if _RESERVED_USERS.fullmatch(user.lower()):
+        raise InvalidRequest(f"the user name {user!r} is reserved: choose another one")
+    if database:
+        _check_name("database", database, 63)
+    if _RESERVED_DATABASES.fullmatch(database.lower()):
+        raise InvalidRequest(f"the database name {database!r} is reserved: choose another one")
+    if not (8 <= len(password) <= 128 and is_one_line(password)):
+        raise InvalidRequest("a password must have 8 to 128 printable characters")
+    return Admin(user, database, verifier_of(engine, password, salt))
+
+
+def _check_name(what: str, name: str, length_max: int) -> None:
+    if len(name) > length_max or not _NAME.fullmatch(name):
+        raise InvalidRequest(
+            f"the name of a {what} must begin with a letter, and have at most {length_max} letters,"
+            " digits and underscores"
+        )

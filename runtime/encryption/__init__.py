@@ -1,0 +1,1 @@
+"""Encryption at rest: the master key, the ciphers, and encrypted disks and objects."""

@@ -1,0 +1,185 @@
+"""A Disk that encrypts its files. A file is its head, twice, and then its content under a KeyStream (ciphers.py).
+
+    head, 32 bytes: "SXS", u8 format, 8 bytes id of the disk's key, 16 random bytes of salt, u32 crc32 of all that
+
+What always holds:
+- Each file has its own key, from the disk's key and the salt.
+- No offset of a file is encrypted twice. Only the process that has begun a file can append to it, and only behind all that
+  it has ever tried to write there. So a crash, a torn write or a cut cannot bring a nonce back.
+- Zeros ahead are not encrypted, because appends overwrite them.
+- A damaged or torn byte reads as one wrong byte, and a damaged head as a wrong first byte. The content's checksums find both.
+"""
+
+import errno
+import secrets
+import struct
+import zlib
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+from weakref import WeakValueDictionary
+
+from runtime.disk import Disk, File
+from runtime.encryption.ciphers import Key, KeyStream
+from runtime.fast_path import FileEnd
+from volume.errors import InvalidRequest, UnknownFormat
+
+ENCRYPTED_FORMAT: Final = 1
+_MAGIC: Final = b"SXS"
+_FIELDS: Final = struct.Struct("<3sB8s16s")
+_COPY_BYTES: Final = _FIELDS.size + 4
+HEAD_BYTES: Final = 2 * _COPY_BYTES
+_MEMORY_PAGE_BYTES: Final = 4096
+
+
+def _with_crc(fields: bytes) -> bytes:
+    return fields + zlib.crc32(fields).to_bytes(4, "little")
+
+
+def _intact_head(stored: bytes) -> bytes | None:
+    """The first undamaged copy of the head in a file's first bytes."""
+    copies = stored[:_COPY_BYTES], stored[_COPY_BYTES:HEAD_BYTES]
+    return next((c for c in copies if c.startswith(_MAGIC) and c == _with_crc(c[: _FIELDS.size])), None)
+
+
+class FileCipher(KeyStream):
+    def __init__(self, key: Key, head: bytes) -> None:
+        super().__init__(key.derive(head))
+        self.head: Final = head
+        self.unused_from: int | None = None
+        """No byte from here on was ever encrypted. None: another process has written the file, so nobody knows."""
+
+    def encrypt_next(self, data: bytes) -> bytes:
+        offset = self.unused_from
+        assert offset is not None
+        self.unused_from = offset + len(data)
+        return self.apply(offset, data)
+
+
+class EncryptedDisk:
+    def __init__(self, disk: Disk, key: Key) -> None:
+        self._disk = disk
+        self._key = key
+        self.begun: Final = WeakValueDictionary[int, FileCipher]()
+        """By file number: the open files that this process has begun."""
+        self.list, self.exists, self.link = disk.list, disk.exists, disk.link
+        self.remove, self.sync_folder, self.free_bytes = disk.remove, disk.sync_folder, disk.free_bytes
+        self.remove_folder = disk.remove_folder
+
+    def open(self, path: str, *, create: bool = False) -> File:
+        return EncryptedFile(self._disk.open(path, create=create), self, create=create)
+
+    async def replace(self, path: str, content: bytes) -> None:
+        cipher = self.new_cipher()
+        await self._disk.replace(path, 2 * cipher.head + cipher.apply(0, content))
+
+    def read_all(self, path: str) -> bytes:
+        with closing(self.open(path)) as file:
+            return file.read(0, file.size)
+
+    def new_cipher(self) -> FileCipher:
+        fields = _FIELDS.pack(_MAGIC, ENCRYPTED_FORMAT, bytes.fromhex(self._key.id), secrets.token_bytes(16))
+        cipher = FileCipher(self._key, _with_crc(fields))
+        cipher.unused_from = 0
+        return cipher
+
+    def cipher_of(self, first_bytes: bytes) -> FileCipher | None:
+        """None if both copies of the head are damaged."""
+        head = _intact_head(first_bytes)
+        return None if head is None else FileCipher(self._key, head)
+
+
+class EncryptedFile:
+    def __init__(self, file: File, disk: EncryptedDisk, *, create: bool) -> None:
+        self._file = file
+        self._disk = disk
+        self._cipher: FileCipher | None = None
+        self.size, self.number = max(0, file.size - HEAD_BYTES), file.number
+        self.sync, self.begin_sync, self.sync_at_once = file.sync, file.begin_sync, file.sync_at_once
+        self.write_zeros_ahead, self.close = file.write_zeros_ahead, file.close
+        if create and file.size:
+            # The handle that has begun the file may be closed soon. No read is needed, so none can make an append fail.
+            self._cipher = disk.begun.get(file.number)
+
+    def _find_cipher(self) -> FileCipher | None:
+        self._cipher = self._disk.cipher_of(self._file.read(0, HEAD_BYTES))
+        return self._cipher
+
+    def append(self, data: bytes) -> int:
+        offset, head = self.size, b""
+        if not self._file.size:
+            self._cipher = self._disk.begun[self.number] = self._disk.new_cipher()
+            head = 2 * self._cipher.head
+        cipher = self._cipher
+        if cipher is None or cipher.unused_from != offset:
+            raise OSError(errno.EPERM, f"byte {offset} of an encrypted file may have been written before")
+        try:
+            self._file.append(head + cipher.encrypt_next(data))
+        finally:
+            self.size = max(0, self._file.size - HEAD_BYTES)
+        return offset
+
+    def lend_end(self) -> FileEnd | None:
+        cipher, end = self._cipher, self._file.lend_end()
+        if end is None or cipher is None or cipher.unused_from != self.size:
+            return None
+        return end._replace(encrypt=cipher.encrypt_next)
+
+    def on_appended(self, size: int, sync_times: Iterable[float]) -> None:
+        self._file.on_appended(size, sync_times)
+        self.size += size
+
+    def read(self, offset: int, size: int) -> bytes:
+        stored = self._file.read(HEAD_BYTES + offset, size)
+        if (cipher := self._cipher or self._find_cipher()) is None:
+            return bytes(len(stored))
+        data = cipher.apply(offset, stored)
+        if offset == 0 and data and self._file.read(0, HEAD_BYTES) != 2 * cipher.head:
+            return bytes([data[0] ^ 0xFF]) + data[1:]
+        return data
+
+    def truncate(self, size: int) -> None:
+        self._file.truncate(HEAD_BYTES + size)
+        self.size = size
+
+    def is_blank_from(self, offset: int) -> bool:
+        return self._file.is_blank_from(HEAD_BYTES + offset)
+
+    def forget(self, offset: int, size: int) -> None:
+        self._file.forget(offset, size + _MEMORY_PAGE_BYTES)  # the kernel forgets only whole pages
+
+
+def is_sealed(path: Path) -> bool:
+    with suppress(OSError), path.open("rb") as file:
+        return _intact_head(file.read(HEAD_BYTES)) is not None
+    return False
+
+
+def check_key(disk: Disk, paths: Iterable[str], key: Key | None) -> None:
+    """Raise InvalidRequest unless these files of the bare disk fit the key. With another key, they would all look damaged.
+
+    The first file that is encrypted decides. Files that cannot be read do not count.
+    """
+    has_files = False
+    for path in paths:
+        with suppress(OSError), closing(disk.open(path)) as file:
+            first_bytes = file.read(0, HEAD_BYTES)
+            has_files |= any(first_bytes)
+            if head := _intact_head(first_bytes):
+                return _check_head(path, head, key)
+    if has_files and key is not None:
+        raise InvalidRequest("its folder is not encrypted, but the cluster is: give the node an empty folder")
+
+
+def _check_head(path: str, head: bytes, key: Key | None) -> None:
+    _, format, key_id, _ = _FIELDS.unpack_from(head)
+    if format != ENCRYPTED_FORMAT:
+        raise UnknownFormat(
+            f"open {path}: encrypted in format {format}, this release knows {ENCRYPTED_FORMAT}"
+        )
+    if key is None or key.id != key_id.hex():
+        found = "there is no key" if key is None else "with the key of another cluster"
+        raise InvalidRequest(
+            f"its folder is encrypted, but {found}: put the cluster's own encryption.json back. Nothing was changed"
+        )

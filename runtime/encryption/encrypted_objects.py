@@ -1,0 +1,46 @@
+"""Objects that are encrypted in their store. An object is a row of sealed pieces (ciphers.py), under a key of its name.
+
+A range costs one request, as without encryption. Names and sizes stay readable.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from runtime.encryption.ciphers import SEAL_BYTES, AeadCipher, Key
+from runtime.objects.store import ObjectStore
+
+KEY_OBJECT: Final = "key"
+"""The only object that is not encrypted this way: the WrappedKey (master_key.py). Listings leave it out."""
+
+_PIECE_BYTES: Final = 16 * 1024
+
+
+class EncryptedObjectStore:
+    def __init__(self, objects: ObjectStore, key: Key) -> None:
+        self.url = objects.url
+        self._objects = objects
+        self._key = key
+
+    def _cipher(self, name: str) -> AeadCipher:
+        return AeadCipher(self._key.derive(b"object " + name.encode()), _PIECE_BYTES)
+
+    async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
+        await self._objects.put(name, self._cipher(name).seal_pieces(data), replace=replace)
+
+    async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
+        cipher = self._cipher(name)
+        start, length = cipher.stored_range(offset, size or 0)
+        stored = await self._objects.get(name, start, None if size is None else length)
+        return cipher.open_pieces(stored, offset)[offset % _PIECE_BYTES :][:size]
+
+    async def sizes(self, folder: str = "") -> dict[str, int]:
+        stored = await self._objects.sizes(folder)
+        return {name: _plain_size(size) for name, size in stored.items() if name != KEY_OBJECT}
+
+    async def delete(self, names: Sequence[str]) -> None:
+        await self._objects.delete(names)
+
+
+def _plain_size(stored: int) -> int:
+    pieces = -(-stored // (_PIECE_BYTES + SEAL_BYTES))
+    return max(0, stored - pieces * SEAL_BYTES)

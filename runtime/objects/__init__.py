@@ -1,0 +1,1 @@
+"""Object stores: directories and buckets, and their access keys."""

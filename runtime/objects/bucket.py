@@ -1,0 +1,149 @@
+"""A bucket of S3, Google Cloud Storage or Azure as Objects (store.py). obstore is loaded with the first bucket."""
+
+import atexit
+import os
+import re
+import sys
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from functools import cache
+from typing import Any, Final
+
+from runtime.objects.access import ARCHIVE_KEY, CA_BUNDLE, MACHINE_ROLE, ObjectStoreAccess
+from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
+
+_CLIENT: Final = {"timeout": "120s", "connect_timeout": "5s"}
+_RETRIES: Final = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
+"""Few, so that `status` soon names the trouble. Callers try again."""
+
+_UNTRUSTED: Final = (
+    "is not signed by a trusted CA; for S3, set AWS_CA_BUNDLE to the CA's certificate and repeat the command"
+)
+_CERTIFICATE_ERRORS: Final = {
+    "UnknownIssuer": _UNTRUSTED,
+    "BadSignature": _UNTRUSTED,
+    "NotValidForName": "is for another host; use a name that the certificate lists",
+    "Expired": "has expired; renew it",
+    "NotValidYet": "is not valid yet; check this machine's clock",
+    "CaUsedAsEndEntity": "is a CA's certificate (CA:TRUE); give the server one with CA:FALSE, and name its issuer in AWS_CA_BUNDLE",
+}
+"""By the error's name in obstore's TLS library."""
+
+_EXIT_S: Final = 2.0
+_EXIT_POLL_S: Final = 0.002
+
+
+class Bucket:
+    def __init__(self, access: ObjectStoreAccess) -> None:
+        access.check()
+        from obstore import exceptions, store
+
+        _wait_for_callbacks_at_exit()
+        self.url = access.url
+        self._access = access
+        self._errors = exceptions
+        options: dict[str, Any] = {
+            "config": {
+                name: value
+                for name, value in access.keys.items()
+                if name not in (MACHINE_ROLE, ARCHIVE_KEY, CA_BUNDLE)
+            },
+            "client_options": {**_CLIENT, "allow_http": access.keys.get("endpoint", "").startswith("http:")},
+            "retry_config": _RETRIES,
+        }
+        if CA_BUNDLE in access.keys:
+            options["client_options"]["root_certificate"] = access.keys[CA_BUNDLE]
+        try:
+            with _hidden_variables(() if MACHINE_ROLE in access.keys else ("AWS_", "GOOGLE_", "AZURE_")):
+                self._store = store.from_url(access.url, **options)
+        except (exceptions.BaseError, ValueError) as error:  # the text may quote a part of a key
+            if "certificate" in str(error).lower() and CA_BUNDLE in access.keys:
+                raise InvalidRequest(
+                    f"open {self.url}: a certificate in AWS_CA_BUNDLE is malformed"
+                ) from None
+            raise InvalidRequest(f"open {self.url}: its keys are incomplete or malformed") from None
+
+    async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
+        with self._doing(f"write {name}"):
+            try:
+                await self._store.put_async(
+                    name, data, mode="overwrite" if replace else "create", use_multipart=False
+                )
+            except self._errors.AlreadyExistsError:
+                if replace:  # obstore raises this error for every 409
+                    raise
+                raise ObjectExists(f"write {name} in {self.url}: it exists") from None
+
+    async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
+        with self._doing(f"read {name}"), suppress(FileNotFoundError):
+            if size is not None:
+                return bytes(await self._store.get_range_async(name, start=offset, length=size))
+            return bytes(await (await self._store.get_async(name)).bytes_async())[offset:]
+        raise ObjectMissing(f"{self.url} has no {name}")
+
+    async def sizes(self, folder: str = "") -> dict[str, int]:
+        with self._doing("list objects"):
+            listed = self._store.list(folder or None, chunk_size=1000)
+            return {each["path"]: each["size"] async for page in listed for each in page}
+
+    async def delete(self, names: Sequence[str]) -> None:
+        with self._doing("delete objects"):
+            try:
+                await self._store.delete_async(list(names))
+            except FileNotFoundError:  # some stores stop at an object that is gone
+                for name in names:
+                    with suppress(FileNotFoundError):
+                        await self._store.delete_async(name)
+
+    @contextmanager
+    def _doing(self, doing: str) -> Iterator[None]:
+        try:
+            yield
+        except (self._errors.BaseError, OSError, ValueError, NotImplementedError) as error:
+            reason = _reason(
+                self._access.without_secrets(str(error)), self._access.keys.get("endpoint", self.url)
+            )
+            raise StoreUnavailable(f"{doing} in {self.url}: {reason}") from None
+
+
+def _reason(text: str, server: str) -> str:
+    """One line of obstore's long text. Of a server's answer only the codes stay: the rest may quote the request."""
+    if status := re.search(r"status code: (\d{3}[A-Za-z ]*)", text):
+        code = re.search(r"<Code>(\w+)</Code>", text)
+        return f"the store answers {status[1].strip()}" + (f" ({code[1]})" if code else "")
+    if rejected := re.search(r"InvalidCertificate\((?:\s*Other\w*\()*\s*(\w+)", text):
+        why = _CERTIFICATE_ERRORS.get(rejected[1].removesuffix("Context"), f"is invalid ({rejected[1]})")
+        return f"the TLS certificate of {server} {why}"
+    if "error sending request" in text:
+        return "the store cannot be reached, or does not answer"
+    return text.partition("\n")[0][:200]
+
+
+@cache
+def _wait_for_callbacks_at_exit() -> None:
+    """obstore delivers each result from a native thread, which may still run Python code when the program is done.
+
+    If the interpreter is finalized at that moment, it terminates the thread, and the whole process aborts.
+    """
+
+    def wait() -> None:
+        deadline_s = time.monotonic() + _EXIT_S
+        while time.monotonic() < deadline_s:
+            if sys._current_frames().keys() <= {each.ident for each in threading.enumerate()}:
+                return
+            time.sleep(_EXIT_POLL_S)
+
+    atexit.register(wait)
+
+
+@contextmanager
+def _hidden_variables(prefixes: tuple[str, ...]) -> Iterator[None]:
+    """obstore would mix the given keys with those that the process has inherited, such as an old session token."""
+    hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith(prefixes)}
+    try:
+        yield
+    finally:
+        os.environ.update(hidden)

@@ -1,0 +1,72 @@
+"""Keeps the keys of object stores across restarts. Everything else that a service stores names only the URL."""
+
+import json
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Final
+
+from runtime.encryption.ciphers import AeadCipher, Key
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.objects.opening import open_objects, write_privately
+from runtime.objects.store import ObjectStore
+from volume.errors import InvalidRequest, StoreUnavailable
+
+KEYS_FILE: Final = "object-keys.json"
+_FORMAT: Final = 1
+
+
+class Keyring:
+    def __init__(
+        self,
+        folder: Path | None,
+        connect: Callable[[ObjectStoreAccess], ObjectStore] = open_objects,
+        key: Key | None = None,
+    ) -> None:
+        """`folder`: the service's own; None keeps the keys in memory only. `key`: that of an encrypted cluster."""
+        self._cipher = key and AeadCipher(key.derive(b"keyring"))
+        self.connect: Final = connect
+        """Opens a store without remembering its keys."""
+        self._path = folder / KEYS_FILE if folder else None
+        self._keys = self._load()
+        self._open: dict[str, ObjectStore] = {}
+
+    def remember(self, access: ObjectStoreAccess) -> None:
+        if ARCHIVE_KEY in access.keys and self._cipher is None:
+            raise InvalidRequest(
+                f"the backup at {access.url} is encrypted, and this cluster is not: restore it into a new --dir"
+            )
+        if self._keys.get(access.url) != access.keys:
+            self._save({**self._keys, access.url: dict(access.keys)})
+            self._open.pop(access.url, None)
+
+    def keep_only(self, urls: Collection[str]) -> None:
+        if any(url not in urls for url in self._keys):
+            self._save({url: keys for url, keys in self._keys.items() if url in urls})
+            self._open.clear()
+
+    def access(self, url: str) -> ObjectStoreAccess:
+        return ObjectStoreAccess(url, self._keys.get(url, {}))
+
+    def open(self, url: str) -> ObjectStore:
+        """Raises InvalidRequest if the keys are missing."""
+        if url not in self._open:
+            self._open[url] = self.connect(self.access(url))
+        return self._open[url]
+
+    def _load(self) -> dict[str, dict[str, str]]:
+        """A damaged file must not stop the service. `open` then asks for the keys."""
+        try:
+            data = self._path.read_bytes() if self._path else b""
+            stored = json.loads((self._cipher.open(data) or b"") if self._cipher else data)
+            return dict(stored["keys"]) if stored["format"] == _FORMAT else {}
+        except (OSError, ValueError, KeyError, TypeError):
+            return {}
+
+    def _save(self, keys: dict[str, dict[str, str]]) -> None:
+        try:
+            if self._path:
+                data = json.dumps({"format": _FORMAT, "keys": keys}).encode()
+                write_privately(self._path, self._cipher.seal(data) if self._cipher else data)
+        except OSError as error:
+            raise StoreUnavailable(f"write {self._path}: {error.strerror}") from None
+        self._keys = keys

@@ -1,0 +1,109 @@
+"""Opens an object store (store.py): a folder, or a bucket (bucket.py), encrypted if it has a key."""
+
+import asyncio
+import os
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+from runtime.directories import make_folder, sync_folder
+from runtime.encryption.ciphers import Key
+from runtime.encryption.encrypted_objects import EncryptedObjectStore
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.objects.bucket import Bucket
+from runtime.objects.store import ObjectStore
+from volume.errors import ObjectExists, ObjectMissing, StoreUnavailable
+
+T = TypeVar("T")
+
+_UNFINISHED: Final = ".unfinished-"
+_FOLDER_S: Final = 60.0
+"""A folder may be on a file server that does not answer."""
+
+
+def open_objects(access: ObjectStoreAccess) -> ObjectStore:
+    """Sends no request. Raises InvalidRequest."""
+    access.check()
+    objects = DirectoryObjectStore(Path(access.url)) if access.is_folder else Bucket(access)
+    key = access.keys.get(ARCHIVE_KEY)
+    return EncryptedObjectStore(objects, Key(bytes.fromhex(key))) if key else objects
+
+
+class DirectoryObjectStore:
+    """Each object is a file that only its owner can read. obstore's folder would not sync it."""
+
+    def __init__(self, root: Path) -> None:
+        self.url = str(root)
+        self._root = root
+
+    async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
+        await self._do(
+            f"write {name}", lambda: write_privately(self._root / name, data, replace=replace, hand_over=True)
+        )
+
+    async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
+        def read() -> bytes:
+            try:
+                with (self._root / name).open("rb") as file:
+                    file.seek(offset)
+                    return file.read(size)
+            except FileNotFoundError:
+                raise ObjectMissing(f"{self.url} has no {name}") from None
+
+        return await self._do(f"read {name}", read)
+
+    async def sizes(self, folder: str = "") -> dict[str, int]:
+        return await self._do("list files", lambda: self._sizes(self._root / folder))
+
+    def _sizes(self, path: Path) -> dict[str, int]:
+        try:
+            if not path.is_dir():
+                return {str(path.relative_to(self._root)): path.stat().st_size}
+            inside = [
+                each for each in path.iterdir() if not each.name.startswith((_UNFINISHED, "lost+found"))
+            ]
+        except FileNotFoundError:
+            return {}
+        return {name: size for each in inside for name, size in self._sizes(each).items()}
+
+    async def delete(self, names: Sequence[str]) -> None:
+        def remove() -> None:
+            for name in names:
+                (self._root / name).unlink(missing_ok=True)
+
+        await self._do("delete files", remove)
+
+    async def _do(self, doing: str, work: Callable[[], T]) -> T:
+        try:
+            return await asyncio.wait_for(asyncio.to_thread(work), _FOLDER_S)
+        except OSError as error:
+            raise StoreUnavailable(f"{doing} in {self.url}: {error.strerror or 'no answer'}") from None
+
+
+def write_privately(path: Path, data: bytes, *, replace: bool = True, hand_over: bool = False) -> None:
+    """Write a whole file of mode 0600 durably, and its folders. Raises ObjectExists, OSError.
+
+    `hand_over`: root gives the file to its folder's owner. A cluster must still read its index after root has restored from it.
+    """
+    make_folder(path.parent)
+    fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=path.parent)
+    try:
+        with open(fd, "wb") as file:
+            if (
+                hand_over
+                and os.geteuid() == 0
+                and (owner := path.parent.stat().st_uid) != os.fstat(fd).st_uid
+            ):
+                with suppress(PermissionError):  # a file server may not trust root
+                    os.fchown(fd, owner, -1)
+            file.write(data)
+            file.flush()
+            os.fsync(fd)
+        (os.replace if replace else os.link)(unfinished, path)
+    except FileExistsError:
+        raise ObjectExists(f"write {path}: it exists") from None
+    finally:
+        Path(unfinished).unlink(missing_ok=True)
+        sync_folder(path.parent)

@@ -1,0 +1,152 @@
+"""Requests and answers over one stream that stays open: a call costs a fraction of what gRPC takes in Python.
+
+    request   u64 number, u16 size of the method's name, the name, the message
+    cancel    u64 number, u16 0; sent when nobody waits for the answer any more
+    answer    u64 number, u16 0, the message; or u16 1, "ClassName: message" of the VolumeError that the handler raised
+
+Many calls are under way at once. Answers come in any order.
+"""
+
+import asyncio
+import struct
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import count
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from runtime.clock import until_tick
+from runtime.logs import get_logger
+from runtime.rpc.transport import Stream, StreamHandler, Unary
+from volume.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    PeerUnavailable,
+    VolumeError,
+    error_as_text,
+    error_from_text,
+)
+
+events = get_logger("runtime.calls")
+
+_HEAD: Final = struct.Struct("<QH")
+_ANSWER, _ERROR = range(2)
+_AT_ONCE_MAX: Final = 1000
+
+
+def error_to_send(error: Exception, method: str) -> str:
+    """The text that the caller gets when a handler raises this error."""
+    if isinstance(error, VolumeError):
+        return error_as_text(error)
+    if isinstance(error, DecodeError):
+        return f"InvalidRequest: {method}: the message cannot be decoded"
+    events.error("rpc.bug", method=method, exc_info=error)
+    return f"Internal: {method}: {type(error).__name__}, see the log of the process that answered"
+
+
+def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
+    """The server's end: a handler for a stream of calls."""
+
+    async def answer(stream: Stream, number: int, method: str, request: bytes) -> None:
+        try:
+            if method not in handlers:
+                raise InvalidRequest(f"no method is called {method!r}")
+            kind, message = _ANSWER, await handlers[method](request)
+        except Exception as error:
+            kind, message = _ERROR, error_to_send(error, method).encode()
+        with suppress(VolumeError):  # the caller is gone
+            await stream.send(_HEAD.pack(number, kind) + message)
+
+    async def serve(stream: Stream) -> None:
+        running: dict[int, asyncio.Task[None]] = {}
+        try:
+            while (data := await stream.receive()) is not None:
+                if len(data) < _HEAD.size or len(running) >= _AT_ONCE_MAX:
+                    raise InvalidRequest(f"call: {len(data)} bytes, while {len(running)} calls are under way")
+                number, size = _HEAD.unpack_from(data)
+                name, request = data[_HEAD.size : _HEAD.size + size], data[_HEAD.size + size :]
+                if size:
+                    work = answer(stream, number, name.decode("ascii", "replace"), request)
+                    running[number] = task = asyncio.create_task(work)
+                    task.add_done_callback(lambda _, number=number: running.pop(number, None))  # type: ignore[misc]
+                elif number in running:
+                    running[number].cancel()
+        finally:
+            for task in running.values():
+                task.cancel()
+
+    return serve
+
+
+class Calls:
+    """The caller's end of one stream. When the stream breaks or stays unused, another Calls is needed."""
+
+    def __init__(self, stream: Stream, unused_s: float = 0.0) -> None:
+        """With `unused_s`, the stream ends after a whole period of this length without a call. So its pings end, too."""
+        self._stream = stream
+        self._numbers = count()
+        self._waiting: dict[int, asyncio.Future[bytes]] = {}
+        self._receiving = asyncio.create_task(self._receive())
+        self._under_way = 0
+        self._was_used = True
+        self._is_given_up = False
+        if unused_s:
+            self._close_if_unused(unused_s)
+
+    @property
+    def is_over(self) -> bool:
+        return self._is_given_up or self._receiving.done()
+
+    def _close_if_unused(self, every_s: float) -> None:
+        if not self._under_way and not self._was_used:
+            self._is_given_up = True
+            self._receiving.cancel()
+        elif not self.is_over:
+            self._was_used = False
+            asyncio.get_running_loop().call_later(until_tick(every_s), self._close_if_unused, every_s)
+
+    async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
+        """Raises the VolumeError that the handler raised, PeerUnavailable, DeadlineExceeded."""
+        number, name = next(self._numbers), method.encode()
+        answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._under_way += 1
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._stream.send(_HEAD.pack(number, len(name)) + name + request)
+                self._waiting[number] = answer
+                return await answer
+        except TimeoutError:
+            raise DeadlineExceeded(f"{method}: no answer in time") from None
+        finally:
+            self._under_way -= 1
+            self._was_used = True
+            self._waiting.pop(number, None)
+            if answer.cancelled() and self._stream.has_room:
+                self._stream.send_at_once(_HEAD.pack(number, 0))
+
+    async def _receive(self) -> None:
+        over: VolumeError = PeerUnavailable("call: the other end has closed the stream")
+        try:
+            while (data := await self._stream.receive()) is not None:
+                number, kind = _HEAD.unpack_from(data)
+                answer = self._waiting.get(number)
+                if answer is None or answer.done():
+                    continue
+                if kind == _ANSWER:
+                    answer.set_result(data[_HEAD.size :])
+                else:
+                    answer.set_exception(error_from_text(data[_HEAD.size :].decode("utf-8", "replace")))
+        except VolumeError as error:
+            over = error
+        except struct.error:
+            over = InvalidRequest("call: the answer is cut off")
+        finally:
+            self._stream.cancel()
+            for answer in self._waiting.values():
+                if not answer.done():
+                    answer.set_exception(type(over)(str(over)))
+
+    async def close(self) -> None:
+        self._receiving.cancel()
+        await asyncio.gather(self._receiving, return_exceptions=True)

@@ -1,0 +1,194 @@
+"""Everything that needs the gRPC library. It costs time, threads and memory, so a process loads it only on demand.
+
+A request over gRPC may name its version of the contracts in proto/. The server refuses any version but its own.
+
+If a handler raises a VolumeError, the call ends with the status UNKNOWN and the details "ClassName: message", and the
+caller raises the same class. Any other exception becomes Internal, and the server logs it.
+"""
+
+import asyncio
+import os
+import socket
+import uuid
+from collections.abc import Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from importlib import import_module
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+from runtime.logs import get_logger
+from runtime.rpc.admission import Admission, caller_at
+from runtime.rpc.callers import Caller, set_caller
+from runtime.rpc.calls import error_to_send
+from runtime.rpc.pipe import PipeEnd
+from runtime.rpc.transport import Unary
+from volume.errors import NotTrusted, PeerUnavailable, UnknownFormat, error_by_name
+from volume.limits import CONNECT_TIMEOUT_S, MESSAGE_BYTES_MAX
+
+events = get_logger("runtime.grpc")
+
+_GRACE_S: Final = 1.0
+"""When a server stops, calls that are under way may go on for this long."""
+
+_MEMBERS_MAX: Final = 1000
+_PROTOCOL_KEY: Final = "sixfold-protocol"
+_SERVER_OPTIONS: Final = (
+    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+)
+_CLIENT_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1))
+
+
+async def _library() -> Any:
+    """A thread imports it, so that the process goes on answering."""
+    return await asyncio.to_thread(import_module, "grpc")
+
+
+async def call_once(address: str, method: str, request: bytes, protocol: int) -> bytes:
+    """Raises the peer's VolumeError, or PeerUnavailable if gRPC itself has failed."""
+    grpc, metadata = await _library(), ((_PROTOCOL_KEY, str(protocol)),)
+    async with grpc.aio.insecure_channel(address, options=_CLIENT_OPTIONS) as channel:
+        try:
+            return bytes(
+                await channel.unary_unary(method)(request, timeout=CONNECT_TIMEOUT_S, metadata=metadata)
+            )
+        except grpc.aio.AioRpcError as error:
+            details = error.details() or error.code().name.lower()
+    name, _, message = details.partition(": ")
+    raised = error_by_name(name)
+    raise PeerUnavailable(f"{method} at {address}: {details}") if raised is None else raised(message)
+
+
+class GrpcBridge:
+    """Passes connections on to a gRPC server at a private UNIX socket. The first connection starts that server."""
+
+    def __init__(self, handlers: Mapping[str, Unary], protocol: int, admission: Admission) -> None:
+        self._handlers = handlers
+        self._door = admission
+        self._protocol = str(protocol)
+        self._starting = asyncio.Lock()
+        self._server: Any = None
+        self._socket_path = ""
+        self._open_files = ExitStack()
+        self._clients: dict[PipeEnd, asyncio.Task[None]] = {}
+        self._members: set[PipeEnd] = set()
+        """The clients that have left the door's lobby."""
+        self._callers: dict[str, tuple[PipeEnd, Caller | NotTrusted]] = {}
+        """By the name of our end of the client's UNIX connection, which gRPC tells the handler."""
+
+    def take(self, connection: asyncio.Transport, received: bytes) -> None:
+        """Serve a client. `received`: what was read from its connection so far."""
+        who = caller_at(connection)
+        admitted: Caller | NotTrusted = who
+        try:
+            self._door.admit(connection, who)
+        except NotTrusted as error:
+            admitted = error  # a removed machine is told so; a plain client does not get as far as gRPC
+        if admitted is not who and not who.is_encrypted:
+            connection.abort()
+            return
+        client = PipeEnd(received)
+        connection.pause_reading()
+        connection.set_protocol(client)
+        client.connection_made(connection)
+        self._clients[client] = asyncio.create_task(self._serve(client, admitted))
+        self._door.pending_connections.enter(connection.abort, who)
+        if admitted is who:
+            self._recognise(client, who)
+
+    def _recognise(self, client: PipeEnd, who: Caller) -> None:
+        """Take a client out of the lobby if it has proved who it is. A token comes only with a call."""
+        pending_connections, end = self._door.pending_connections, client.transport.abort
+        if end in pending_connections and len(self._members) < _MEMBERS_MAX and self._door.keeper.knows(who):
+            pending_connections.leave(end)
+            self._members.add(client)
+
+    async def _serve(self, client: PipeEnd, who: Caller | NotTrusted) -> None:
+        name = f"sixfold-{uuid.uuid4().hex}"
+        self._callers[name] = client, who
+        try:
+            async with self._starting:
+                self._server = self._server or await self._start()
+            client.join(await self._connect_as(name))
+            await client.closed.wait()
+        except (OSError, RuntimeError) as error:
+            events.warning("grpc.not_served", reason=str(error))
+        finally:
+            client.transport.abort()
+            self._door.pending_connections.leave(client.transport.abort)
+            self._members.discard(client)
+            del self._clients[client], self._callers[name]
+
+    async def _connect_as(self, name: str) -> PipeEnd:
+        loop, end = asyncio.get_running_loop(), socket.socket(socket.AF_UNIX)
+        try:
+            end.setblocking(False)
+            end.bind(f"\0{name}")
+            await loop.sock_connect(end, self._socket_path)
+        except BaseException:
+            end.close()
+            raise
+        return (await loop.create_unix_connection(PipeEnd, sock=end))[1]
+
+    def _caller_of(self, peer: str, authorization: str) -> Caller:
+        if (name := peer.rpartition(":")[2]) not in self._callers:
+            raise NotTrusted("the connection has ended")
+        client, who = self._callers[name]
+        if isinstance(who, NotTrusted):
+            raise type(who)(str(who))
+        scheme, _, token = authorization.partition(" ")
+        if scheme.lower() == "bearer":
+            self._recognise(client, who := replace(who, token=token.strip()))
+        return who
+
+    async def _start(self) -> Any:
+        grpc = await _library()
+        server = grpc.aio.server(options=_SERVER_OPTIONS)
+        for method in self._handlers:
+            service, _, name = method.removeprefix("/").rpartition("/")
+            handler = grpc.method_handlers_generic_handler(service, {name: self._unary(grpc, method)})
+            server.add_generic_rpc_handlers((handler,))
+        # The socket loses its name at once. So no other user can reach it, and a killed process leaves no file.
+        with TemporaryDirectory(prefix="sixfold-") as folder:
+            path = f"{self._hold(folder)}/grpc"
+            server.add_insecure_port(f"unix:{path}")
+            self._socket_path = self._hold(path)
+        await server.start()
+        return server
+
+    def _hold(self, path: str) -> str:
+        """Another path to this file. It fits into a UNIX address, and works after the file was deleted."""
+        file = os.open(path, os.O_PATH)
+        self._open_files.callback(os.close, file)
+        return f"/proc/self/fd/{file}"
+
+    def _unary(self, grpc: Any, method: str) -> Any:
+        async def answer(request: bytes, context: Any) -> bytes:
+            try:
+                metadata = dict(context.invocation_metadata())
+                set_caller(self._caller_of(context.peer(), metadata.get("authorization", "")))
+                spoken = metadata.get(_PROTOCOL_KEY, self._protocol)
+                if spoken != self._protocol:
+                    raise UnknownFormat(
+                        f"{method}: the caller speaks protocol {spoken}, this release {self._protocol}"
+                    )
+                return await self._handlers[method](request)
+            except Exception as error:
+                await context.abort(grpc.StatusCode.UNKNOWN, error_to_send(error, method))
+                raise AssertionError("abort raises") from error
+
+        return grpc.unary_unary_rpc_method_handler(answer)
+
+    async def stop(self) -> None:
+        """Call this when no more connections can come."""
+        await asyncio.sleep(0)  # the newest client's task must ask for the lock before we do
+        async with self._starting:
+            if self._server is not None:
+                await self._server.stop(_GRACE_S)
+        if tasks := list(self._clients.values()):
+            await asyncio.wait(tasks, timeout=_GRACE_S)  # the last answers are still in the pipes
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._open_files.close()

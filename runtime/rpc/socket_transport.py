@@ -1,0 +1,122 @@
+"""Transport between our processes. A server has one port, and a client's first bytes tell what it speaks.
+
+Our own processes use streams (socket_stream.py), also for calls (calls.py). In Python, a message over gRPC costs about
+four times as much CPU, and gRPC's threads wake up even when there is nothing to do. Other programs use gRPC (grpc_bridge.py).
+
+Release 0.1.0 has its streams at a second port, which the gRPC request Locate tells. We answer and ask that request.
+"""
+
+from functools import partial
+from typing import Final
+
+from proto import runtime_pb2
+from runtime.addresses import host_and_port
+from runtime.deployment import ID_METHOD
+from runtime.rpc.admission import Admission, AdmissionPolicy
+from runtime.rpc.calls import Calls, answering
+from runtime.rpc.grpc_bridge import GrpcBridge, call_once
+from runtime.rpc.leader_discovery import WHO_ANSWERS, ControlPlanes, names_several
+from runtime.rpc.stream_client import connect
+from runtime.rpc.stream_server import StreamServer
+from runtime.rpc.tls_by_token import AUTHORITY_METHOD, TlsByToken, check_token
+from runtime.rpc.transport import Handlers, Stream
+from runtime.tls.directory import ClientTls, Tls
+
+_LOCATE: Final = "/sixfold.runtime.Streams/Locate"
+_CALLS: Final = "/sixfold.runtime.Streams/Calls"
+
+PROTOCOL: Final = 3
+"""The version of the contracts. A release that does not understand the previous one raises it, and STREAM_FORMAT too."""
+
+
+class GrpcServer:
+    def __init__(self, handlers: Handlers, admission: Admission) -> None:
+        self.address = ""
+        self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, admission)
+        calls = answering({**handlers.unary, WHO_ANSWERS: self._tell_address, ID_METHOD: self._tell_id})
+        own = {_CALLS: calls, AUTHORITY_METHOD: self._send_ca}
+        self._streams = StreamServer({**handlers.stream, **own}, self._bridge.take, admission)
+
+    async def start(self, address: str) -> None:
+        try:
+            await self._streams.start(*host_and_port(address))
+        except OSError as error:
+            raise OSError(f"listen at {address}: {error.strerror or error}") from None
+        self.address = f"{address.rpartition(':')[0]}:{self._streams.port}"
+
+    async def _locate(self, _request: bytes) -> bytes:
+        return runtime_pb2.LocateReply(
+            port=self._streams.port, process=self._streams.process
+        ).SerializeToString()
+
+    async def _tell_address(self, _request: bytes) -> bytes:
+        return self.address.encode()
+
+    async def _tell_id(self, _request: bytes) -> bytes:
+        return self._streams.admission.deployment.encode()
+
+    async def _send_ca(self, stream: Stream) -> None:
+        if tls := self._streams.admission.tls:
+            await stream.send(tls.authority.encode())
+
+    async def stop(self) -> None:
+        await self._streams.stop()
+        await self._bridge.stop()
+
+
+async def _locate(address: str) -> tuple[int, str]:
+    found = runtime_pb2.LocateReply.FromString(await call_once(address, _LOCATE, b"", PROTOCOL))
+    return found.port, found.process
+
+
+class SocketTransport:
+    def __init__(
+        self, tls: Tls | None = None, token: str = "", *, unused_s: float = 0.0, deployment: str = ""
+    ) -> None:
+        """Without `tls`, a token that ends in an authority's hash is enough for TLS. Raises InvalidRequest.
+
+        Calls explains `unused_s`, and runtime/deployment.py the deployment ID.
+        """
+        self._deployment = deployment
+        self._unused_s = unused_s
+        self.tls: Final = tls
+        self._token = token.strip()
+        self._client_tls: ClientTls | None = tls
+        if self._token:
+            check_token(self._token)
+            if tls is None and self._token.partition(".")[2]:
+                self._client_tls = TlsByToken(self._token)
+        self._calls: dict[str, Calls] = {}
+        self._control_planes: dict[str, ControlPlanes] = {}
+
+    async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
+        """`address` may name several control planes (leader_discovery.py)."""
+        if not names_several(address):
+            return await self._call_one(address, method, request, timeout_s)
+        if address not in self._control_planes:
+            self._control_planes[address] = ControlPlanes(address, self._call_one)
+        return await self._control_planes[address].call(method, request, timeout_s)
+
+    async def _call_one(self, address: str, method: str, request: bytes, timeout_s: float) -> bytes:
+        calls = self._calls.get(address)
+        if calls is None or calls.is_over:
+            self._calls = {other: each for other, each in self._calls.items() if not each.is_over}
+            calls = self._calls[address] = Calls(self.open_stream(address, _CALLS), self._unused_s)
+        return await calls.call(method, request, timeout_s)
+
+    def open_stream(self, address: str, method: str) -> Stream:
+        locate = partial(_locate, address)
+        return connect(address, method, locate, self._client_tls, self._token, self._deployment)
+
+    async def serve(
+        self, address: str, handlers: Handlers, keeper: AdmissionPolicy | None = None
+    ) -> GrpcServer:
+        """Raises OSError if the address is in use."""
+        server = GrpcServer(handlers, Admission(self.tls, keeper, self._deployment))
+        await server.start(address)
+        return server
+
+    async def close(self) -> None:
+        for calls in self._calls.values():
+            await calls.close()
+        self._calls.clear()

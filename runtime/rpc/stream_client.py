@@ -1,0 +1,144 @@
+"""Opens streams: with TLS if the cluster has it, and at the second port of a process of release 0.1.0."""
+
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable
+from typing import Final, cast
+
+from runtime.addresses import host_and_port
+from runtime.rpc.socket_stream import SocketStream
+from runtime.rpc.stream_format import ERROR, GRPC_SERVER, HEAD, RELAY_METHOD, WELCOME, hello_for
+from runtime.tls.directory import ClientTls
+from runtime.tls.layer import TlsLayer, explained
+from volume.errors import NotTrusted, PeerUnavailable, VolumeError, error_from_text
+from volume.limits import CONNECT_TIMEOUT_S
+
+_REFUSAL_BYTES_MAX: Final = 1000
+
+
+class _Handshake(asyncio.BufferedProtocol):
+    """Sends a hello, and reads the server's first bytes. After a welcome, the stream takes the connection over."""
+
+    def __init__(self, stream: asyncio.BaseProtocol, hello: bytes, tls: ClientTls | None = None) -> None:
+        self.answer = b""
+        self.done = asyncio.Event()
+        self.refusal: VolumeError | None = None
+        """Why one end does not trust the other."""
+        self.has_shaken_hands = False
+        self._stream = stream
+        self._hello = hello
+        self._tls = tls
+        self._expected = len(WELCOME)
+        self._buffer = memoryview(bytearray(_REFUSAL_BYTES_MAX))
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._socket = cast(asyncio.Transport, transport)
+        self.has_shaken_hands = isinstance(transport, TlsLayer)
+        if self._tls is not None:
+            name = transport.peer_name if isinstance(transport, TlsLayer) else None
+            if refusal := self._tls.policy.refusal(name):
+                self.refusal = NotTrusted(refusal)
+                self._socket.abort()
+                return
+            self._tls.watch(self._socket, name)
+        self._socket.write(self._hello)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer[: self._expected - len(self.answer)]
+
+    def buffer_updated(self, size: int) -> None:
+        self.answer += self._buffer[:size]
+        if self.answer == WELCOME:
+            self._socket.set_protocol(self._stream)
+            self._stream.connection_made(self._socket)
+            self.done.set()
+        elif len(self.answer) == self._expected:
+            length, kind = HEAD.unpack_from(self.answer)
+            if kind == ERROR and len(self.answer) == HEAD.size and 0 < length <= _REFUSAL_BYTES_MAX:
+                self._expected += length
+                return
+            if len(self.answer) > HEAD.size:
+                self.refusal = error_from_text(self.answer[HEAD.size :].decode("utf-8", "replace"))
+            self._socket.abort()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        # A peer with the wrong version speaks no TLS at all.
+        if isinstance(error, ssl.SSLError) and error.reason != "WRONG_VERSION_NUMBER":
+            self.refusal = NotTrusted(explained(error))
+        self.done.set()
+
+    async def ask(self, host: str, port: int, context: ssl.SSLContext | None = None) -> bytes:
+        """The server's first bytes; fewer or none if it closes the connection. Raises NotTrusted."""
+        protocol = self if context is None else TlsLayer(context, self, self.connection_made)
+        connection, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, host, port)
+        try:
+            await self.done.wait()
+        except asyncio.CancelledError:
+            connection.abort()
+            raise
+        if self.refusal:
+            raise type(self.refusal)(f"connect to {host}:{port}: {self.refusal}")
+        return self.answer
+
+
+async def open_relay(address: str, caller: str, tls: ClientTls, end: asyncio.BaseProtocol) -> None:
+    """Connect `end` to a server that treats its bytes as those of the caller at that address. Raises OSError, VolumeError."""
+    opening = _Handshake(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
+    if await opening.ask(*host_and_port(address), await tls.client_context(address)) != WELCOME:
+        raise PeerUnavailable(f"relay to {address}: the peer has hung up")
+
+
+def connect(
+    address: str,
+    method: str,
+    locate: Callable[[], Awaitable[tuple[int, str]]] | None = None,
+    tls: ClientTls | None = None,
+    token: str = "",
+    deployment: str = "",
+) -> SocketStream:
+    """Open a stream. It can be used at once: `send` and `receive` wait for the connection.
+
+    `locate` is called if the address speaks only gRPC. It returns the port of the streams, and the name of their process.
+    """
+    doing = f"{method} at {address}"
+    stream = SocketStream(doing)
+    hello = hello_for(f"{method} {token}" if token else method, deployment)
+
+    async def reach_with_tls(tls: ClientTls, host: str, port: int) -> bool:
+        """False if the peer has no TLS, and the cluster still accepts that."""
+        opening = _Handshake(stream, hello, tls)
+        if await opening.ask(host, port, await tls.client_context(address)) == WELCOME:
+            return True
+        if opening.has_shaken_hands or not tls.policy.accepts_plain:
+            raise PeerUnavailable(f"{doing}: the peer has hung up: it is stopping, or does not speak TLS")
+        return False
+
+    async def reach(host: str, port: int) -> None:
+        if tls is not None and await reach_with_tls(tls, host, port):
+            return
+        # A gRPC server may hang up on our hello without a word. To a silent client it speaks first.
+        answer = await _Handshake(stream, hello, tls).ask(host, port) or await _Handshake(stream, b"").ask(
+            host, port
+        )
+        if answer == WELCOME:
+            return
+        if locate is None or answer[3:] != GRPC_SERVER:
+            raise PeerUnavailable(f"{doing}: the peer does not accept streams")
+        port, process = await locate()
+        stream.greeting = hello_for(f"{process}@{method}")
+        await asyncio.get_running_loop().create_connection(lambda: stream, host, port)
+
+    async def go() -> None:
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                await reach(*host_and_port(address))
+        except VolumeError as error:
+            stream.fail(error)
+        except Exception as error:  # nobody awaits this task, so it must not raise
+            stream.fail(PeerUnavailable(f"{doing}: {str(error) or 'no connection in time'}"))
+        except asyncio.CancelledError:
+            stream.cancel()
+            raise
+
+    stream.connecting = asyncio.ensure_future(go())
+    return stream

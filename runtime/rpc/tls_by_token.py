@@ -1,0 +1,60 @@
+"""TLS for a client that has only a token, `SECRET.HASH`: the hash tells which authority the server must have.
+
+The client asks for the authority's certificate without checking who answers, and sends nothing else on that connection.
+"""
+
+import asyncio
+import re
+import ssl
+from typing import Final
+
+from runtime.rpc.stream_client import connect
+from runtime.tls.directory import Policy, ca_hash, new_context
+from volume.errors import InvalidRequest, NotTrusted
+
+AUTHORITY_METHOD: Final = "/sixfold.runtime.Streams/Authority"
+_TOKEN: Final = re.compile(r"[!-~]{1,200}")
+
+
+def check_token(token: str) -> None:
+    if not _TOKEN.fullmatch(token):
+        raise InvalidRequest("this is no token: a token is one word, SECRET.HASH; copy all of it")
+
+
+class _Unchecked:
+    policy = Policy()
+
+    async def client_context(self, address: str) -> ssl.SSLContext:
+        return new_context(None)
+
+    def watch(self, connection: asyncio.Transport, name: str | None) -> None:
+        pass
+
+
+class TlsByToken(_Unchecked):
+    def __init__(self, token: str) -> None:
+        self._hash = token.rpartition(".")[2]
+        self._context: ssl.SSLContext | None = None
+
+    async def client_context(self, address: str) -> ssl.SSLContext:
+        if self._context is None:
+            authority = await ca_at(address)
+            if ca_hash(authority) != self._hash:
+                raise NotTrusted(
+                    f"{address} belongs to another cluster than the token, or the token is cut off"
+                )
+            self._context = new_context(authority)
+        return self._context
+
+
+async def ca_at(address: str) -> str:
+    """The certificate that this control plane names as its authority. Nothing proves that."""
+    stream = connect(address, AUTHORITY_METHOD, tls=_Unchecked())
+    try:
+        told = (await stream.receive() or b"").decode("ascii")
+        # Encoded anew, so that the text has nothing but the bytes that are hashed.
+        return ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(told))
+    except ValueError:
+        raise NotTrusted(f"{address} has named no valid authority") from None
+    finally:
+        stream.cancel()

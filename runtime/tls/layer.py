@@ -1,0 +1,251 @@
+"""TLS on an open connection: a protocol for the socket below it, and a transport for the protocol above it.
+
+asyncio's own TLS does not fit. It cannot begin after the first bytes were read, which a port for both TLS and plain needs.
+And it hangs up on a bad certificate without TLS's alert, so the client would never learn the reason.
+"""
+
+import asyncio
+import ssl
+import threading
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final, cast
+
+from runtime.tls.directory import SHARED_NAME
+
+FIRST_BYTE: Final = 0x16
+"""Of every TLS client."""
+
+_BUFFER_BYTES: Final = 64 * 1024
+_RECORD_BYTES: Final = 16 * 1024
+"""TLS always takes so many bytes at once."""
+_PIECE_BYTES: Final = 6 * _RECORD_BYTES
+
+_THEIRS: Final = {
+    9: "its certificate is not valid yet: check the clocks",
+    10: "its certificate has expired",
+    **dict.fromkeys((18, 19, 20, 21), "its certificate is not of this cluster"),
+    **dict.fromkeys((26, 62), "its certificate is not that of a machine"),
+}
+"""By OpenSSL's number for a failed check."""
+
+_OURS: Final = {
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has shown no certificate",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it demands a certificate; only the control plane's port takes a token",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that our certificate has expired: `sixfold certificate` makes a new one",
+    "TLSV1_ALERT_UNKNOWN_CA": "it says that our certificate is not of its cluster",
+}
+
+
+def explained(error: ssl.SSLError) -> str:
+    """Why there is no TLS with the peer, who is called "it"."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return _THEIRS.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
+    reason = error.reason or "unknown"
+    return _OURS.get(reason, f"TLS with it has failed: {reason.lower().replace('_', ' ')}")
+
+
+class _PerThread(threading.local):
+    """What is read from a socket goes to OpenSSL at once, so all connections of a thread share one buffer."""
+
+    def __init__(self) -> None:
+        self.buffer = memoryview(bytearray(_PIECE_BYTES))
+
+
+_shared: Final = _PerThread()
+
+
+class _Buffered(asyncio.BufferedProtocol):
+    """Lets a protocol without a buffer of its own read like the others."""
+
+    def __init__(self, protocol: asyncio.Protocol) -> None:
+        self._protocol = protocol
+        self._buffer = memoryview(bytearray(_BUFFER_BYTES))
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, size: int) -> None:
+        self._protocol.data_received(self._buffer[:size].tobytes())
+
+
+class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
+    """`on_ready` is called after the handshake. If TLS fails, the protocol above loses its connection with an SSLError."""
+
+    def __init__(
+        self, context: ssl.SSLContext, above: asyncio.BaseProtocol, on_ready: Callable[["TlsLayer"], None]
+    ) -> None:
+        is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(
+            self._incoming, self._outgoing, is_server, None if is_server else SHARED_NAME
+        )
+        self._on_ready: Callable[[TlsLayer], None] | None = on_ready
+        self._buffer = _shared.buffer
+        self._failure: ssl.SSLError | None = None
+        self.set_protocol(above)
+
+    @property
+    def peer_name(self) -> str:
+        """The name in the peer's certificate; empty if there is none, or if it was not checked."""
+        subject: Any = (self._tls.getpeercert() or {}).get("subject", ())
+        return next((str(value) for part in subject for key, value in part if key == "commonName"), "")
+
+    # For the socket below
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._socket = cast(asyncio.Transport, transport)
+        self.feed(b"")
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, size: int) -> None:
+        self.feed(self._buffer[:size])
+
+    def feed(self, data: bytes | memoryview) -> None:
+        """Take bytes from the socket."""
+        self._incoming.write(data)
+        try:
+            if self._on_ready is None or self._handshake():
+                self._pass_up()
+        except ssl.SSLError as error:
+            self._fail(error)
+
+    def _fail(self, error: ssl.SSLError) -> None:
+        self._failure = error
+        self._flush()  # the alert
+        self._socket.close()
+
+    def _handshake(self) -> bool:
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            self._flush()
+            return False
+        on_ready, self._on_ready = self._on_ready, None
+        assert on_ready is not None
+        on_ready(self)
+        self._flush()  # only now, so that a client's last handshake message and its hello are one packet
+        return True
+
+    def _pass_up(self) -> None:
+        """Fill each buffer as far as possible: a storage node syncs once for all messages that come together."""
+        read, incoming, more = self._tls.read, self._incoming, True
+        while more and not self._socket.is_closing():
+            buffer = cast(memoryview, self._reader.get_buffer(-1))
+            room, filled, size = len(buffer), 0, -1
+            try:
+                while more and filled < room:
+                    size = cast(int, read(room - filled, buffer[filled:] if filled else buffer))
+                    filled += size
+                    more = size > 0 and (incoming.pending > 0 or filled == room)
+            except ssl.SSLWantReadError:
+                more = False
+            finally:
+                if filled:
+                    self._reader.buffer_updated(filled)
+            if size == 0:  # the peer has ended TLS
+                self._socket.close()
+
+    def _flush(self) -> None:
+        if self._outgoing.pending and not self._socket.is_closing():
+            self._socket.write(self._outgoing.read())
+
+    def pause_writing(self) -> None:
+        self._above.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._above.resume_writing()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._above.connection_lost(self._failure or error)
+
+    # For a fast path, which reads and writes the socket itself
+
+    @property
+    def below(self) -> asyncio.Transport:
+        return self._socket
+
+    @property
+    def is_drained(self) -> bool:
+        """Has the protocol above got all bytes that have arrived?"""
+        return not (self._incoming.pending or self._tls.pending())
+
+    def decrypt(self, data: bytes) -> bytes | None:
+        """The content of the records that are complete now. None if the connection has ended."""
+        self._incoming.write(data)
+        plain = b""
+        try:
+            while self._incoming.pending:
+                if not (record := self._tls.read(_RECORD_BYTES)):
+                    self._socket.close()
+                    return plain or None
+                plain += record
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            self._fail(error)
+            return None
+        return plain
+
+    def encrypt(self, data: bytes) -> bytes:
+        written = self._tls.write(data)
+        while written < len(data):
+            written += self._tls.write(data[written:])
+        return self._outgoing.read()
+
+    # For the protocol above
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._above = protocol
+        is_buffered = isinstance(protocol, asyncio.BufferedProtocol)
+        self._reader = cast(
+            asyncio.BufferedProtocol, protocol if is_buffered else _Buffered(cast(Any, protocol))
+        )
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if len(data) > _RECORD_BYTES:
+            self.writelines((data,))
+        elif data and not self._socket.is_closing():
+            self._tls.write(data)
+            self._socket.write(self._outgoing.read())
+
+    def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
+        """In pieces: OpenSSL's buffer would be cleared and copied again and again while it grows."""
+        sealed = []
+        for whole in () if self._socket.is_closing() else parts:
+            part = memoryview(whole)
+            while part:
+                part = part[self._tls.write(part[:_PIECE_BYTES]) :]
+                sealed.append(self._outgoing.read())
+        if sealed:
+            self._socket.writelines(sealed)
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        self._socket.set_write_buffer_limits(high, low)
+
+    def get_write_buffer_size(self) -> int:
+        return self._socket.get_write_buffer_size()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)
+
+    def pause_reading(self) -> None:
+        self._socket.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._socket.resume_reading()
+
+    def is_closing(self) -> bool:
+        return self._socket.is_closing()
+
+    def close(self) -> None:
+        if self._on_ready is None and self._failure is None:
+            with suppress(ssl.SSLError):  # the peer's goodbye is not awaited
+                self._tls.unwrap()
+            self._flush()
+        self._socket.close()
+
+    def abort(self) -> None:
+        self._socket.abort()
